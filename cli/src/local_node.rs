@@ -92,7 +92,7 @@ mod tests {
     use std::fs::{create_dir_all, write};
 
     /// Runs the search on a fake `/proc`. Each process is given as PID, parent PID and arguments.
-    fn shown(name: &str, processes: &[(u32, u32, &[&str])]) -> Option<String> {
+    fn search(name: &str, processes: &[(u32, u32, &[&str])]) -> Option<String> {
         let proc = std::env::temp_dir().join(format!("kvnode-proc-{}-{name}", std::process::id()));
         create_dir_all(&proc).expect("a folder");
         for (pid, parent, words) in processes {
@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn the_node_of_a_container_is_found() {
         let port = Some("0.0.0.0:9000".to_owned());
-        assert_eq!(shown("first", &[(1, 0, SERVER), (9, 0, CHECK)]), port);
+        assert_eq!(search("first", &[(1, 0, SERVER), (9, 0, CHECK)]), port);
         assert_eq!(
-            shown("init", &[(1, 0, &["/sbin/docker-init", "--"]), (7, 1, SERVER), (9, 0, CHECK)]),
+            search("init", &[(1, 0, &["/sbin/docker-init", "--"]), (7, 1, SERVER), (9, 0, CHECK)]),
             port
         );
     }
@@ -123,9 +123,9 @@ mod tests {
     #[test]
     fn no_container_node_is_found_on_a_regular_host() {
         let machine = [(1, 0, &["/sbin/init"][..]), (7, 1, SERVER), (8, 1, &["/usr/sbin/sshd"])];
-        assert_eq!(shown("machine", &machine), None);
-        assert_eq!(shown("none", &[]), None);
-        assert_eq!(shown("check", &[(1, 0, CHECK)]), None);
+        assert_eq!(search("machine", &machine), None);
+        assert_eq!(search("none", &[]), None);
+        assert_eq!(search("check", &[(1, 0, CHECK)]), None);
     }
 
     #[test]

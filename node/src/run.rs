@@ -233,7 +233,7 @@ impl NodeProcess {
             let is_joined = *self.joined.borrow() || self.mode == StartMode::Restored;
             tokio::select! {
                 signal = signals.next() => return self.stop(signal, signals).await.map(RunOutcome::Exit),
-                () = virtual_nodes.asked_to_stop() => {
+                () = virtual_nodes.stop_requested() => {
                     info!("a client requested shutdown with shutdown_vm");
                     return self.stop(StopSignal::Terminate, signals).await.map(RunOutcome::Exit);
                 }

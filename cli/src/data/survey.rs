@@ -14,7 +14,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Synced data that cannot be read.
 #[derive(Debug)]
-struct Problem {
+struct Damage {
     location: Option<Location>,
     what: String,
 }
@@ -26,7 +26,7 @@ pub(super) struct Survey {
     pub(super) summary: ReplaySummary,
     report: Report,
     /// Damage that keeps the node from starting.
-    log_damage: Vec<Problem>,
+    log_damage: Vec<Damage>,
 }
 
 impl Survey {
@@ -36,12 +36,12 @@ impl Survey {
         replay.skip_damage();
         let report = dir.scan(|found| match found {
             Found::Damage(damage) => {
-                log_damage.push(Problem { what: damage.kind.to_string(), location: Some(damage.location) });
+                log_damage.push(Damage { what: damage.kind.to_string(), location: Some(damage.location) });
             }
             Found::Batch { batch, end_position, progress } => {
                 let number = batch.number;
                 if let Err(error) = replay.apply(batch, end_position) {
-                    log_damage.push(Problem { location: None, what: format!("batch {number}: {error}") });
+                    log_damage.push(Damage { location: None, what: format!("batch {number}: {error}") });
                 }
                 if reported.elapsed() >= PROGRESS_INTERVAL && io::stderr().is_terminal() {
                     print_stderr(format!(
@@ -64,7 +64,7 @@ impl Survey {
         }
         if !summary.truncated.is_empty() {
             let what = format!("the logs of {} replicas end early, at a gap", summary.truncated.len());
-            log_damage.push(Problem { location: None, what });
+            log_damage.push(Damage { location: None, what });
         }
         Ok(Survey { replay, summary, report, log_damage })
     }

@@ -29,7 +29,7 @@ const RANGE_BYTES: usize = 4 << 20;
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// How long the listing is retried while replicas move, as a multiple of `--timeout`, and the pause between attempts.
-const PATIENCE_TIMEOUTS: u32 = 3;
+const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// One node's list of one slot.
@@ -53,7 +53,7 @@ pub(super) struct PlainKeys<'a> {
     client: &'a Client,
     scanner: KeyScanner,
     prefix: &'a str,
-    patience: Duration,
+    retry_window: Duration,
     merge: Option<Merge>,
     /// The first offset that has not been accepted; none at the end.
     next: Option<Offset>,
@@ -68,7 +68,7 @@ impl<'a> PlainKeys<'a> {
             client,
             scanner: KeyScanner::new(client.clone(), &target.endpoints(), target.clone()),
             prefix,
-            patience: target.timeout().saturating_mul(PATIENCE_TIMEOUTS),
+            retry_window: target.timeout().saturating_mul(RETRY_TIMEOUTS),
             merge: None,
             next: Some(0),
             accepted: VecDeque::new(),
@@ -85,7 +85,7 @@ impl<'a> PlainKeys<'a> {
                 Ok(()) => failing_since = None,
                 Err(e) => {
                     let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
-                    if e.code.exit == Exit::Auth || failing_for >= self.patience {
+                    if e.code.exit == Exit::Auth || failing_for >= self.retry_window {
                         return Err(e);
                     }
                     sleep(PAUSE).await;

@@ -31,8 +31,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The most applicants that are remembered. The others retry by themselves.
-const APPLICANTS_MAX: usize = 64;
+/// The most joining nodes that are remembered. The others retry by themselves.
+const PENDING_JOINS_MAX: usize = 64;
 /// The most ids of replaced rings that are remembered.
 const REPLACED_MAX: usize = 16;
 /// How long a lone founder waits for other nodes that start at the same time.
@@ -44,7 +44,7 @@ const REBOOTSTRAP_STAGGER: Duration = Duration::from_secs(1);
 
 /// A node that asked to join while this node could not admit it yet.
 #[derive(Debug)]
-struct Applicant {
+struct PendingJoin {
     info: MemberInfo,
     has_ring: bool,
     requested_at: Time,
@@ -61,28 +61,28 @@ pub(crate) struct Bootstrap {
     replaced: Vec<RingId>,
     /// Rings for which this process has created initial replicas.
     bootstrapped: BTreeSet<RingId>,
-    applicants: Vec<Applicant>,
-    /// When this node, if it is still alone, bootstraps again with the applicants.
+    pending_joins: Vec<PendingJoin>,
+    /// When this node, if it is still alone, bootstraps again with the joining nodes.
     gather_deadline: Option<Time>,
     /// Since when no live node has had any data of this ring.
     lost_since: Option<Time>,
 }
 
 impl Bootstrap {
-    /// Remembers an applicant. Returns whether this is its first request.
-    pub(crate) fn add_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) -> bool {
-        let before = self.applicants.len();
-        self.applicants.retain(|a| a.info.node.id != info.node.id);
-        let is_new = self.applicants.len() == before;
-        if self.applicants.len() < APPLICANTS_MAX {
-            self.applicants.push(Applicant { info, has_ring, requested_at: ctx.now });
+    /// Remembers a joining node. Returns whether this is its first request.
+    pub(crate) fn add_pending_join(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) -> bool {
+        let before = self.pending_joins.len();
+        self.pending_joins.retain(|a| a.info.node.id != info.node.id);
+        let is_new = self.pending_joins.len() == before;
+        if self.pending_joins.len() < PENDING_JOINS_MAX {
+            self.pending_joins.push(PendingJoin { info, has_ring, requested_at: ctx.now });
         }
         is_new
     }
 
     /// Schedules a lone founder's new bootstrap, late enough to include nodes that start at the same time.
     pub(crate) fn schedule_rebootstrap(&mut self, ctx: &Context, has_ring: bool) {
-        // An applicant with its own ring admits no node while it waits, and its request expires soon.
+        // A joining node with its own ring admits no node while it waits, and its request expires soon.
         let wait = if has_ring { Duration::ZERO } else { GATHER_WINDOW };
         let at = ctx.now + wait;
         self.gather_deadline = Some(self.gather_deadline.map_or(at, |t| t.min(at)));
@@ -97,11 +97,11 @@ impl Bootstrap {
         self.gather_deadline
     }
 
-    /// Splits the applicants into those that are still waiting for this node, and all others.
-    pub(crate) fn take_applicants(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
+    /// Splits the joining nodes into those that are still waiting for this node, and all others.
+    pub(crate) fn take_pending_joins(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
         let mut waiting = Vec::new();
         let mut others = Vec::new();
-        for a in core::mem::take(&mut self.applicants) {
+        for a in core::mem::take(&mut self.pending_joins) {
             let is_fresh = ctx.now.since(a.requested_at) <= ctx.config.rejoin_probe_interval * 2;
             // Of two founders on probation, the one with the higher id defers to the other.
             if is_fresh && (!a.has_ring || a.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
@@ -281,7 +281,7 @@ impl Bootstrap {
             // The holder may only be stalled, and acknowledge a write when it resumes. Several silent holders
             // suggest a network partition, which is why this case is limited to one.
             ctx.config.dead_after * SILENT_HOLDER_WAIT_FACTOR
-        } else if self.is_indispensable_founder(ctx, replicas) {
+        } else if self.is_founder_in_every_quorum(ctx, replicas) {
             REBOOTSTRAP_STAGGER
         } else {
             return false;
@@ -293,10 +293,10 @@ impl Bootstrap {
 
     /// Whether this node bootstrapped the ring and is part of every quorum. The other of two members is part
     /// of every quorum too, so only the bootstrapping node acts on it.
-    fn is_indispensable_founder(&self, ctx: &Context, replicas: &Replicas) -> bool {
+    fn is_founder_in_every_quorum(&self, ctx: &Context, replicas: &Replicas) -> bool {
         self.founders.first().is_some_and(|f| f.1.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
-            && replicas.iter().all(|p| p.log.is_indispensable(&ctx.process))
+            && replicas.iter().all(|p| p.log.is_in_every_quorum(&ctx.process))
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) struct Joining {
     probe_cursor: usize,
     foreign: Option<ForeignRing>,
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
-    last_old_applicant: Option<NodeId>,
+    last_old_joiner: Option<NodeId>,
     /// When each join address last said that it has no data.
     empty_seeds: BTreeMap<SocketAddr, Time>,
     /// Whether some join name does not resolve.
@@ -167,7 +167,7 @@ impl Joining {
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
     fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let (waiting, others) = self.bootstrap.take_applicants(ctx);
+        let (waiting, others) = self.bootstrap.take_pending_joins(ctx);
         if !waiting.is_empty() {
             self.bootstrap.create_ring(ctx, replicas, waiting);
         }
@@ -328,7 +328,7 @@ impl Joining {
     ) -> bool {
         let mut is_new = false;
         if self.bootstrap.take_rebootstrap_due(ctx.now) && is_idle && may_abandon_ring(ctx, replicas) {
-            let (waiting, _) = self.bootstrap.take_applicants(ctx);
+            let (waiting, _) = self.bootstrap.take_pending_joins(ctx);
             is_new = !waiting.is_empty();
             if is_new {
                 self.rebootstrap(ctx, replicas, waiting);

@@ -94,7 +94,7 @@ fn nodes(spans: &[(String, Span)]) -> usize {
 }
 
 /// Waits until a trace satisfies `is_complete`, then checks that its spans form one tree.
-async fn whole(
+async fn complete_trace(
     spans: &Spans,
     trace: u8,
     is_complete: impl Fn(&[(String, Span)]) -> bool,
@@ -143,13 +143,13 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
         kv.put(of_trace(i, "01", put(&format!("secret {i}")))).await.unwrap();
         let has = |all: &[_], name: &str| names(all).contains(name);
         let is_complete = |all: &[_]| nodes(all) == 2 && has(all, "kvnode change") && has(all, "accept");
-        let all = whole(&spans, i, is_complete).await;
+        let all = complete_trace(&spans, i, is_complete).await;
         has_home |= names(&all).contains("home");
     }
     assert!(has_home, "the second node leads one of twelve keys");
 
     kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into(), stale: None })).await.unwrap();
-    whole(&spans, 100, |all| names(all).contains("kvnode get")).await;
+    complete_trace(&spans, 100, |all| names(all).contains("kvnode get")).await;
 
     let operations =
         (1..=6).map(|i| v1::Operation { kind: Some(v1::operation::Kind::Put(put(&format!("secret {i}")))) });
@@ -161,8 +161,10 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     TransactionsClient::new(first).execute(of_trace(101, "01", all_at_once)).await.unwrap();
     let steps = |all: &[(String, Span)]| all.iter().filter(|(_, s)| s.name == "accept").count();
     // Six locks, a decision and what follows it.
-    whole(&spans, 101, |all| names(all).contains("kvnode transaction") && nodes(all) == 2 && steps(all) > 6)
-        .await;
+    complete_trace(&spans, 101, |all| {
+        names(all).contains("kvnode transaction") && nodes(all) == 2 && steps(all) > 6
+    })
+    .await;
 
     // A call with the sampled flag off is not traced. A call without `traceparent` is.
     kv.put(of_trace(102, "00", put("unseen"))).await.unwrap();

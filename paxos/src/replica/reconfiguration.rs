@@ -73,7 +73,7 @@ impl<C> Replica<C> {
 
     /// Whether no entry can be decided without this replica: it is one of at most two members, and has not
     /// accepted a pending reconfiguration. The next members could learn of such a decision before it does.
-    pub fn is_indispensable(&self, process: &ProcessState) -> bool {
+    pub fn is_in_every_quorum(&self, process: &ProcessState) -> bool {
         self.is_member(process)
             && self.members.nodes.len() <= 2
             && !self.undecided().any(|(_, e)| matches!(e.command, EntryPayload::Reconfigure(_)))

@@ -140,7 +140,7 @@ impl JsonRpcConnection<'_> {
             (Rc::new(SharedSocket::new(stream).await), BytesMut::with_capacity(READ_BYTES));
         let mut reader = Reader { socket, buffer, cached_head: (Vec::new(), None), half_closed: None };
         let used_at = Cell::new(self.http.event_loop.now());
-        let (mut ending, mut is_ending) = (poll_when_woken(self.ending(&used_at)), false);
+        let (mut ending, mut is_ending) = (poll_when_woken(self.should_close(&used_at)), false);
         let mut poll_ending = |context: &mut Context<'_>| {
             is_ending = is_ending || pin!(&mut ending).poll(context).is_ready();
             is_ending
@@ -172,7 +172,7 @@ impl JsonRpcConnection<'_> {
     }
 
     /// Completes when the connection must close or has been idle too long.
-    async fn ending(&self, used_at: &Cell<Time>) {
+    async fn should_close(&self, used_at: &Cell<Time>) {
         let silence = async {
             while let Some(left) = HEAD_TIMEOUT.checked_sub(self.http.event_loop.now().since(used_at.get())) {
                 sleep(left.max(Duration::from_millis(1))).await;

@@ -154,7 +154,7 @@ impl VirtualNodes {
     }
 
     /// Waits until a client asks the process to end.
-    pub async fn asked_to_stop(&self) {
+    pub async fn stop_requested(&self) {
         self.stop.cancelled().await;
     }
 

@@ -52,7 +52,7 @@ fn compare(source: &Ctl, destination: &Ctl) -> Res<usize> {
     Ok(keys(&a).len())
 }
 
-/// A watch that resumes where it was at the source must be told to list again.
+/// A watch that resumes where it was at the source must get a compaction error.
 fn old_watch_is_compacted(destination: &Ctl, result: &Value) -> Res<()> {
     let next = result["source_revision"].as_i64().unwrap_or(0) + 1;
     let watch =

@@ -100,9 +100,9 @@ pub(crate) fn one_store_and_limits() -> Res<()> {
 }
 
 /// A core that never learns the outcome of a request.
-struct Doubtful(VecDeque<Effect>);
+struct UnknownOutcomeCore(VecDeque<Effect>);
 
-impl Core for Doubtful {
+impl Core for UnknownOutcomeCore {
     fn handle_request(&mut self, _: Time, id: RequestId, _: Request) {
         let reply = Reply::Failed(Failure::Unknown { waited: Duration::from_secs(5) });
         self.0.push_back(Effect::Reply { id, reply });
@@ -113,8 +113,8 @@ impl Core for Doubtful {
     }
 }
 
-/// Serves Erlang clients from a [`Doubtful`] core until the result is dropped.
-async fn serve_doubtful() -> std::io::Result<(std::net::SocketAddr, event_loop::LoopThread)> {
+/// Serves Erlang clients from a [`UnknownOutcomeCore`] core until the result is dropped.
+async fn serve_unknown_outcomes() -> std::io::Result<(std::net::SocketAddr, event_loop::LoopThread)> {
     let flags =
         BTreeMap::from([("erlang-listen", "127.0.0.1".to_owned()), ("erlang-cookie", COOKIE.to_owned())]);
     let settings = config::Layers::resolve(&flags, &BTreeMap::new(), None)
@@ -133,7 +133,7 @@ async fn serve_doubtful() -> std::io::Result<(std::net::SocketAddr, event_loop::
         shutdown: CancellationToken::new(),
     });
     let running = event_loop::start(LoopSetup {
-        core: Box::new(Doubtful(VecDeque::new())),
+        core: Box::new(UnknownOutcomeCore(VecDeque::new())),
         clock: Clock::start(),
         peers: Peers::new(NodeRef { id: NodeId(1), addr }, PeerOptions::default()),
         calls,
@@ -150,7 +150,7 @@ async fn serve_doubtful() -> std::io::Result<(std::net::SocketAddr, event_loop::
 /// A client retries after `abort`, so a write that may have been applied must say `timeout` on every path.
 pub(crate) fn unknown_outcomes() -> Res<()> {
     let runtime = tokio::runtime::Runtime::new().map_err(|e| e.to_string())?;
-    let (addr, _running) = runtime.block_on(serve_doubtful()).map_err(|e| e.to_string())?;
+    let (addr, _running) = runtime.block_on(serve_unknown_outcomes()).map_err(|e| e.to_string())?;
     let stream = &mut connect(addr, COOKIE)?;
     let timeout = term(|t| t.tagged("fail").atom("timeout"));
     let add = term(|t| t.tuple(3).atom("add_on_nr").string("k").integer(1));

@@ -38,7 +38,7 @@ fn decode(bytes: &[u8]) {
 }
 
 /// The input, which is not empty, with one part repeated.
-fn stretched(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
+fn with_repetition(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
     let (before, rest) = bytes.split_at(numbers.below(bytes.len()));
     let (part, after) = rest.split_at(1 + numbers.below(rest.len()));
     [before, &part.repeat(STRETCHED_BYTES.div_ceil(part.len())), after].concat()
@@ -94,6 +94,6 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         decode(&changed);
     }
     if !bytes.is_empty() && numbers.below(STRETCHED_ONE_IN) == 0 {
-        decode(&stretched(bytes, &mut numbers));
+        decode(&with_repetition(bytes, &mut numbers));
     }
 });

@@ -144,7 +144,7 @@ impl Op {
     }
 
     /// Whether it neither took effect nor observed anything.
-    pub fn is_void(&self) -> bool {
+    pub fn has_no_effect(&self) -> bool {
         matches!(self.outcome, ClientOutcome::Failed(_))
             || (self.outcome == ClientOutcome::Unknown && self.action == ClientAction::Get)
     }

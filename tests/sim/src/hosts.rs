@@ -129,9 +129,9 @@ impl<M: Machine> Hosts<M> {
     }
 
     /// Runs until the condition holds, and returns the elapsed time.
-    pub fn until(&mut self, what: &str, is_so: impl Fn(&Hosts<M>) -> bool) -> Duration {
+    pub fn until(&mut self, what: &str, condition: impl Fn(&Hosts<M>) -> bool) -> Duration {
         let began = self.cluster.now();
-        while !is_so(self) {
+        while !condition(self) {
             self.advance_ms(5);
             assert!(
                 self.cluster.now().since(began) < LIMIT,
@@ -156,7 +156,7 @@ impl<M: Machine> Hosts<M> {
     }
 
     /// Submits a request to a host.
-    pub fn ask(&mut self, host: u16, request: Request) -> RequestId {
+    pub fn submit(&mut self, host: u16, request: Request) -> RequestId {
         let id = self.cluster.request(self.at(host), request).expect("no invariant is violated");
         self.collect();
         id
@@ -182,7 +182,7 @@ impl<M: Machine> Hosts<M> {
 
     /// Submits one write, without waiting or retrying.
     pub fn put(&mut self, host: u16, key: &str) -> RequestId {
-        self.ask(host, put(key))
+        self.submit(host, put(key))
     }
 
     /// Writes a key, retrying until the write is acknowledged.
@@ -201,7 +201,7 @@ impl<M: Machine> Hosts<M> {
     /// Whether a key exists, retrying until a read succeeds.
     pub fn has(&mut self, host: u16, key: &str) -> bool {
         for _ in 0..100 {
-            let id = self.ask(host, get(key));
+            let id = self.submit(host, get(key));
             match self.reply(id) {
                 Some(Reply::Value { value, .. }) => return value.is_some(),
                 Some(Reply::Failed(
@@ -220,7 +220,7 @@ impl<M: Machine> Hosts<M> {
         let began = self.cluster.now();
         let mut open: BTreeMap<RequestId, &String> = BTreeMap::new();
         for key in keys {
-            open.insert(self.ask(host, get(key)), key);
+            open.insert(self.submit(host, get(key)), key);
         }
         while !open.is_empty() {
             self.advance_ms(5);
@@ -231,7 +231,7 @@ impl<M: Machine> Hosts<M> {
                     }
                     Some(Some(Reply::Value { value, .. })) => assert!(value.is_some(), "{key} is lost"),
                     Some(_) => {
-                        open.insert(self.ask(host, get(key)), key);
+                        open.insert(self.submit(host, get(key)), key);
                     }
                 }
             }

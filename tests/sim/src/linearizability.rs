@@ -83,7 +83,7 @@ fn prune(ops: &[Op]) -> Vec<Op> {
         }
         (_, ClientAction::Get | ClientAction::Change(_)) => false,
     };
-    let mut out: Vec<Op> = ops.iter().filter(|o| !o.is_void() && !is_idle(o)).cloned().collect();
+    let mut out: Vec<Op> = ops.iter().filter(|o| !o.has_no_effect() && !is_idle(o)).cloned().collect();
     out.sort_by_key(|o| o.invoked);
     out
 }

@@ -107,12 +107,12 @@ impl MutantNode {
                 if self.rule == Rule::ReadsConfirmed {
                     *number = 0;
                 }
-                if self.rule == Rule::QuestionsOnce {
+                if self.rule == Rule::CheckRepliesFresh {
                     *check_id = self.check_id;
                 }
             }
             Message::SnapshotChunk { partition, transfer, chunk: part, .. } => match self.rule {
-                Rule::SnapshotWhole => {
+                Rule::SnapshotComplete => {
                     part.records.pop();
                 }
                 Rule::SnapshotChanges => {
@@ -125,7 +125,7 @@ impl MutantNode {
                 Rule::AttemptOnce => {
                     self.replays.push_back((self.now + REPLAY_DELAY, from, message.clone()));
                 }
-                Rule::AnswerDecided => {
+                Rule::AckAfterDecision => {
                     let is_plain = matches!(op, PartitionOp::Execute(_, Action::Change { change, .. })
                         if matches!(change, Change::Put { condition: Condition::Always, .. }));
                     let (operation, attempt) = (*operation, *attempt);
@@ -141,7 +141,7 @@ impl MutantNode {
                 _ => {}
             },
             Message::AttemptReply { operation, attempt, result: AttemptResult::Rejected(d) }
-                if self.rule == Rule::RefusalOfOne =>
+                if self.rule == Rule::RejectionPerAttempt =>
             {
                 for earlier in 1..*attempt {
                     let outcome = AttemptResult::Rejected(d.clone());
@@ -163,11 +163,11 @@ impl MutantNode {
         message: &mut paxos::PaxosMessage<store::Command>,
     ) {
         let own = self.partition(id).map(|p| p.log.members().index);
-        if self.rule == Rule::MembershipNamed {
+        if self.rule == Rule::MembershipChecked {
             message.membership = own.unwrap_or(message.membership);
         }
         let membership = message.membership;
-        let is_ahead = self.rule == Rule::CompleteVotes && own.is_none_or(|o| o < membership);
+        let is_ahead = self.rule == Rule::LearnersCaughtUp && own.is_none_or(|o| o < membership);
         match &mut message.body {
             PaxosBody::Promise { entries, .. } if self.rule == Rule::HighestBallot => {
                 entries.iter_mut().for_each(|e| e.0 = Ballot::default());
@@ -201,7 +201,7 @@ impl MutantNode {
                 if self.rule == Rule::ReadsConfirmed {
                     *number = 0;
                 }
-                if self.rule == Rule::QuestionsOnce {
+                if self.rule == Rule::CheckRepliesFresh {
                     *check_id = self.check_id;
                 }
             }
@@ -217,7 +217,7 @@ impl MutantNode {
         after: Index,
         entries: &[Arc<paxos::Entry<store::Command>>],
     ) {
-        if self.rule != Rule::FormerKeeps {
+        if self.rule != Rule::RemovedMemberRetains {
             return;
         }
         for (index, entry) in (after + 1..).zip(entries) {
@@ -256,7 +256,9 @@ impl MutantNode {
                 self.injected_inbound.push_back((to, Message::FreshnessCheckReply { check_id, votes_ends }));
                 return None;
             }
-            Message::LeadershipCheckReply { promise_count: number, .. } if self.rule == Rule::NumbersGrow => {
+            Message::LeadershipCheckReply { promise_count: number, .. }
+                if self.rule == Rule::PromiseCountsGrow =>
+            {
                 *number = 0
             }
             Message::IdentityProbe { nonce }
@@ -267,7 +269,7 @@ impl MutantNode {
                 return None;
             }
             Message::AttemptReply { result: outcome, .. } => match (self.rule, &outcome) {
-                (Rule::UnknownStays, AttemptResult::LeadershipLost) => {
+                (Rule::UnknownOutcomeKept, AttemptResult::LeadershipLost) => {
                     *outcome = AttemptResult::Rejected(Rejection::NotLeader(None));
                 }
                 (Rule::AbortWritten, AttemptResult::TxnStatus(TxnStatus::Pending)) => {
@@ -277,7 +279,7 @@ impl MutantNode {
             },
             Message::Attempt { partition, attempt, op, .. } => self.mutate_op(*partition, *attempt, op),
             Message::ForceRecovery { lost_membership: lost, start_index: begin, .. }
-                if self.rule == Rule::LineageAbove =>
+                if self.rule == Rule::RecoveryEpochGrows =>
             {
                 *begin = *lost + 1
             }
@@ -299,14 +301,14 @@ impl MutantNode {
                     self.vote(to, id, message.membership, p);
                 }
             }
-            PaxosBody::Promise { chosen, after, entries, .. } if self.rule == Rule::PromiseTells => {
+            PaxosBody::Promise { chosen, after, entries, .. } if self.rule == Rule::PromiseHasEntries => {
                 entries.clear();
                 *chosen = *after;
             }
             PaxosBody::Accepted { up_to, has_gap: is_missing, promise_count: number, .. } => {
                 match (self.rule, proposed) {
                     (Rule::NoGaps, Some(p)) if *is_missing => (*up_to, *is_missing) = (p.end, false),
-                    (Rule::NumbersGrow, _) => *number = 0,
+                    (Rule::PromiseCountsGrow, _) => *number = 0,
                     _ => {}
                 }
             }
@@ -318,7 +320,7 @@ impl MutantNode {
     fn mutate_op(&self, partition: PartitionId, attempt: u32, op: &mut PartitionOp) {
         match op {
             PartitionOp::Execute(seq, action) => match (self.rule, action) {
-                (Rule::NumberStays, _) => seq.seq += u64::from(attempt - 1) << 32,
+                (Rule::SequenceNumberKept, _) => seq.seq += u64::from(attempt - 1) << 32,
                 (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
                     keys.iter_mut().for_each(|k| k.1 = ObservedState::Any);
                 }
@@ -327,7 +329,7 @@ impl MutantNode {
                 }
                 _ => {}
             },
-            PartitionOp::FinishTxn(tx, commits) if self.rule == Rule::EndAsDecided => {
+            PartitionOp::FinishTxn(tx, commits) if self.rule == Rule::CommitApplied => {
                 *commits &= tx.partition == partition
             }
             _ => {}

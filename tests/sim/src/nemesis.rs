@@ -118,7 +118,7 @@ impl Nemesis {
             tally: BTreeMap::new(),
             swarm: settings.swarm.clone(),
             last_fault: None,
-            recovery: settings.stretched(RECOVERY),
+            recovery: settings.scaled(RECOVERY),
         }
     }
 
@@ -128,14 +128,14 @@ impl Nemesis {
     }
 
     /// Whether an operation in this interval overlaps an outage window, and so may have failed.
-    pub fn is_excused(&self, from: Time, to: Time) -> bool {
+    pub fn overlaps_outage(&self, from: Time, to: Time) -> bool {
         self.outages
             .iter()
             .any(|(begin, end, _)| *begin <= to && end.is_none_or(|e| e + self.recovery >= from))
     }
 
     /// Records an outage that the operator causes.
-    pub fn excuse(&mut self, from: Time, to: Time) {
+    pub fn record_outage(&mut self, from: Time, to: Time) {
         self.last_fault = Some(from);
         match self.outages.last_mut() {
             Some((_, Some(end), 0)) if *end >= from => *end = to,
@@ -213,7 +213,7 @@ impl Nemesis {
                     return Ok(());
                 }
                 let is_alone = host == 1 && self.is_lossless && self.draw.chance(600);
-                if is_alone && (self.disturbances() > 0 || cluster.now() < self.clocks_frozen_until) {
+                if is_alone && (self.active_faults() > 0 || cluster.now() < self.clocks_frozen_until) {
                     self.active.insert(fault, ActiveFault::Down(host));
                     cluster.schedule(Duration::from_secs(1), SimTimer::FaultEnds(fault));
                     return Ok(());
@@ -319,14 +319,14 @@ impl Nemesis {
     /// A random fault duration in this range, scaled for a swarm run.
     fn fault_duration(&mut self, low_millis: u64, high_millis: u64) -> Duration {
         let unscaled = self.draw.millis(low_millis, high_millis);
-        unscaled * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000
+        unscaled * self.swarm.as_ref().map_or(1000, |s| s.timeout_scale_per_mille) / 1000
     }
 
     fn is_at_fault_limit(&self) -> bool {
-        self.disturbances() >= self.swarm.as_ref().map_or(DISTURBANCES_MAX, |s| s.at_once_max)
+        self.active_faults() >= self.swarm.as_ref().map_or(DISTURBANCES_MAX, |s| s.at_once_max)
     }
 
-    fn disturbances(&self) -> usize {
+    fn active_faults(&self) -> usize {
         self.active.values().filter(|u| !matches!(u, ActiveFault::Down(_))).count()
     }
 

@@ -129,7 +129,7 @@ impl Operator {
     }
 
     /// Whether a fault is in effect, so that operations may fail.
-    pub fn is_disturbing(&self) -> bool {
+    pub fn has_active_fault(&self) -> bool {
         self.is_repairing || self.slots.values().any(|s| s.state != State::Up || s.disk_fault_until.is_some())
     }
 
@@ -176,7 +176,7 @@ impl Operator {
     /// Does what is due: restarts nodes, ends disk faults, removes lost nodes and continues an upgrade.
     pub fn tick<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
-            self.tend(cluster, id)?;
+            self.maintain(cluster, id)?;
         }
         self.publish_addresses(cluster)?;
         let now = cluster.now();
@@ -192,17 +192,17 @@ impl Operator {
                 removal.requests.push(cluster.request(at.id, Request::Remove { node: removal.node })?);
             }
         }
-        if self.is_repairing && self.is_calm(cluster) {
+        if self.is_repairing && self.is_healthy(cluster) {
             self.is_repairing = false;
         }
         let is_bootstrap = now < BOOTSTRAP_FAULTS_UNTIL && !self.is_healing;
         if self.settings.has_faults_at_start && is_bootstrap && self.draw.chance(100) {
-            self.disturb_bootstrap(cluster);
+            self.crash_during_bootstrap(cluster);
         }
         self.continue_upgrade(cluster)
     }
 
-    fn tend<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId) -> Result<(), Violation> {
+    fn maintain<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId) -> Result<(), Violation> {
         let Some(slot) = self.slots.get_mut(&id) else { return Ok(()) };
         let now = cluster.now();
         if slot.disk_fault_until.take_if(|until| *until <= now).is_some() {
@@ -283,9 +283,9 @@ impl Operator {
         match self.draw.below(10) {
             _ if self.is_healing => Duration::ZERO,
             0..=2 => self.draw.millis(1, 50),
-            3..=6 => self.settings.stretched(self.draw.millis(200, 2000)),
-            7..=8 => self.settings.stretched(self.draw.millis(2000, 8000)),
-            _ => replace_after + self.settings.stretched(self.draw.millis(1000, 5000)),
+            3..=6 => self.settings.scaled(self.draw.millis(200, 2000)),
+            7..=8 => self.settings.scaled(self.draw.millis(2000, 8000)),
+            _ => replace_after + self.settings.scaled(self.draw.millis(1000, 5000)),
         }
     }
 
@@ -362,7 +362,7 @@ impl Operator {
     }
 
     /// Whether all nodes serve, and every partition has all its members, undamaged, and a leader.
-    fn is_calm<M: Machine>(&self, cluster: &Cluster<M>) -> bool {
+    fn is_healthy<M: Machine>(&self, cluster: &Cluster<M>) -> bool {
         let ring = cluster.ring();
         let is_up = |s: &Slot| {
             let process = cluster.process_at(address(s.host));

@@ -167,8 +167,8 @@ impl<M: Machine> Run<M> {
             Scenario::Load | Scenario::Hot | Scenario::Transactions | Scenario::Collections => {
                 self.form(self.settings.nodes)?;
                 self.start_load();
-                let limit = self.settings.stretched(LOAD_TIME)
-                    * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
+                let limit =
+                    self.settings.scaled(LOAD_TIME) * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
                 if !self.is_in_time(limit, Run::is_load_over)? {
                     // Faults can make each reply take half a minute. Let the pending requests finish without them.
                     self.is_loading = false;
@@ -183,7 +183,7 @@ impl<M: Machine> Run<M> {
         self.is_loading = false;
         self.nemesis.heal(&mut self.cluster)?;
         self.operate(Operator::heal)?;
-        let heal_time = self.settings.stretched(HEAL_TIME);
+        let heal_time = self.settings.scaled(HEAL_TIME);
         self.until(heal_time, "the ring did not heal", |r| {
             r.is_answered() && r.why_not_converged().is_none()
         })?;
@@ -195,7 +195,7 @@ impl<M: Machine> Run<M> {
         self.check_collections()?;
         self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
         self.check_zones()?;
-        self.check_durable_residue()?;
+        self.check_durable_leaks()?;
         self.cluster.check_all_records()?;
         self.check_serializability()?;
         self.undecided = order::check(&self.history)?;
@@ -208,7 +208,7 @@ impl<M: Machine> Run<M> {
             self.cluster.network().set_conditions(self.settings.network);
         }
         if self.operator.is_some() {
-            return self.until(self.settings.stretched(FORM_TIME) * 2, "the ring did not form", |r| {
+            return self.until(self.settings.scaled(FORM_TIME) * 2, "the ring did not form", |r| {
                 r.why_not_converged().is_none()
             });
         }
@@ -222,7 +222,7 @@ impl<M: Machine> Run<M> {
             })?;
             self.cluster.start(host, &[1], false)?;
         }
-        self.until(self.settings.stretched(FORM_TIME), "the ring did not form", |r| {
+        self.until(self.settings.scaled(FORM_TIME), "the ring did not form", |r| {
             r.why_not_converged().is_none()
         })
     }
@@ -367,8 +367,8 @@ impl<M: Machine> Run<M> {
     ) -> Result<Option<T>, Violation> {
         let Some(operator) = &mut self.operator else { return Ok(None) };
         let result = action(operator, &mut self.cluster)?;
-        if operator.is_disturbing() {
-            self.nemesis.excuse(self.cluster.now(), self.cluster.now() + POLL_INTERVAL);
+        if operator.has_active_fault() {
+            self.nemesis.record_outage(self.cluster.now(), self.cluster.now() + POLL_INTERVAL);
         }
         Ok(Some(result))
     }
@@ -395,7 +395,7 @@ impl<M: Machine> Run<M> {
             ops,
             transactions: self.clients.outcome_counts,
             stale_reads: self.cluster.stale_checker().counts,
-            undisturbed: self.undisturbed(),
+            undisturbed: self.fault_free_operations(),
             faults,
             network: self.cluster.network().tally(),
             coverage: self.cluster.coverage().clone(),

@@ -216,8 +216,8 @@ impl Settings {
     }
 
     /// Scales a time limit to the timeouts of a swarm run.
-    pub fn stretched(&self, time: Duration) -> Duration {
-        time * self.swarm.as_ref().map_or(1000, |s| s.stretch_per_mille) / 1000
+    pub fn scaled(&self, time: Duration) -> Duration {
+        time * self.swarm.as_ref().map_or(1000, |s| s.timeout_scale_per_mille) / 1000
     }
 
     /// How many replicas may be lost at once.

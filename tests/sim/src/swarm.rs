@@ -59,7 +59,7 @@ pub struct Swarm {
     /// The maximum number of concurrent faults, not counting crashes.
     pub at_once_max: usize,
     /// The scale factor for fault durations and recovery times.
-    pub stretch_per_mille: u32,
+    pub timeout_scale_per_mille: u32,
 }
 
 fn kinds(d: &mut SimRng) -> Vec<Kind> {
@@ -111,7 +111,7 @@ pub fn apply(s: &mut Settings) {
         s.think_time = think;
     }
     s.fault_interval = d.millis(200, 3000) * stretch / 1000;
-    s.swarm = Some(Swarm { faults, at_once_max: d.index(4) + 1, stretch_per_mille: stretch.max(1000) });
+    s.swarm = Some(Swarm { faults, at_once_max: d.index(4) + 1, timeout_scale_per_mille: stretch.max(1000) });
 }
 
 fn draw_network(d: &mut SimRng, has: &impl Fn(Kind) -> bool) -> NetworkConditions {

@@ -197,7 +197,7 @@ impl Destination {
         Err(diverged("the destination has another writer", cause))
     }
 
-    /// Makes a last revision and compacts all before it, so that a watch that resumes from the source is told to list again.
+    /// Makes a last revision and compacts all before it, so that a watch that resumes from the source gets a compaction error.
     /// That includes a watch from the revision after `source_revision`, so it takes two revisions. Returns the last.
     pub(super) async fn seal(&mut self, source_revision: i64) -> Result<i64, Diagnostic> {
         let marker = KeyValue {

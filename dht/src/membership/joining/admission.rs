@@ -26,7 +26,7 @@ impl Joining {
         } else if ctx.ring.is_some() && ctx.peers.feature_level == 0 && from.id.is_durable() {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
         } else if ctx.peers.feature_level > 0 && ctx.peers.old.contains(&from.id) {
-            if ctx.phase == Phase::Member && self.last_old_applicant.replace(from.id) != Some(from.id) {
+            if ctx.phase == Phase::Member && self.last_old_joiner.replace(from.id) != Some(from.id) {
                 ctx.announce(Event::OldNodeRefused(from));
             }
             // Its protocol has no better reason. This one keeps it from bootstrapping a second ring.
@@ -37,7 +37,7 @@ impl Joining {
         let admits = ctx.phase == Phase::Member || admits_while_leaving;
         let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
         if !admits || has_asked || ctx.ring.is_none() {
-            self.remember_applicant(ctx, info, has_ring);
+            self.remember_pending_join(ctx, info, has_ring);
             let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data()
                 || from.id.is_durable() && ctx.members.has_data();
             let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
@@ -58,7 +58,7 @@ impl Joining {
                 end
             }
             None if may_abandon_ring(ctx, replicas) => {
-                self.bootstrap.add_applicant(ctx, info, has_ring);
+                self.bootstrap.add_pending_join(ctx, info, has_ring);
                 return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
             }
             None => {
@@ -75,12 +75,12 @@ impl Joining {
     }
 
     /// Remembers a node to admit or probe as soon as this node is a member of a ring.
-    fn remember_applicant(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
+    fn remember_pending_join(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
         if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
             return;
         }
         let id = info.node.id;
-        let is_new = self.bootstrap.add_applicant(ctx, info, has_ring);
+        let is_new = self.bootstrap.add_pending_join(ctx, info, has_ring);
         // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
         // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
         // merge.

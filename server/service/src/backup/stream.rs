@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. The stream ends with the file's last byte, or with an error.
 //! 2. At most two pages of entries wait for a slow client.
-//! 3. However the stream ends, the core is told to drop the backup's state.
+//! 3. However the stream ends, the core drops the backup's state.
 
 use super::{backup_error, backup_result, mismatch};
 use crate::Api;

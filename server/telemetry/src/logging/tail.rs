@@ -72,14 +72,14 @@ impl EventText {
     pub(super) fn of(event: &Event<'_>) -> String {
         let mut text = EventText::default();
         event.record(&mut text);
-        text.whole()
+        text.into_text()
     }
 
-    fn whole(self) -> String {
-        let mut whole = self.message;
+    fn into_text(self) -> String {
+        let mut text = self.message;
         // Writing to it never fails.
-        let _ = whole.write_str(&self.fields.0);
-        whole.0
+        let _ = text.write_str(&self.fields.0);
+        text.0
     }
 }
 

@@ -29,7 +29,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Makes a process die in this way.
-    pub fn inflict(&mut self, node: NodeId, outage: Outage) {
+    pub fn inject_outage(&mut self, node: NodeId, outage: Outage) {
         let kind = self.processes.get(&node).map(|p| p.kind);
         self.crash(node);
         match (outage, kind) {
@@ -64,7 +64,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Like [`Cluster::crash_after`], for any outage and whatever becomes of the quorums.
-    pub fn inflict_after(&mut self, node: NodeId, effects: u64, outage: Outage) {
+    pub fn inject_outage_after(&mut self, node: NodeId, effects: u64, outage: Outage) {
         self.pending_crash = Some(PendingCrash { node, effects_left: effects, keeps_quorum: false, outage });
     }
 
@@ -97,7 +97,7 @@ impl<M: Machine> Cluster<M> {
         if node.is_durable() {
             self.coverage.count("death while sending");
         }
-        self.inflict(node, outage);
+        self.inject_outage(node, outage);
         true
     }
 

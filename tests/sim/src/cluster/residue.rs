@@ -33,7 +33,7 @@ impl<M: Machine> Cluster<M> {
 
     /// Describes something that a healed durable ring should not have: a session of an ended process, a replica
     /// on a node without a disk, or a WAL that is too long for its data.
-    pub fn durable_residue(&self) -> Option<String> {
+    pub fn durable_leak(&self) -> Option<String> {
         let durable = self.processes.values().filter(|p| p.me.id.is_durable()).count();
         let has_enough = durable >= usize::from(self.settings.config.replication_factor);
         for p in self.processes.values() {

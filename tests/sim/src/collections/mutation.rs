@@ -28,7 +28,7 @@ impl CollectionMutator {
     /// Alters an outbound message so that it violates `rule`.
     pub(crate) fn mutate_outbound(&mut self, rule: Rule, to: NodeRef, message: &mut Message) {
         if let Message::Attempt { op: PartitionOp::Execute(_, Action::Edit { edit, .. }), .. } = message
-            && let (Rule::LeasesLast, Edit::Grant { ttl_s, .. }) = (rule, edit)
+            && let (Rule::LeaseTtlKept, Edit::Grant { ttl_s, .. }) = (rule, edit)
         {
             *ttl_s = 1;
         } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(queried), .. } =
@@ -39,7 +39,7 @@ impl CollectionMutator {
                 misorder(rule, revisions);
             } else if let QueryData::Page(page) = &mut result.data
                 && let Some(name) = self.pending_ranges.remove(&(to.id, *operation))
-                && rule == Rule::RangesOneMoment
+                && rule == Rule::RangesAtomic
             {
                 self.mix(name, page);
             }
@@ -60,7 +60,7 @@ impl CollectionMutator {
 fn misorder(rule: Rule, revisions: &mut Vec<RevisionEvents>) {
     if rule == Rule::EventsOnce {
         revisions.extend(revisions.last().cloned());
-    } else if revisions.len() > 1 && rule == Rule::EventsAll {
+    } else if revisions.len() > 1 && rule == Rule::EventsComplete {
         revisions.remove(0);
     } else if rule == Rule::EventsOrdered {
         revisions.reverse();

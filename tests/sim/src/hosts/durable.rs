@@ -191,7 +191,7 @@ impl<M: Machine> Hosts<M> {
 
     /// Submits a request and waits for its reply.
     pub fn call(&mut self, host: u16, request: Request) -> Reply {
-        let id = self.ask(host, request);
+        let id = self.submit(host, request);
         self.reply(id).unwrap_or_else(|| panic!("host {host} died before it replied"))
     }
 }

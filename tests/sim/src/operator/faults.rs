@@ -21,7 +21,7 @@ impl Operator {
         let running = self.running(cluster);
         let (Some(fault), Some((id, node))) = (fault, self.draw.pick(&running)) else { return Ok(false) };
         // Faults may overlap, but clients must also see the ring work.
-        if self.is_disturbing() && self.draw.chance(600) {
+        if self.has_active_fault() && self.draw.chance(600) {
             return Ok(false);
         }
         if self.plan.has(DurableFault::OldCopy) && self.draw.chance(400) {
@@ -50,7 +50,7 @@ impl Operator {
                 self.count("failed sync");
                 cluster.volume(id).disk().fail_sync_after(self.draw.below(10));
             }
-            DurableFault::Stall | DurableFault::Full => self.hamper_disk(cluster, id, fault),
+            DurableFault::Stall | DurableFault::Full => self.inject_disk_fault(cluster, id, fault),
             DurableFault::Join | DurableFault::Gateway | DurableFault::Leave if self.is_upgrading() => {}
             DurableFault::Join => self.join(cluster, None),
             DurableFault::Gateway => self.add_or_kill_gateway(cluster),
@@ -64,7 +64,7 @@ impl Operator {
     }
 
     /// Kills a durable node, or all, before the ring has formed.
-    pub(super) fn disturb_bootstrap<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
+    pub(super) fn crash_during_bootstrap<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
         if let Some((_, node)) = self.draw.pick(&self.running(cluster)) {
             self.count("restart during bootstrap");
             self.die_while_sending(cluster, node);
@@ -94,7 +94,7 @@ impl Operator {
         for (id, node) in nodes {
             self.count(if is_kill { "kill" } else { "power cut" });
             let outage = if is_kill { Outage::Kill } else { Outage::PowerCut(self.loss()) };
-            cluster.inflict(node, outage);
+            cluster.inject_outage(node, outage);
             self.on_exit(cluster, id);
         }
     }
@@ -107,7 +107,7 @@ impl Operator {
             _ => ("power cut of the whole ring while sending", Outage::RingPowerCut(loss)),
         };
         self.count(what);
-        cluster.inflict_after(node, self.draw.below(40), outage);
+        cluster.inject_outage_after(node, self.draw.below(40), outage);
     }
 
     fn stop<M: Machine>(
@@ -126,8 +126,8 @@ impl Operator {
         Ok(())
     }
 
-    fn hamper_disk<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId, fault: DurableFault) {
-        let until = cluster.now() + self.settings.stretched(self.draw.millis(100, 8000));
+    fn inject_disk_fault<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId, fault: DurableFault) {
+        let until = cluster.now() + self.settings.scaled(self.draw.millis(100, 8000));
         self.slots.entry(id).and_modify(|s| s.disk_fault_until = Some(until));
         if fault == DurableFault::Stall {
             self.count("stalled disk");
@@ -186,7 +186,7 @@ impl Operator {
         node: NodeId,
         fault: DurableFault,
     ) {
-        if self.is_repairing || self.is_upgrading() || !self.is_calm(cluster) {
+        if self.is_repairing || self.is_upgrading() || !self.is_healthy(cluster) {
             return;
         }
         // Both members of a ring of two have every acknowledged write, so one can be removed.

@@ -108,9 +108,8 @@ impl Settings {
             sync_latency: Duration::from_micros(d.pick(&[100, 1000, 4000, 15_000]).unwrap_or(1000)),
         };
         self.config.wal_slack_bytes = d.pick(&[4 << 10, 16 << 10, 64 << 10]).unwrap_or(16 << 10);
-        self.config.replace_after =
-            self.stretched(Duration::from_secs(d.pick(&[2, 5, 5, 20, 60]).unwrap_or(5)));
-        self.config.disk_stall_after = self.stretched(self.config.disk_stall_after);
+        self.config.replace_after = self.scaled(Duration::from_secs(d.pick(&[2, 5, 5, 20, 60]).unwrap_or(5)));
+        self.config.disk_stall_after = self.scaled(self.config.disk_stall_after);
         self.records_check_interval = 16;
         if let Some(swarm) = &mut self.swarm {
             // The operator has its own versions of these.

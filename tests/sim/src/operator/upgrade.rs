@@ -38,7 +38,8 @@ impl Operator {
 
     pub(super) fn continue_upgrade<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let now = cluster.now();
-        if !self.upgrade.as_ref().is_some_and(|u| u.has_begun && u.next_step <= now) || !self.is_calm(cluster)
+        if !self.upgrade.as_ref().is_some_and(|u| u.has_begun && u.next_step <= now)
+            || !self.is_healthy(cluster)
         {
             return Ok(());
         }
@@ -48,7 +49,7 @@ impl Operator {
         let Some(upgrade) = &mut self.upgrade else { return Ok(()) };
         upgrade.next_step = now + self.draw.millis(0, 1000);
         if let Some(id) = upgrade.superseded.take() {
-            return self.ask_to_leave(cluster, id, None);
+            return self.request_leave(cluster, id, None);
         }
         let may_roll_back = !upgrade.is_finishing && upgrade.rollbacks < ROLLBACKS_MAX;
         if let Some(id) = new.filter(|_| may_roll_back && self.draw.chance(150)) {
@@ -85,14 +86,14 @@ impl Operator {
         kind: Option<ProcessKind>,
     ) -> Result<(), Violation> {
         if self.slots.len() > 1 && self.draw.chance(600) {
-            return self.ask_to_leave(cluster, id, kind.or(Some(ProcessKind::Durable(id))));
+            return self.request_leave(cluster, id, kind.or(Some(ProcessKind::Durable(id))));
         }
         self.add_slot(kind, cluster.now());
         self.upgrade.iter_mut().for_each(|u| u.superseded = Some(id));
         Ok(())
     }
 
-    fn ask_to_leave<M: Machine>(
+    fn request_leave<M: Machine>(
         &mut self,
         cluster: &mut Cluster<M>,
         id: VolumeId,

@@ -73,7 +73,7 @@ impl<M: Machine> Run<M> {
     pub(super) fn check_zones(&mut self) -> Result<(), Violation> {
         let is_spread = |r: &mut Run<M>| r.cluster.crowded_partition().is_none();
         if self.settings.layout.zones.is_empty()
-            || self.is_in_time(self.settings.stretched(HEAL_TIME), is_spread)?
+            || self.is_in_time(self.settings.scaled(HEAL_TIME), is_spread)?
         {
             return Ok(());
         }
@@ -81,13 +81,13 @@ impl<M: Machine> Run<M> {
     }
 
     /// After healing a durable ring, waits until nothing is left that restarts could have leaked.
-    pub(super) fn check_durable_residue(&mut self) -> Result<(), Violation> {
-        let limit = self.settings.stretched(HEAL_TIME);
-        if self.operator.is_none() || self.is_in_time(limit, |r| r.cluster.durable_residue().is_none())? {
+    pub(super) fn check_durable_leaks(&mut self) -> Result<(), Violation> {
+        let limit = self.settings.scaled(HEAL_TIME);
+        if self.operator.is_none() || self.is_in_time(limit, |r| r.cluster.durable_leak().is_none())? {
             return Ok(());
         }
         let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
-        violated("residue", format!("{}\n{nodes}", self.cluster.durable_residue().unwrap_or_default()))
+        violated("residue", format!("{}\n{nodes}", self.cluster.durable_leak().unwrap_or_default()))
     }
 
     pub(super) fn check_serializability(&self) -> Result<(), Violation> {
@@ -144,12 +144,12 @@ impl<M: Machine> Run<M> {
         )
     }
 
-    pub(super) fn undisturbed(&self) -> (u64, u64) {
+    pub(super) fn fault_free_operations(&self) -> (u64, u64) {
         let now = self.cluster.now();
         let (mut all, mut answered) = (0, 0);
         for (_, op) in self.history.iter() {
             if op.client < self.settings.clients
-                && !self.nemesis.is_excused(op.times.0, op.times.1.unwrap_or(now))
+                && !self.nemesis.overlaps_outage(op.times.0, op.times.1.unwrap_or(now))
             {
                 all += 1;
                 answered += u64::from(op.outcome.is_answered());
@@ -159,7 +159,7 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn check_availability(&self) -> Result<(), Violation> {
-        let (all, answered) = self.undisturbed();
+        let (all, answered) = self.fault_free_operations();
         let required_tenths =
             if self.settings.profile == Profile::Steady && !self.settings.is_harsh { 9 } else { 5 };
         if all >= 20 && answered * 10 < all * required_tenths {

@@ -77,12 +77,12 @@ impl Bank {
                 ..TxRequest::default()
             };
             let host = self.draw.pick(&hosts).expect("a host runs");
-            self.transfers.push(h.ask(host, Request::Transact(Box::new(request))));
+            self.transfers.push(h.submit(host, Request::Transact(Box::new(request))));
         }
         if let Some(reply) = self.counter_write.map_or(Some(None), |id| h.take(id)) {
             self.counter += i64::from(matches!(reply, Some(Reply::Changed { .. })));
             let next = self.counter + 1;
-            self.counter_write = Some(h.ask(1, set(&format!("counter {}", next % 2), next)));
+            self.counter_write = Some(h.submit(1, set(&format!("counter {}", next % 2), next)));
         }
         h.advance_ms(1);
     }
@@ -97,7 +97,7 @@ impl Bank {
             millis += 1;
             bank.run(h);
         };
-        let id = h.ask(1, Request::Backup(Box::new(BackupRequest::Begin)));
+        let id = h.submit(1, Request::Backup(Box::new(BackupRequest::Begin)));
         let begun = loop {
             match h.take(id) {
                 None => run(self, h),
@@ -199,7 +199,7 @@ fn writes_resume_and_pins_expire_when_the_coordinator_dies() {
     let mut h = empty_ring(1, 5, 3);
     populate(&mut h);
     h.mute(&[1, 2, 3, 4], &[5], "AttemptReply");
-    h.ask(5, Request::Backup(Box::new(BackupRequest::Begin)));
+    h.submit(5, Request::Backup(Box::new(BackupRequest::Begin)));
     h.advance_ms(10);
     h.cluster.pause(h.at(5));
     h.advance_ms(100);

@@ -90,7 +90,7 @@ fn a_power_cut_at_any_step_of_the_first_start_leaves_one_ring() {
     assert!(cuts_with_a_ring >= 10, "only {cuts_with_a_ring} cuts hit a stored ring");
 }
 
-fn relieve(h: &mut Hosts, host: u16) {
+fn resume_disk(h: &mut Hosts, host: u16) {
     h.cluster.stall_disk(host, false);
     h.cluster.slow_down(h.at(host), None).expect("nothing is violated");
     h.cluster.resume(h.at(host)).expect("nothing is violated");
@@ -103,7 +103,7 @@ fn overload(h: &mut Hosts, draw: &mut SimRng, rounds: u32) {
             if !h.is_running(host) {
                 continue;
             }
-            relieve(h, host);
+            resume_disk(h, host);
             let node = h.at(host);
             h.cluster.stall_disk(host, draw.chance(400));
             if draw.chance(200) {
@@ -137,7 +137,7 @@ fn nodes_that_join_under_overload_get_all_replicas() {
             overload(&mut h, &mut draw, rounds);
         }
         overload(&mut h, &mut draw, 20);
-        ALL.into_iter().for_each(|host| relieve(&mut h, host));
+        ALL.into_iter().for_each(|host| resume_disk(&mut h, host));
         h.heal();
         h.until(&format!("seed {seed} is fully replicated"), |h| h.is_fully_replicated(3));
         h.advance_ms(2000);

@@ -10,7 +10,7 @@ use sim::cluster::address;
 #[test]
 fn nodes_that_all_leave_at_once_keep_their_data() {
     let mut h = ring(hosts(), 3);
-    let requests = ALL.map(|host| h.ask(host, Request::Leave));
+    let requests = ALL.map(|host| h.submit(host, Request::Leave));
     for id in requests {
         assert_eq!(h.reply(id), Some(Reply::Left { is_clean: false }));
     }

@@ -75,7 +75,7 @@ fn a_power_cut_at_any_write_of_a_compaction_lowers_no_revision() {
         for round in 0..8 {
             let compact =
                 Request::Edit { collection: Key::new(b"jobs"), edit: Edit::Compact { revision: highest } };
-            let id = h.ask(host, if round % 2 == 0 { put_item("jobs", "key") } else { compact });
+            let id = h.submit(host, if round % 2 == 0 { put_item("jobs", "key") } else { compact });
             let Some(reply) = step_to_reply(h, id) else { break };
             highest = revision(reply);
         }

@@ -23,7 +23,7 @@ fn a_restarted_follower_does_not_confirm_the_leader_that_it_deposed() {
         h.mute(&[b], &[a], kind);
     }
     h.reconnect(cut);
-    let id = h.ask(a, get("new"));
+    let id = h.submit(a, get("new"));
     h.advance_ms(2000);
     assert_eq!(h.status(a).members_alive, 3, "the first leader hears the follower");
     assert!(h.leads(a), "the first leader does not know that it was deposed");
@@ -63,7 +63,7 @@ fn the_reply_to_a_watch_of_an_earlier_boot_answers_no_other_operation() {
         h.restart(&[b]);
         h.advance_ms(200);
         let query = Query::Changes { after, include_previous: false };
-        let id = h.ask(b, Request::Query { collection: Key::new(collection.as_bytes()), query });
+        let id = h.submit(b, Request::Query { collection: Key::new(collection.as_bytes()), query });
         h.advance_ms(100);
         id
     });

@@ -39,7 +39,7 @@ fn version(reply: Reply) -> u64 {
 fn a_restored_ring_has_every_entry_and_continues_above_the_first_version() {
     for (nodes, replicas) in [(1, 1), (3, 3), (5, 5)] {
         let mut h = empty_ring(2, nodes, replicas);
-        let old_watcher = h.ask(1, watch(1000));
+        let old_watcher = h.submit(1, watch(1000));
         // Keys come before their lease.
         restore(&mut h, 1, &BACKUP);
         assert!(is_compacted(h.reply(old_watcher)));
@@ -115,7 +115,7 @@ fn a_write_that_races_with_a_restore_is_either_refused_or_kept() {
     for delay_ms in 0..24 {
         let mut h = empty_ring(2, 3, 3);
         let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
-        let begin = h.ask(1, Request::Backup(Box::new(request)));
+        let begin = h.submit(1, Request::Backup(Box::new(request)));
         h.advance_ms(delay_ms);
         let write = h.put(2, "racing");
         let (begun, written) = (h.reply(begin), h.reply(write));
@@ -169,7 +169,7 @@ fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
     h.restart(&ALL);
     h.advance_ms(2000);
     assert!(is_compacted(Some(h.call(1, watch(4_999_000)))));
-    let current = h.ask(3, watch(5_000_001));
+    let current = h.submit(3, watch(5_000_001));
     assert!(revision(h.call(1, put_item("items", "new"))) > 5_000_001);
     assert!(matches!(h.reply(current), Some(Reply::Queried(result)) if result.is_ok()));
 }
@@ -178,7 +178,7 @@ fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
 fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
     let mut h = empty_ring(2, 3, 3);
     let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
-    let begin = h.ask(1, Request::Backup(Box::new(request)));
+    let begin = h.submit(1, Request::Backup(Box::new(request)));
     let closed = |h: &Hosts| h.node(3).partitions().filter(|p| p.records.is_restoring()).count();
     let is_inspected =
         |h: &mut Hosts| h.node(1).partitions().any(|p| p.records.sessions().iter().count() > 0);

@@ -25,7 +25,7 @@ pub(crate) fn put(key: &str, lease: i64) -> Edit {
 }
 
 pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> EditResult {
-    let id = h.ask(host, Request::Edit { collection: name(), edit });
+    let id = h.submit(host, Request::Edit { collection: name(), edit });
     match h.reply(id) {
         Some(Reply::Edited(edited)) => edited.expect("it fits"),
         other => panic!("unexpected reply to an edit: {other:?}"),
@@ -33,7 +33,7 @@ pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> EditResult {
 }
 
 fn run_query(h: &mut Hosts, host: u16, query: Query) -> (u64, QueryData) {
-    let id = h.ask(host, Request::Query { collection: name(), query });
+    let id = h.submit(host, Request::Query { collection: name(), query });
     match h.reply(id) {
         Some(Reply::Queried(result)) => result.map(|l| (l.revision, l.data)).expect("the query succeeds"),
         other => panic!("unexpected reply to a query: {other:?}"),
@@ -102,7 +102,7 @@ fn a_watch_delivers_each_change_once_across_failover() {
     let mut seen = Vec::new();
     for i in 0..20 {
         // Start the watch before there is a change to deliver.
-        let pending = h.ask(
+        let pending = h.submit(
             stays,
             Request::Query { collection: name(), query: Query::Changes { after, include_previous: false } },
         );
@@ -138,10 +138,10 @@ fn a_key_expires_within_a_second_after_its_ttl() {
     let mut h = Hosts::ring(3, 3);
     let (key, condition) = (Key::new(b"k"), store::Condition::Always);
     let change = store::Change::PutFor { value: Value::int(1), condition, ttl_ms: 2000 };
-    let id = h.ask(1, Request::Change { key: key.clone(), change });
+    let id = h.submit(1, Request::Change { key: key.clone(), change });
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
     let exists = |h: &mut Hosts| {
-        let id = h.ask(2, Request::Get { key: key.clone() });
+        let id = h.submit(2, Request::Get { key: key.clone() });
         matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }))
     };
     h.advance_ms(1900);
@@ -162,7 +162,7 @@ fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
     edit(&mut h, old, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
     edit(&mut h, old, put("a", 7));
     let cuts = [h.cut(&[old], &others), h.cut(&others, &[old])];
-    h.ask(old, Request::Edit { collection: name(), edit: put("a", 7) });
+    h.submit(old, Request::Edit { collection: name(), edit: put("a", 7) });
     for second in 0..15 {
         if second == 8 {
             cuts.into_iter().for_each(|cut| h.cluster.network().end(cut));

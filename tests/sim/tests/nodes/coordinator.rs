@@ -35,7 +35,7 @@ fn get(key: &str) -> Step {
     Step { key: Key::new(key.as_bytes()), change: None }
 }
 
-fn whole(steps: Vec<Step>) -> TxRequest {
+fn committing(steps: Vec<Step>) -> TxRequest {
     TxRequest { steps, commit: true, ..TxRequest::default() }
 }
 
@@ -46,7 +46,7 @@ impl Run {
         let hint_per_mille = if is_hinted { 1000 } else { 0 };
         let reliable = NetworkConditions::reliable(Duration::from_micros(300));
         run.hosts.cluster.network().set_conditions(NetworkConditions { hint_per_mille, ..reliable });
-        run.transact(1, whole(vec![put("a", 0), put("b", 0), put("c", 0)]));
+        run.transact(1, committing(vec![put("a", 0), put("b", 0), put("c", 0)]));
         run.hosts.until("no transaction is in flight", |h| h.cluster.unfinished().is_none());
         run
     }
@@ -55,7 +55,7 @@ impl Run {
     fn begin(&mut self, host: u16, request: TxRequest) -> RequestId {
         let runs = |h: &u16| self.hosts.cluster.processes().any(|p| p.me.addr == sim::cluster::address(*h));
         let host = (host..=5).chain(1..host).find(runs).expect("four nodes live");
-        self.hosts.ask(host, Request::Transact(Box::new(request)))
+        self.hosts.submit(host, Request::Transact(Box::new(request)))
     }
 
     /// Retries a transaction until it commits, and returns its results.
@@ -92,8 +92,8 @@ impl Run {
     fn execute(&mut self, shape: Shape) -> Option<bool> {
         let writes = vec![put("a", 1), put("b", 1)];
         let request = match shape {
-            Shape::Blind => whole(writes),
-            Shape::Validating => whole([vec![get("c")], writes].concat()),
+            Shape::Blind => committing(writes),
+            Shape::Validating => committing([vec![get("c")], writes].concat()),
             Shape::Logged => TxRequest { steps: vec![get("a"), get("b"), get("c")], ..TxRequest::default() },
         };
         let id = self.begin(5, request);
@@ -118,7 +118,7 @@ impl Run {
     }
 
     fn values(&mut self, host: u16) -> Vec<Option<Value>> {
-        let results = self.transact(host, whole(vec![get("a"), get("b"), get("c")]));
+        let results = self.transact(host, committing(vec![get("a"), get("b"), get("c")]));
         results
             .into_iter()
             .filter_map(|r| if let Reply::Value { value, .. } = r { Some(value) } else { None })
@@ -152,7 +152,7 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
         first == last || reported.is_none() && first == [int(0), int(0), int(0)],
         "{what}: {first:?}, then {last:?}"
     );
-    run.transact(3, whole(vec![put("a", 3), put("b", 3)]));
+    run.transact(3, committing(vec![put("a", 3), put("b", 3)]));
     was_killed
 }
 

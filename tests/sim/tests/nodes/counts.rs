@@ -12,7 +12,7 @@ use sim::hosts::{Hosts, PARTITIONS};
 use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
 pub(crate) fn status(h: &mut Hosts, host: u16) -> NodeStatus {
-    let id = h.ask(host, Request::Status);
+    let id = h.submit(host, Request::Status);
     let Some(Reply::Status(status)) = h.reply(id) else { panic!("no status") };
     *status
 }
@@ -37,10 +37,10 @@ fn status_members_and_dissolve_count_collection_keys_and_leases() {
         let s = status(&mut h, host);
         assert_eq!((s.keys, s.leases), (3, 1), "host {host}");
     }
-    let id = h.ask(1, Request::Members);
+    let id = h.submit(1, Request::Members);
     let Some(Reply::Members(members)) = h.reply(id) else { panic!("no members") };
     assert_eq!(members.iter().filter(|m| m.info.keys == 3).count(), 3);
-    let id = h.ask(1, Request::Dissolve { ring: None });
+    let id = h.submit(1, Request::Dissolve { ring: None });
     let Some(Reply::Dissolved(report)) = h.reply(id) else { panic!("no report") };
     assert_eq!(report.keys, 3);
 
@@ -61,7 +61,7 @@ fn salvage_counts_collection_keys() {
     h.crash(3);
     h.advance_ms(5000);
     for is_dry in [true, false] {
-        let id = h.ask(1, Request::ForceRecovery { is_dry_run: is_dry });
+        let id = h.submit(1, Request::ForceRecovery { is_dry_run: is_dry });
         let Some(Reply::Recovered(report)) = h.reply(id) else { panic!("no report") };
         assert_eq!(report.keys, 2);
     }
@@ -101,12 +101,12 @@ fn a_scan_reports_the_remaining_ttl_at_the_leader_and_the_full_ttl_elsewhere() {
     h.write(1, "plain");
     h.advance_ms(2000);
     let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 60_000 };
-    let id = h.ask(1, Request::Change { key: Key::new(b"session"), change });
+    let id = h.submit(1, Request::Change { key: Key::new(b"session"), change });
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
     h.advance_ms(20_000);
     let mut held: Vec<ScannedKey> = Vec::new();
     for host in 1..=3 {
-        let id = h.ask(host, Request::Scan { from: 0, to: Position::MAX, after: None });
+        let id = h.submit(host, Request::Scan { from: 0, to: Position::MAX, after: None });
         let Some(Reply::Scanned { keys: page, .. }) = h.reply(id) else { panic!("no scan") };
         held.extend(page);
     }

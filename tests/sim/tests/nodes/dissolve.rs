@@ -34,7 +34,7 @@ fn sizes(h: &Hosts) -> Vec<usize> {
 fn dissolve(h: &mut Hosts, host: u16, is_dry: bool) -> messages::api::DissolveReport {
     let node = h.at(host);
     let ring = h.cluster.processes().find(|p| p.me.id == node).and_then(|p| p.ring);
-    let id = h.ask(host, Request::Dissolve { ring: ring.filter(|_| !is_dry) });
+    let id = h.submit(host, Request::Dissolve { ring: ring.filter(|_| !is_dry) });
     match h.reply(id) {
         Some(Reply::Dissolved(report)) => *report,
         other => panic!("{other:?}"),
@@ -42,7 +42,7 @@ fn dissolve(h: &mut Hosts, host: u16, is_dry: bool) -> messages::api::DissolveRe
 }
 
 fn status(h: &mut Hosts, host: u16) -> messages::api::NodeStatus {
-    let id = h.ask(host, Request::Status);
+    let id = h.submit(host, Request::Status);
     match h.reply(id) {
         Some(Reply::Status(status)) => *status,
         other => panic!("{other:?}"),
@@ -87,8 +87,8 @@ fn dissolve_requires_a_reachable_other_ring() {
 #[test]
 fn dissolve_answers_pending_requests() {
     let mut h = two_rings(3);
-    let leave = h.ask(5, Request::Leave);
-    let change = h.ask(5, put("second"));
+    let leave = h.submit(5, Request::Leave);
+    let change = h.submit(5, put("second"));
     dissolve(&mut h, 4, false);
     h.until("one ring of five", |h| sizes(h) == [5]);
     assert_eq!(h.reply(leave), Some(Reply::Left { is_clean: false }));
@@ -107,7 +107,7 @@ fn two_salvages_at_once_leave_one_ring() {
         h.crash(4);
         h.crash(5);
         h.advance_ms(5000);
-        let requests = [1, 2].map(|host| h.ask(host, Request::ForceRecovery { is_dry_run: false }));
+        let requests = [1, 2].map(|host| h.submit(host, Request::ForceRecovery { is_dry_run: false }));
         for id in requests {
             let reply = h.reply(id);
             assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");

@@ -33,7 +33,7 @@ fn run(next: impl Fn(usize, Option<&TxResponse>) -> TxRequest) -> (usize, i64) {
     let mut conflicts = [0; CLIENTS];
     let host = |client: usize| 1 + u16::try_from(client % 3).expect("it is small");
     for client in 0..CLIENTS {
-        open.insert(h.ask(host(client), Request::Transact(Box::new(next(client, None)))), client);
+        open.insert(h.submit(host(client), Request::Transact(Box::new(next(client, None)))), client);
     }
     let end = h.cluster.now() + Duration::from_secs(5);
     while !open.is_empty() {
@@ -59,12 +59,13 @@ fn run(next: impl Fn(usize, Option<&TxResponse>) -> TxRequest) -> (usize, i64) {
             {
                 let request =
                     TxRequest { conflicts: conflicts[client], ..next(client + committed, before.as_deref()) };
-                open.insert(h.ask(host(client), Request::Transact(Box::new(request))), client);
+                open.insert(h.submit(host(client), Request::Transact(Box::new(request))), client);
             }
         }
     }
     let steps = (0..KEYS).map(|i| Step { key: key(i), change: None }).collect();
-    let id = h.ask(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
+    let id =
+        h.submit(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
     let Some(Reply::Transacted(t)) = h.reply(id) else { panic!("the sum cannot be read") };
     let value = |r: &Reply| if let Reply::Value { value, .. } = r { number(value.as_ref()) } else { 0 };
     (committed, t.results.iter().map(value).sum())

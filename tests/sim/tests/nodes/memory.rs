@@ -55,7 +55,7 @@ pub(crate) fn delete_below(collection: &str, end: &str, shows_before: bool) -> R
 
 /// The revision or version of a write through host 1; none if memory is full.
 pub(crate) fn write(h: &mut Hosts, request: Request) -> Option<u64> {
-    let id = h.ask(1, request);
+    let id = h.submit(1, request);
     match h.reply(id) {
         Some(Reply::Changed { version, .. }) => Some(version),
         Some(Reply::Edited(edited)) => Some(edited.expect("the edit is valid").revision),
@@ -78,7 +78,7 @@ fn is_readable(h: &mut Hosts, collection: &str, revision: u64) -> bool {
         RangeQuery { revision, ..RangeQuery::of(KeyRange::all()) },
         PageBudget { keys_max: 1, bytes_max: 1 },
     );
-    let id = h.ask(1, Request::Query { collection: key(collection), query });
+    let id = h.submit(1, Request::Query { collection: key(collection), query });
     let Some(Reply::Queried(result)) = h.reply(id) else { panic!("no page") };
     result.is_ok()
 }
@@ -99,7 +99,7 @@ fn rewritten_keys_never_fill_a_node() {
 fn a_burst_of_rewrites_waits_for_compaction_instead_of_failing() {
     let mut h = ring(3);
     for _ in 0..20 {
-        let burst: Vec<_> = (0..16).map(|_| h.ask(1, put_in("c", "state", VALUE_BYTES))).collect();
+        let burst: Vec<_> = (0..16).map(|_| h.submit(1, put_in("c", "state", VALUE_BYTES))).collect();
         for id in burst {
             let reply = h.reply(id);
             assert!(matches!(reply, Some(Reply::Edited(_))), "{reply:?}");

@@ -135,7 +135,7 @@ fn a_gateway_backs_off_while_there_is_no_leader() {
 fn a_leaving_node_answers_its_pending_requests() {
     let mut load = Load::new(3, 60, 60);
     load.run_for(1000);
-    let leave = load.ring.ask(1, Request::Leave);
+    let leave = load.ring.submit(1, Request::Leave);
     load.run_for(5500);
     assert_eq!(load.ring.take(leave), Some(Some(Reply::Left { is_clean: true })), "it has not left");
     assert!(load.done > 1000, "hardly anything was written: {}", load.done);
@@ -150,7 +150,7 @@ fn a_leaving_node_learns_the_outcome_of_writes_whose_replies_were_lost() {
     let links = (2..=HOSTS).map(|from| (address(from), address(1))).collect();
     let mute = h.cluster.network().mute_kind(links, "message AttemptReply");
     let requests: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
-    let leave = h.ask(1, Request::Leave);
+    let leave = h.submit(1, Request::Leave);
     h.advance_ms(2000);
     h.cluster.network().end(mute);
     for id in requests {
@@ -165,7 +165,7 @@ fn a_commit_is_remembered_though_clocks_jump() {
     let mut h = Hosts::ring(1, 3);
     let steps =
         vec![Step { key: Key::new(b"count"), change: Some(Change::AddOnNumber { by: Value::int(1) }) }];
-    let id = h.ask(1, Request::Transact(Box::new(TxRequest { steps, ..TxRequest::default() })));
+    let id = h.submit(1, Request::Transact(Box::new(TxRequest { steps, ..TxRequest::default() })));
     let Some(Reply::Transacted(open)) = h.reply(id) else { panic!("the transaction did not begin") };
     let commit = |h: &mut Hosts, is_repeated| {
         let op = Some(CommitId { session: CommitSessionId(7), seq: 1 });
@@ -176,7 +176,7 @@ fn a_commit_is_remembered_though_clocks_jump() {
             is_retry: is_repeated,
             ..TxRequest::default()
         };
-        let id = h.ask(1, Request::Transact(Box::new(request)));
+        let id = h.submit(1, Request::Transact(Box::new(request)));
         assert!(
             matches!(h.reply(id), Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)))
         );
@@ -188,6 +188,6 @@ fn a_commit_is_remembered_though_clocks_jump() {
     }
     h.advance_ms(1000);
     commit(&mut h, true);
-    let id = h.ask(2, get("count"));
+    let id = h.submit(2, get("count"));
     assert!(matches!(h.reply(id), Some(Reply::Value { value, .. }) if value == Some(Value::int(1))));
 }

@@ -47,8 +47,9 @@ fn appends_are_applied_once_through_lost_messages_and_a_power_cut_at_the_leader(
         h.cluster.network().set_conditions(lossy);
         let mut requests = Vec::new();
         for n in 0..64 {
-            requests
-                .push(h.ask(if n % 2 == 0 { a } else { b }, append("add", ("value", Data::Int(n.into())))));
+            requests.push(
+                h.submit(if n % 2 == 0 { a } else { b }, append("add", ("value", Data::Int(n.into())))),
+            );
             h.advance_ms(20);
             if n == 40 {
                 h.cut_power(leader);
@@ -105,7 +106,7 @@ fn concurrent_copies_stay_within_the_memory_limit() {
     let mut h = Hosts::with(1, Config { partitions: 1, memory_bytes_max, ..Config::default() }).formed(3);
     h.call(1, merge("list", Data::List(vec![Data::Bytes(vec![0; COPIED_BYTES_MAX - 100])])));
     let copy = || append("copy", ("from", Data::String("/list/0".to_owned())));
-    let requests: Vec<_> = (0..32).map(|_| h.ask(1, copy())).collect();
+    let requests: Vec<_> = (0..32).map(|_| h.submit(1, copy())).collect();
     let replies: Vec<_> = requests.into_iter().map(|id| h.reply(id)).collect();
     assert!(replies.iter().any(|reply| matches!(reply, Some(Reply::Changed { .. }))));
     assert!(replies.contains(&Some(Reply::Failed(Failure::Full))));

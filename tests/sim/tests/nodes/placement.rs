@@ -120,7 +120,7 @@ fn no_step_of_a_move_puts_two_replicas_into_one_zone() {
     (4..=9).for_each(|host| _ = h.start(host, &[1], false));
     for step in 0..1000 {
         if step == 500 {
-            (1..=3).for_each(|host| _ = h.ask(host, Request::Leave));
+            (1..=3).for_each(|host| _ = h.submit(host, Request::Leave));
         }
         h.advance_ms(3);
         assert!(spans_three_zones(&h), "{:?}", memberships(&h));
@@ -181,7 +181,7 @@ fn the_new_rule_starts_when_every_node_has_finished_the_upgrade() {
     assert!(!spans_three_zones(&h) && h.status(1).zones.tolerated_failures.is_none());
 
     // Host 6 agrees to the upgrade, but does not learn that it is finished.
-    h.ask(1, Request::FinishUpgrade { is_dry_run: false });
+    h.submit(1, Request::FinishUpgrade { is_dry_run: false });
     let is_raised =
         |h: &mut Hosts| h.events(1).iter().any(|e| matches!(e, messages::Event::FeatureLevelRaised { .. }));
     h.step_until("the level is raised", is_raised);

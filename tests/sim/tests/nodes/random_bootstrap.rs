@@ -147,7 +147,7 @@ fn single_pauses_crashes_and_leaves_never_split_the_ring() {
                         Some(HostFault::Down(host, now + duration * u32::from(draw.chance(600))))
                     }
                     5 if is_healthy => {
-                        let leave = h.ask(host, Request::Leave);
+                        let leave = h.submit(host, Request::Leave);
                         Some(HostFault::Leaves(host, leave))
                     }
                     _ => None,

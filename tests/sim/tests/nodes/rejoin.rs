@@ -6,7 +6,7 @@ use sim::hosts::{Hosts, get};
 /// Reads a key at the restarted host 1 until it is found. It must never be reported missing.
 fn expect_rejoin(h: &mut Hosts, seed: u64) {
     for _ in 0..500 {
-        let id = h.ask(1, get("key"));
+        let id = h.submit(1, get("key"));
         match h.reply(id) {
             Some(Reply::Value { value, .. }) => return assert!(value.is_some(), "seed {seed}: not found"),
             _ => h.advance_ms(10),
@@ -16,7 +16,7 @@ fn expect_rejoin(h: &mut Hosts, seed: u64) {
 }
 
 fn leave(h: &mut Hosts, host: u16) {
-    let id = h.ask(host, Request::Leave);
+    let id = h.submit(host, Request::Leave);
     assert_eq!(h.reply(id), Some(Reply::Left { is_clean: true }));
 }
 

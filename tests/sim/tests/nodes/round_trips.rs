@@ -26,7 +26,7 @@ fn round_trips_max(h: &mut Hosts, requests: impl Fn() -> Vec<Request>) -> u128 {
     for host in 1..=3 {
         for request in requests() {
             h.advance_ms(300);
-            let (began, id) = (h.cluster.now(), h.ask(host, request));
+            let (began, id) = (h.cluster.now(), h.submit(host, request));
             match h.reply(id) {
                 Some(Reply::Changed { .. } | Reply::Value { .. }) => {}
                 Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)) => {}

@@ -9,7 +9,7 @@ use sim::process::ProcessKind;
 use std::collections::BTreeSet;
 
 /// No routing by member table, no leader cache, and a successor list that covers little of the ring.
-fn chord_alone() -> Config {
+fn chord_only() -> Config {
     Config {
         partitions: PARTITIONS,
         table_members_max: 0,
@@ -29,7 +29,7 @@ fn grow(h: &mut Hosts, kind: ProcessKind, count: u16, pause: u64) {
 #[test]
 fn a_ring_works_without_table_and_cache() {
     for seed in 1..=4 {
-        let mut h = Hosts::with(seed, chord_alone());
+        let mut h = Hosts::with(seed, chord_only());
         // Chord provides the placement at feature level 0, and is a gateway's second source at level 1.
         grow(&mut h, if seed <= 2 { ProcessKind::Old } else { ProcessKind::Memory }, 24, 100);
         let took = h.until("the ring formed", |h| h.is_fully_replicated(24));
@@ -56,7 +56,7 @@ fn a_ring_works_without_table_and_cache() {
 #[test]
 fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
     for seed in 0..20 {
-        let mut h = Hosts::with(seed, chord_alone());
+        let mut h = Hosts::with(seed, chord_only());
         (1..=3).for_each(|host| {
             h.start_old(host, &[1], false);
         });
@@ -82,7 +82,7 @@ struct Measurements {
 
 /// Returns the reply to a request without advancing time beyond it.
 fn at_once(h: &mut Hosts, host: u16, request: Request) -> Reply {
-    let id = h.ask(host, request);
+    let id = h.submit(host, request);
     loop {
         match h.take(id) {
             Some(reply) => return reply.expect("no node dies"),

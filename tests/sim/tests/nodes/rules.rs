@@ -84,9 +84,9 @@ impl<M: Machine> Schedule<M> {
         let (name, at) = (Key::new(key.as_bytes()), self.hosts.cluster.timestamp());
         let op = self.seen.invoke(usize::from(host), name.clone(), action.clone(), at);
         let id = match action {
-            ClientAction::Get => self.hosts.ask(host, messages::Request::Get { key: name }),
+            ClientAction::Get => self.hosts.submit(host, messages::Request::Get { key: name }),
             ClientAction::Change(change) => {
-                self.hosts.ask(host, messages::Request::Change { key: name, change })
+                self.hosts.submit(host, messages::Request::Change { key: name, change })
             }
         };
         (op, id)
@@ -104,7 +104,7 @@ impl<M: Machine> Schedule<M> {
         }
     }
 
-    fn ask(&mut self, host: u16, key: &str, action: ClientAction) -> Result<ClientOutcome, Violation> {
+    fn submit(&mut self, host: u16, key: &str, action: ClientAction) -> Result<ClientOutcome, Violation> {
         let pending = self.invoke(host, key, action);
         self.answer(pending)
     }
@@ -131,7 +131,7 @@ impl<M: Machine> Schedule<M> {
     fn write(&mut self, host: u16, key: &str) -> Result<(), Violation> {
         loop {
             let change = self.put();
-            if let ClientOutcome::Changed { .. } = self.ask(host, key, ClientAction::Change(change))? {
+            if let ClientOutcome::Changed { .. } = self.submit(host, key, ClientAction::Change(change))? {
                 return Ok(());
             }
         }
@@ -140,7 +140,7 @@ impl<M: Machine> Schedule<M> {
     /// Asks a host for a write of another key, and does not wait for the answer.
     fn leave_open(&mut self, host: u16) {
         let change = self.put();
-        self.hosts.ask(host, messages::Request::Change { key: Key::new(b"other"), change });
+        self.hosts.submit(host, messages::Request::Change { key: Key::new(b"other"), change });
     }
 }
 
@@ -151,7 +151,7 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     s.isolate(former);
     let next = s.next_leader(former)?;
     s.write(next, "k")?;
-    s.ask(former, "k", ClientAction::Get)?;
+    s.submit(former, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
@@ -169,7 +169,7 @@ fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     s.join(cuts);
     let third = s.others(&[former, next])[0];
     s.pass(3000)?;
-    s.ask(third, "k", ClientAction::Get)?;
+    s.submit(third, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
@@ -186,10 +186,10 @@ fn a_write_that_no_leader_accepted<M: Machine>(hosts: Hosts<M>) -> Result<usize,
     s.join(cuts);
     s.pass(1500)?;
     let change = s.put();
-    s.ask(client, "k", ClientAction::Change(change))?;
+    s.submit(client, "k", ClientAction::Change(change))?;
     isolated.into_iter().for_each(|cuts| s.join(cuts));
     s.pass(4000)?;
-    s.ask(last, "k", ClientAction::Get)?;
+    s.submit(last, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
@@ -212,7 +212,7 @@ fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     s.answer(pending)?;
     isolated.into_iter().for_each(|cuts| s.join(cuts));
     s.pass(4000)?;
-    s.ask(one, "k", ClientAction::Get)?;
+    s.submit(one, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
@@ -228,11 +228,11 @@ fn a_member_that_lacks_entries<M: Machine>(hosts: Hosts<M>) -> Result<usize, Vio
     s.until(|s| [leader, other].iter().all(|h| s.at(*h, |p| p.log.members().contains(new)) == Some(true)))?;
     let cuts = s.isolate(other);
     let change = s.put();
-    s.ask(leader, "k", ClientAction::Change(change))?;
+    s.submit(leader, "k", ClientAction::Change(change))?;
     s.hosts.crash(leader);
     s.join(cuts);
     s.pass(4000)?;
-    s.ask(other, "k", ClientAction::Get)?;
+    s.submit(other, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
 
@@ -248,7 +248,7 @@ fn a_read_at_a_removed_member<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viol
         muted.push(s.hosts.cluster.network().mute_kind(links, kind));
     }
     s.hosts.cluster.network().mute_kind(to_leaver, "message Removed");
-    s.hosts.ask(leaves, messages::Request::Leave);
+    s.hosts.submit(leaves, messages::Request::Leave);
     let next = s.next_leader(leader)?;
     assert!([stays, standby].contains(&next));
     s.write(next, "k")?;
@@ -298,14 +298,14 @@ fn an_attempt_is_delivered_at_most_once() {
 fn an_unknown_outcome_is_not_reported_as_rejected() {
     let deadline = core::time::Duration::from_secs(1);
     let config = Config { replication_factor: 4, operation_deadline: deadline, ..one_partition() };
-    is_noticed!("unknown-stays", config, a_write_in_doubt);
+    is_noticed!("unknown-outcome-kept", config, a_write_in_doubt);
 }
 
 #[test]
 fn a_member_votes_once_it_has_all_entries() {
     let deadline = core::time::Duration::from_secs(1);
     let config = Config { operation_deadline: deadline, ..one_partition() };
-    is_noticed!("complete-votes", config, a_member_that_lacks_entries);
+    is_noticed!("learners-caught-up", config, a_member_that_lacks_entries);
 }
 
 #[test]

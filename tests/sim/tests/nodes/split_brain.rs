@@ -26,7 +26,7 @@ fn advance_expecting_one_ring(h: &mut Hosts, ring: RingId, millis: u64, seed: u6
 /// Two of three members that restart together were a quorum, and may have acknowledged writes that the third
 /// lacks. Only an operator may decide to continue.
 fn salvage_partitions_without_quorum(h: &mut Hosts) {
-    let id = h.ask(3, Request::ForceRecovery { is_dry_run: false });
+    let id = h.submit(3, Request::ForceRecovery { is_dry_run: false });
     let reply = h.reply(id);
     assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");
     h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
@@ -90,7 +90,7 @@ fn peers_restart_while_the_last_replica_is_paused() {
         h.advance_ms([0, 300, 1500][usize::try_from(seed % 3).expect("small")]);
         h.start(2, &[1, 2, 3], false);
         h.advance_ms(5000);
-        let had = h.ask(1, get("key"));
+        let had = h.submit(1, get("key"));
         h.put(2, "new");
         h.advance_ms(10_000);
         let had = h.take(had);
@@ -106,7 +106,7 @@ fn peers_restart_while_the_last_replica_is_paused() {
             continue;
         }
         for host in [1, 3] {
-            let id = h.ask(host, Request::Status);
+            let id = h.submit(host, Request::Status);
             let Some(Reply::Status(status)) = h.reply(id) else { panic!("no status") };
             assert!(
                 status.foreign_ring.is_some(),

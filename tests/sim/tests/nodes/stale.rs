@@ -25,7 +25,7 @@ fn read_with(
     key: &str,
     staleness: Staleness,
 ) -> Result<(bool, Option<Duration>), Failure> {
-    let (began, id) = (h.cluster.now(), h.ask(host, request(key, staleness)));
+    let (began, id) = (h.cluster.now(), h.submit(host, request(key, staleness)));
     match h.reply(id) {
         Some(Reply::Stale { age, read }) => {
             assert!(
@@ -112,7 +112,7 @@ fn a_pause_counts_towards_the_age() {
     h.cluster.pause(paused);
     h.write(1, "later");
     h.advance_ms(8000);
-    let id = h.ask(3, request("later", Staleness::default()));
+    let id = h.submit(3, request("later", Staleness::default()));
     h.cluster.resume(paused).expect("the answer is within its age");
     assert!(matches!(h.reply(id), Some(Reply::Stale { age: Some(age), .. }) if age.as_secs() >= 8));
     h.reconnect(fault);
@@ -206,7 +206,7 @@ fn a_locked_key_is_as_old_as_its_lock() {
     let change = Some(Change::Put { value: Value::int(2), condition: Condition::Always });
     let steps =
         keys.iter().map(|key| Step { key: Key::new(key.as_bytes()), change: change.clone() }).collect();
-    h.ask(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
+    h.submit(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
     let lock_count = |h: &Hosts| h.node(2).partitions().flat_map(|p| p.records.locks()).count();
     h.step_until("all keys are locked", |h| lock_count(h) == keys.len());
     // The transaction cannot finish everywhere, while the freshness checks go on.

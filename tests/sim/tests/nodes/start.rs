@@ -127,7 +127,7 @@ fn an_empty_leaving_node_admits_no_joiner_while_the_founder_is_down() {
         h.crash(1);
         h.put(2, "a");
         h.advance_ms(300);
-        let leave = h.ask(2, Request::Leave);
+        let leave = h.submit(2, Request::Leave);
         h.advance_ms(2000);
         h.start(1, &[1, 2, 3], false);
         for _ in 0..1300 {
@@ -150,7 +150,7 @@ fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
         h.write(1, "old");
         h.advance_ms(seed * 7 % 100);
         let mut leaving: Vec<(u16, RequestId)> =
-            (1..=3).map(|host| (host, h.ask(host, Request::Leave))).collect();
+            (1..=3).map(|host| (host, h.submit(host, Request::Leave))).collect();
         (0..20).for_each(|i| {
             h.put(1 + u16::try_from(seed % 3).expect("small"), &format!("late-{i}"));
         });

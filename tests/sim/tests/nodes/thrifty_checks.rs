@@ -33,7 +33,7 @@ fn read(h: &mut Hosts, host: u16, request: &TxRequest) -> (Duration, u64) {
     let checks =
         |h: &mut Hosts| h.cluster.coverage().reached().get("message LeadershipCheck").copied().unwrap_or(0);
     let (began, before) = (h.cluster.now(), checks(h));
-    let id = h.ask(host, Request::Transact(Box::new(request.clone())));
+    let id = h.submit(host, Request::Transact(Box::new(request.clone())));
     assert!(matches!(h.reply(id), Some(Reply::Transacted(_))));
     (h.cluster.now().since(began), checks(h) - before)
 }

@@ -9,22 +9,22 @@ const SEEDS: u64 = 500;
 const QUICK: [&str; 10] = [
     "promise-kept",
     "no-gaps",
-    "promise-tells",
+    "promise-has-entries",
     "decided-by-quorum",
-    "questions-once",
-    "events-all",
+    "check-replies-fresh",
+    "events-complete",
     "events-once",
     "events-ordered",
-    "ranges-one-moment",
-    "leases-last",
+    "ranges-atomic",
+    "lease-ttl-kept",
 ];
 /// Mutations that need rare interleavings. `tests/nodes/rules.rs` or `storage_rules.rs` has a schedule for each.
 const RARE: [&str; 7] = [
     "highest-ballot",
     "reads-confirmed",
     "attempt-once",
-    "complete-votes",
-    "unknown-stays",
+    "learners-caught-up",
+    "unknown-outcome-kept",
     "segments-kept",
     "tail-synced",
 ];
