@@ -1,7 +1,8 @@
 //! The Rust client sends each call to its key's leader, and to another node if it cannot.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, address, wait};
+use crate::loopback::address;
+use crate::processes::{Node, wait};
 use client::{Client, Value};
 use std::time::{Duration, Instant};
 
