@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The shortest time between two writes of the entry. It paces retries, and a dispute with another writer.
+/// The shortest time between two writes of the entry. It paces retries, and writes that compete with another writer.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long deregistration may delay an exit. Container engines kill a process ten seconds after SIGTERM.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);

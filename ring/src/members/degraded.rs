@@ -46,7 +46,7 @@ mod tests {
 
     /// The indexes of the degraded members, given each member's delay and packet size limit.
     fn degraded_of(all: &[(u16, u16)]) -> Vec<(u64, Degradation)> {
-        let member_info = |(i, (late_ms, packet_bytes)): (u64, &(u16, u16))| MemberInfo {
+        let member_info = |(i, (delay_ms, packet_bytes)): (u64, &(u16, u16))| MemberInfo {
             node: NodeRef { id: NodeId(i), addr: ([127, 0, 0, 1], 1).into() },
             client_addr: None,
             incarnation: 1,
@@ -56,7 +56,7 @@ mod tests {
             keys: 0,
             bytes: 0,
             is_full: false,
-            scheduling_delay_ms: *late_ms,
+            scheduling_delay_ms: *delay_ms,
             packet_bytes_max: *packet_bytes,
             profile: None,
             load: crate::Load::default(),
@@ -65,8 +65,8 @@ mod tests {
         find_degraded(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()
     }
 
-    fn slow_of(late: &[u16]) -> Vec<u64> {
-        let all: Vec<(u16, u16)> = late.iter().map(|l| (*l, 0)).collect();
+    fn slow_of(delays_ms: &[u16]) -> Vec<u64> {
+        let all: Vec<(u16, u16)> = delays_ms.iter().map(|delay| (*delay, 0)).collect();
         degraded_of(&all).into_iter().map(|(at, _)| at).collect()
     }
 
