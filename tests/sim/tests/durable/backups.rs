@@ -35,6 +35,15 @@ fn pinned_bytes(h: &Hosts, host: u16) -> usize {
     h.node(host).partitions().map(|p| p.records.pinned_bytes()).sum()
 }
 
+/// A power cut during a backup.
+#[derive(Clone, Copy)]
+struct PowerCut {
+    host: u16,
+    after_ms: u64,
+    /// Whether that time counts from when all partitions are pinned, instead of from the request.
+    is_after_pins: bool,
+}
+
 /// Clients that transfer money, and one that writes increasing numbers to two keys in turn.
 struct Bank {
     draw: SimRng,
@@ -87,26 +96,28 @@ impl Bank {
         h.advance_ms(1);
     }
 
-    /// Takes a backup at host 1, and checks it. `fault` runs after that many milliseconds.
-    fn back_up(&mut self, h: &mut Hosts, fault: Option<(u64, u16)>) -> Result<Vec<BackupEntry>, BackupError> {
+    /// Takes a backup at host 1, and checks it.
+    fn back_up(&mut self, h: &mut Hosts, fault: Option<PowerCut>) -> Result<Vec<BackupEntry>, BackupError> {
         let (counter_before, mut millis) = (self.counter, 0);
-        let mut run = |bank: &mut Bank, h: &mut Hosts| {
-            if let Some((_, host)) = fault.filter(|(at, _)| *at == millis) {
-                h.cut_power(host);
+        let mut run = |bank: &mut Bank, h: &mut Hosts, is_pinned: bool| {
+            if let Some(cut) = fault.filter(|cut| is_pinned || !cut.is_after_pins) {
+                if millis == cut.after_ms {
+                    h.cut_power(cut.host);
+                }
+                millis += 1;
             }
-            millis += 1;
             bank.run(h);
         };
         let id = h.submit(1, Request::Backup(Box::new(BackupRequest::Begin)));
         let begun = loop {
             match h.take(id) {
-                None => run(self, h),
+                None => run(self, h, false),
                 Some(Some(Reply::Backup(result))) => break (*result)?,
                 other => panic!("a backup began with {other:?}"),
             }
         };
         let counter_after = self.counter + 1;
-        let entries = read_backup(h, 1, begun, |h| (0..5).for_each(|_| run(self, h)))?;
+        let entries = read_backup(h, 1, begun, |h| (0..5).for_each(|_| run(self, h, true)))?;
         let numbers = |prefix: &str| -> Vec<i64> {
             let matching =
                 entries.iter().filter(|e| e.routing_key().as_bytes().starts_with(prefix.as_bytes()));
@@ -131,12 +142,16 @@ fn backups_under_transfers_and_power_cuts_restore_to_the_exact_total() {
         let mut bank = Bank::open(&mut h, seed);
         let mut last = None;
         for round in 0..8 {
-            let calm = NetworkConditions::reliable(Duration::from_millis(1));
+            let reliable = NetworkConditions::reliable(Duration::from_millis(1));
             let duplicate_per_mille = if seed % 2 == 0 { 50 } else { 0 };
-            h.cluster.network().set_conditions(NetworkConditions { duplicate_per_mille, ..calm });
+            h.cluster.network().set_conditions(NetworkConditions { duplicate_per_mille, ..reliable });
             (0..30).for_each(|_| bank.run(&mut h));
             let victim = bank.draw.pick(&[2, 3, 4, 5]).expect("there is a choice");
-            let fault = (round % 2 == 1).then(|| (bank.draw.below(25), victim));
+            let fault = (round % 2 == 1).then(|| PowerCut {
+                host: victim,
+                after_ms: bank.draw.below(25),
+                is_after_pins: round % 4 == 3,
+            });
             match bank.back_up(&mut h, fault) {
                 Ok(entries) => (successes, last) = (successes + 1, Some(entries)),
                 Err(error) => {
