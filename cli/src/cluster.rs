@@ -183,11 +183,23 @@ impl Members {
                 kind_name(m.kind()).to_owned(),
                 version_text(m).to_owned(),
                 zone_text(&m.zone),
+                m.bytes_max.to_string(),
             ]);
         }
         let head = &[
-            "NODE", "OVERLAY", "CLIENTS", "STATE", "KEYS", "BYTES", "HEARD", "RTT", "END", "KIND", "VERSION",
+            "NODE",
+            "OVERLAY",
+            "CLIENTS",
+            "STATE",
+            "KEYS",
+            "BYTES",
+            "HEARD",
+            "RTT",
+            "END",
+            "KIND",
+            "VERSION",
             "ZONE",
+            "BYTES_MAX",
         ];
         let table = rows(head, table);
         Ok(Output::new(columns(&table), status::members(&members), table))
