@@ -73,13 +73,8 @@ pub fn contents(keys: u64, leases: u64) -> String {
 
 /// The ring's health in one sentence.
 pub fn health_summary(s: &v1::StatusResponse) -> String {
-    let zones = match s.zones.as_ref().and_then(|z| Some((z.tolerated_failures?, z.count))) {
-        Some((0, _)) if s.tolerated_failures > 0 => " but no zone".to_owned(),
-        Some((0, _)) | None => String::new(),
-        Some((tolerated, count)) => format!(" or {tolerated} of {count} zones"),
-    };
     format!(
-        "{}, {}, can lose {}{zones}",
+        "{}, {}, can lose {}",
         plural(s.members_alive, "node"),
         plural(s.replication_factor, "replica"),
         plural(s.tolerated_failures, "node"),
@@ -108,7 +103,10 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
             plural(count, "node")
         )
     });
-    replaced.into_iter().chain(upgrade).chain(unzoned).collect()
+    let zones = s.zones.as_ref().and_then(|z| {
+        Some(format!("the ring can lose {} of {}", z.tolerated_failures?, plural(z.count, "zone")))
+    });
+    zones.into_iter().chain(replaced).chain(upgrade).chain(unzoned).collect()
 }
 
 fn durability(s: &v1::StatusResponse) -> Option<Json> {
@@ -204,18 +202,13 @@ mod tests {
             zones: Some(v1::Zones { zone: String::new(), count, members_without_zone, tolerated_failures }),
             ..v1::StatusResponse::default()
         };
+        assert_eq!(health_summary(&status(3, 0, Some(1))), "9 nodes, 3 replicas, can lose 1 node");
+        assert_eq!(notes(&status(3, 0, Some(1))), ["the ring can lose 1 of 3 zones"]);
+        assert_eq!(notes(&status(1, 0, Some(0))), ["the ring can lose 0 of 1 zone"]);
         assert_eq!(
-            health_summary(&status(3, 0, Some(1))),
-            "9 nodes, 3 replicas, can lose 1 node or 1 of 3 zones"
+            notes(&status(3, 1, None)),
+            ["1 node has no --zone, so it is unknown whether the ring can lose a zone"]
         );
-        assert_eq!(
-            health_summary(&status(2, 0, Some(0))),
-            "9 nodes, 3 replicas, can lose 1 node but no zone"
-        );
-        assert_eq!(health_summary(&status(3, 1, None)), "9 nodes, 3 replicas, can lose 1 node");
-        assert_eq!(
-            [(3, 1), (0, 9)].map(|(count, without)| notes(&status(count, without, None)).len()),
-            [1, 0]
-        );
+        assert!(notes(&status(0, 9, None)).is_empty());
     }
 }
