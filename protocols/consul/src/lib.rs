@@ -95,7 +95,7 @@ fn authenticate(api: &Api, head: &Parts, params: &Params) -> Result<Caller, Diag
     let Some(token) = params.token.as_deref().map(str::as_bytes).or(header) else {
         return api.info().access.authenticate(&head.headers, &head.extensions);
     };
-    // A token that cannot be a header is nobody's.
+    // A token that is not a valid header value matches no user.
     let bearer =
         HeaderValue::from_bytes(&[b"Bearer ", token].concat()).unwrap_or(HeaderValue::from_static("Bearer "));
     api.info().access.authenticate(&HeaderMap::from_iter([(AUTHORIZATION, bearer)]), &head.extensions)

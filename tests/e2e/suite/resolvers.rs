@@ -154,7 +154,7 @@ fn check_partition(ring: &Ring, index: usize) -> Res<()> {
     ensure(answer.1 == ["10.2.1.9"], || format!("the resolver answers {answer:?}"))
 }
 
-/// With two nodes paused, the resolver gets a service that nobody has asked for before.
+/// With two nodes paused, the resolver gets a service that has not been queried before.
 fn check_outage(ring: &mut Ring) -> Res<()> {
     register(&ring.endpoint(0), "unasked/10.2.1.5:80")?;
     // The catalog is updated in order, so it has both services then.
