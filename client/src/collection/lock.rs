@@ -10,7 +10,7 @@ use super::Collection;
 use super::edit::{Compare, Edit};
 use super::lease::Lease;
 use super::range::{Item, Range, Span};
-use super::watch::HISTORY_GONE;
+use super::watch::{HISTORY_GONE, REVISION_FUTURE};
 use crate::Value;
 use crate::error::{Detail, Error};
 use std::time::Duration;
@@ -145,14 +145,17 @@ impl Collection {
 
     /// Waits until `key` is deleted after `revision`, or until the watch can no longer tell. The caller reads it again.
     async fn await_deletion(&self, key: &str, revision: u64) -> Result<(), Error> {
-        let mut watch = self.watch(Span::key(key), Some(revision + 1)).await?;
-        loop {
-            match watch.next().await {
-                Ok(revision) if revision.events.iter().all(|e| e.item.value.is_some()) => {}
-                Ok(_) => return Ok(()),
-                Err(e) if e.detail().is_some_and(|d| d.code == HISTORY_GONE) => return Ok(()),
-                Err(e) => return Err(e),
+        let deleted = async {
+            let mut watch = self.watch(Span::key(key), Some(revision + 1)).await?;
+            while watch.next().await?.events.iter().all(|e| e.item.value.is_some()) {}
+            Ok::<(), Error>(())
+        };
+        match deleted.await {
+            // Since the read, the history may have been compacted, or the ring recreated at a lower revision.
+            Err(e) if e.detail().is_some_and(|d| d.code == HISTORY_GONE || d.code == REVISION_FUTURE) => {
+                Ok(())
             }
+            result => result,
         }
     }
 }

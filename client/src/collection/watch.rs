@@ -24,7 +24,7 @@ use tonic::{Code, Status, Streaming};
 /// The error code that tells a watcher to read the keys again.
 pub(super) const HISTORY_GONE: &str = "KV-COL-001";
 /// The error code for a revision that the collection has not reached.
-const REVISION_FUTURE: &str = "KV-COL-002";
+pub(super) const REVISION_FUTURE: &str = "KV-COL-002";
 /// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The pause before reconnecting: a node that stops may close its port a moment after its watches.

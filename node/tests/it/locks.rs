@@ -5,7 +5,7 @@ use crate::background::{Background, ring, signal};
 use crate::processes::{Node, wait};
 use rustix::process::Signal;
 use std::time::Duration;
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -106,6 +106,59 @@ fn the_process_tree_stops_when_the_key_is_deleted_or_the_ring_is_recreated() {
     assert_eq!(first.exit_code(), Some(4));
     assert!(!first.file("pids").lines().any(is_alive));
     assert!(waiter.exit_code() != Some(0) && waiter.output().contains("KV-COL-003"));
+}
+
+/// The waiter reads the queue in one ring, and its watch reaches another ring, which is at a lower revision.
+#[test]
+fn a_waiter_loses_its_place_if_the_ring_is_recreated_just_before_its_watch() {
+    let (old, new) = (Node::start(210, 210, ""), Node::start(211, 211, ""));
+    let _first = holder(&old, "job", "1h");
+    // Of the waiter's requests, only the watch names the holder's key.
+    let watched = old.run_cli(&["ls", "job/", "--collection", "locks"]).1.trim().to_owned();
+    let relay = tokio::runtime::Runtime::new().unwrap();
+    let listener = relay.block_on(TcpListener::bind((old.ip, 0))).unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let (old_ip, new_ip, recreated) = (old.ip, new.ip, CancellationToken::new());
+    relay.spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let (recreated, watched) = (recreated.clone(), watched.clone());
+            tokio::spawn(async move {
+                if recreated.is_cancelled() {
+                    let mut server = TcpStream::connect((new_ip, 8000)).await.unwrap();
+                    let _ = copy_bidirectional(&mut client, &mut server).await;
+                } else {
+                    let server = TcpStream::connect((old_ip, 8000)).await.unwrap();
+                    recreated.run_until_cancelled(relay_until(client, server, &watched, &recreated)).await;
+                }
+            });
+        }
+    });
+    let mut waiter = Background::start(&endpoint, &["kvnode", "lock", "job", "--ttl", "1h", "--", "true"]);
+    assert!(waiter.exit_code() != Some(0) && waiter.output().contains("KV-COL-003"));
+}
+
+/// Relays a connection until the client sends `text`. Then it cancels `seen`, and the server does not get that request.
+async fn relay_until(mut client: TcpStream, mut server: TcpStream, text: &str, seen: &CancellationToken) {
+    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+        (client.split(), server.split());
+    let requests = async {
+        let mut sent = Vec::new();
+        loop {
+            let start = sent.len();
+            if from_client.read_buf(&mut sent).await? == 0 {
+                return std::io::Result::Ok(());
+            }
+            if String::from_utf8_lossy(&sent).contains(text) {
+                seen.cancel();
+                return Ok(());
+            }
+            to_server.write_all(&sent[start..]).await?;
+        }
+    };
+    tokio::select! {
+        _ = requests => {}
+        _ = tokio::io::copy(&mut from_server, &mut to_client) => {}
+    }
 }
 
 #[test]
