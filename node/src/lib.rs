@@ -1,7 +1,5 @@
 //! The `kvnode` process: wires the settings, the event loop and the client protocols together, and supervises them.
 
-#[doc(hidden)]
-pub mod decoders;
 mod listen;
 mod notify;
 pub mod run;

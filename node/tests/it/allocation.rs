@@ -1,6 +1,6 @@
 //! The allocation bound that the fuzzer asserts, checked with the inputs that expand most.
 
-use kvnode::decoders::{self, ALL, GRPC_METHODS};
+use decoders::{ALL, GRPC_METHODS};
 use proto::peer::put_traced_message;
 use scalaris::call::Page;
 use store::collection::{Op, Txn};

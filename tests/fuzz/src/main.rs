@@ -8,7 +8,7 @@
 //! of the input is repeated, which turns one element of a list into thousands.
 #![no_main]
 
-use kvnode::decoders::{self, ALL, Decoder};
+use decoders::{ALL, Decoder};
 use std::sync::LazyLock;
 
 /// Decoder runs per libFuzzer input.

@@ -1,6 +1,6 @@
 //! Every decoder of untrusted input, listed by name as a fuzz target.
 //!
-//! The program itself does not use this; `tests/fuzz/` and the allocation test do. Both assert [`allocation_bytes_max`]. Decoders of
+//! `tests/fuzz/` and the allocation test both assert [`allocation_bytes_max`]. Decoders of
 //! requests run under a memory budget that is proportional to the input, so one that allocates without reserving exceeds it.
 
 use auth::parse_credentials;
