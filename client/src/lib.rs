@@ -2,7 +2,8 @@
 //!
 //! A [`Client`] keeps connections to several nodes, fails over between them, routes requests directly to the
 //! leader of a key where it can, and retries within a deadline when that is safe. It never retries a
-//! write whose outcome is unknown: that is [`Error::Unknown`]. Every other error means "not applied".
+//! write whose outcome is unknown: that is [`Error::Unknown`]. Every other error means "not applied". With several
+//! endpoints, it checks that a node is ready before it sends the first write there.
 //!
 //! ```no_run
 //! use client::{Client, Condition, Value};
@@ -322,7 +323,9 @@ impl Client {
                 return Err(Error::CannotConnect { tried: Vec::new() });
             };
             let channel = match node.channel().await {
-                Ok(channel) if !is_read && self.0.configured.len() > 1 => node.confirm(channel).await,
+                Ok(channel) if !is_read && self.0.configured.len() > 1 => {
+                    node.confirm(channel, attempt + 1 >= self.0.configured.len()).await
+                }
                 channel => channel,
             };
             let failed = match channel {

@@ -6,6 +6,7 @@ use crate::Builder;
 use crate::channel::Channel;
 use crate::error::{Error, FailedAttempt, failed};
 use crate::tls_connector::{ClientTlsOptions, Connector, LastTlsError, Scheme};
+use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use parking_lot::Mutex;
 use probe::Probe;
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 /// How long an unreachable endpoint is tried only as a last resort.
@@ -124,36 +126,50 @@ impl Node {
         let _guard = self.connecting.lock().await;
         match self.ready() {
             Some(channel) => Ok(channel),
-            None => self.connect().await,
+            None => self.connect_boxed().await,
         }
     }
 
-    /// Checks that the connection survives one call, before a write is sent on it. A proxy, such as the one behind
-    /// Docker's published ports, accepts connections while its node is down and then resets them. The outcome of a
-    /// write on such a connection would be unknown. A node that is merely slow passes.
-    pub(crate) async fn confirm(&self, channel: Channel) -> Result<Channel, Error> {
+    /// Checks that the node is ready, before the first write is sent to it. A paused or isolated node accepts
+    /// connections, and so does a proxy whose node is down, such as the one behind Docker's published ports. A write
+    /// could not fail over from there, because its outcome would be unknown. As the last resort, a silent or unready
+    /// node passes: it may only be slow, or still have a quorum for this key.
+    pub(crate) async fn confirm(&self, channel: Channel, is_last_resort: bool) -> Result<Channel, Error> {
         if self.is_confirmed.load(Ordering::Relaxed) {
             return Ok(channel);
         }
         let mut health = HealthClient::new(channel.clone());
         let check = tokio::time::timeout(self.connect_timeout, health.check(HealthCheckRequest::default()));
-        if let Ok(Err(status)) = check.await
-            && status.source().is_some()
-        {
-            let error = self.failed(&status, true).error;
-            if error.is_tls_failure() || matches!(error, Error::CannotConnect { .. }) {
-                return Err(error);
+        let why = match check.await {
+            // Only transport errors have a source.
+            Ok(Err(status)) if status.source().is_some() => {
+                let error = self.failed(&status, true).error;
+                if error.is_tls_failure() || matches!(error, Error::CannotConnect { .. }) {
+                    return Err(error);
+                }
+                innermost(&status)
             }
-            return Err(Error::CannotConnect { tried: vec![(self.address.clone(), innermost(&status))] });
-        }
-        self.is_confirmed.store(true, Ordering::Relaxed);
-        Ok(channel)
+            Err(_) if !is_last_resort => format!("no response within {:?}", self.connect_timeout),
+            Ok(Ok(health)) if !is_last_resort && health.get_ref().status() == ServingStatus::NotServing => {
+                "it is not ready".to_owned()
+            }
+            Ok(_) | Err(_) => {
+                self.is_confirmed.store(true, Ordering::Relaxed);
+                return Ok(channel);
+            }
+        };
+        Err(Error::CannotConnect { tried: vec![(self.address.clone(), why)] })
     }
 
     fn ready(&self) -> Option<Channel> {
         let channels = self.channels.lock();
         let i = self.next.fetch_add(1, Ordering::Relaxed);
         channels.get(i.checked_rem(channels.len()).unwrap_or(0)).cloned()
+    }
+
+    /// An `async fn` is compiled again in each crate that awaits it, and this one contains the whole HTTP/2 client.
+    fn connect_boxed(&self) -> BoxFuture<'_, Result<Channel, Error>> {
+        Box::pin(self.connect())
     }
 
     async fn connect(&self) -> Result<Channel, Error> {

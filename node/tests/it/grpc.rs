@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
+use crate::background::ring;
 use crate::common::{
     DEAD_KEY, FLAKY_KEY, LOST_KEY, SILENT_KEY, fake_node, fake_node_that_has_stopped,
     fake_node_with_connection_limit, http1,
 };
+use crate::processes::{Node, wait};
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
 use messages::api::Phase;
 use proto::v1;
@@ -18,6 +20,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
 async fn channel(addr: SocketAddr) -> Channel {
@@ -104,6 +109,34 @@ async fn a_write_fails_over_from_a_proxy_whose_node_is_down() {
     let kv = Client::builder(endpoints).routes_to_home(false).connect().await.unwrap();
     kv.put("k", Value::int(1)).await.unwrap();
     resetting.abort();
+}
+
+/// The second ring stands for the majority that the first endpoint cannot reach.
+#[tokio::test]
+async fn a_write_skips_an_endpoint_that_is_not_ready() {
+    let ((nodes, _), ready) = (ring(1), Node::start(4, 4, ""));
+    let isolated = &nodes[0];
+    nodes[1..].iter().for_each(|peer| peer.signal("STOP"));
+    wait("it has noticed", || !isolated.is_ready());
+    let mut health = HealthClient::new(channel((isolated.ip, 8000).into()).await);
+    let mut changes = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    let not_ready =
+        async { while changes.message().await.unwrap().unwrap().status() == ServingStatus::Serving {} };
+    tokio::time::timeout(Duration::from_secs(30), not_ready).await.unwrap();
+
+    let endpoints = [isolated.ip, ready.ip].map(|ip| format!("{ip}:8000"));
+    let builder = Client::builder(endpoints).routes_to_home(false).deadline(Duration::from_secs(4));
+    builder.connect().await.unwrap().put("k", Value::int(1)).await.unwrap();
+    assert_eq!(ready.run_cli(&["get", "k"]).0, Some(0));
+}
+
+/// A paused node does this, and so does a proxy that is still trying to reach its node.
+#[tokio::test]
+async fn a_write_fails_over_from_an_endpoint_that_accepts_connections_and_stays_silent() {
+    let (node, silent) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let endpoints = [silent.local_addr().unwrap().to_string(), node.addr.to_string()];
+    let kv = Client::builder(endpoints).routes_to_home(false).connect().await.unwrap();
+    kv.put("k", Value::int(1)).await.unwrap();
 }
 
 #[tokio::test]
