@@ -12,6 +12,11 @@ use std::time::Duration;
 
 /// Generous, because a restarted engine first waits for the other engines.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
+const LOG_LINES: usize = 10;
+
+fn log_path(address: Ipv4Addr) -> String {
+    format!("/run/{address}.log")
+}
 
 fn script() -> Command {
     Command::new(workspace().join("tests").join("machines"))
@@ -75,7 +80,7 @@ impl Machine {
 
     fn start(kind: &str, last: u8, further: &[&str]) -> Res<Machine> {
         let address = Ipv4Addr::new(10, 77, 0, last);
-        let log = File::create(format!("/run/{address}.log")).map_err(|e| format!("no log: {e}"))?;
+        let log = File::create(log_path(address)).map_err(|e| format!("no log: {e}"))?;
         let process = script()
             .args([kind, &address.to_string()])
             .args(further)
@@ -99,6 +104,14 @@ impl Machine {
 
     fn wait(&self, command: &[&str]) -> Res<()> {
         until(&format!("{} has started", self.address), STARTS_WITHIN, || self.run(command).map(|_| ()))
+            .map_err(|why| format!("{why}\n{}", self.log_tail()))
+    }
+
+    /// The last lines that its engine or systemd printed. The log itself disappears with the network.
+    pub fn log_tail(&self) -> String {
+        let log = std::fs::read_to_string(log_path(self.address)).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        format!("the log of {}:\n{}", self.address, lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"))
     }
 
     /// Its address.
