@@ -8,6 +8,7 @@ use core::future::ready;
 use core::pin::pin;
 use core::time::Duration;
 use errors::Diagnostic;
+use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -30,7 +31,16 @@ const CONNECTIONS_MAX: usize = 256;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Serves `listener` until the future is dropped, which also closes its connections. `percent` is the progress.
-pub async fn serve(
+pub fn serve(
+    listener: &TcpListener,
+    tls: Option<Arc<NodeTls>>,
+    percent: watch::Receiver<u64>,
+) -> BoxFuture<'_, Infallible> {
+    // Boxed, so that the caller's crate does not compile another HTTP server.
+    Box::pin(accept(listener, tls, percent))
+}
+
+async fn accept(
     listener: &TcpListener,
     tls: Option<Arc<NodeTls>>,
     percent: watch::Receiver<u64>,
