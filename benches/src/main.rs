@@ -1,4 +1,4 @@
-//! Load tests of real processes, beside a plain gRPC server and etcd. `docs/speed.md` has their results.
+//! Load tests of real processes, compared with a plain gRPC server and etcd. `docs/speed.md` has their results.
 //!
 //!     cargo run --release -p kvnode-benches -- --help
 
@@ -10,33 +10,33 @@ mod commands {
     pub(crate) mod durability;
     pub(crate) mod echo;
     pub(crate) mod etcd;
-    pub(crate) mod excess;
     pub(crate) mod overload;
+    pub(crate) mod scale;
 }
 
 use clap::Parser;
-use commands::{backup, compare, contention, dns, durability, echo, etcd, excess, overload};
+use commands::{backup, compare, contention, dns, durability, echo, etcd, overload, scale};
 use std::process::ExitCode;
 
 /// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary
 #[derive(Debug, Parser)]
 enum Command {
-    /// Throughput, latency and CPU time of each workload, beside etcd and a plain gRPC server
+    /// Throughput, latency and CPU time of each workload, compared with etcd and a plain gRPC server
     Compare(compare::Settings),
     /// The same for kvnode's etcd API, and the cost of watches
     Etcd(etcd::Settings),
-    /// A durable ring beside etcd on the same disk: throughput, restart time and checkpoints
+    /// A durable ring compared with etcd on the same disk: throughput, restart time and checkpoints
     Durability(durability::Settings),
-    /// Backup and restore beside etcd's snapshots
+    /// Backup and restore compared with etcd's snapshots
     Backup(backup::Settings),
-    /// DNS lookups beside Consul
+    /// DNS lookups compared with Consul
     Dns(dns::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
     Contention(contention::Settings),
     /// Up to a hundred times more clients than saturate the CPUs; needs `ulimit -n 20000`
     Overload,
     /// Ten million keys and ten thousand watchers, and their effect on another client
-    Excess(excess::Settings),
+    Scale(scale::Settings),
     /// The echo server that `compare` starts
     #[command(hide = true)]
     Echo(echo::Settings),
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         Command::Dns(settings) => dns::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),
-        Command::Excess(settings) => excess::run(&settings),
+        Command::Scale(settings) => scale::run(&settings),
         Command::Echo(settings) => echo::run(&settings),
     };
     match ended {

@@ -1,4 +1,4 @@
-//! Measurements, and the table that shows kvnode's beside those of other systems.
+//! Measurements, and the table that compares kvnode's with those of other systems.
 
 use crate::closed_loop::LoadResult;
 use crate::usage::CpuClock;

@@ -10,7 +10,8 @@ pub struct Config {
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// Above this many members, Chord lookups help to find partitions. At feature level 0 they give the placement.
+    /// A ring with more members than this uses Chord lookups to find partitions. At feature level 0, a memory-only ring of
+    /// that size also derives its placement from them.
     pub table_members_max: usize,
     /// The length of Chord's successor list, at least twice the replication factor.
     pub successors: usize,
@@ -24,7 +25,7 @@ pub struct Config {
     pub memory_bytes_max: usize,
     /// This node's failure domain.
     pub zone: Option<Zone>,
-    /// If this is a virtual node, the first node of its process.
+    /// If this is a virtual node, the main node of its process.
     pub process: Option<NodeId>,
     /// A node sheds partitions above this share of its memory for data. It is well below the limit, because the data
     /// keeps growing during a move.
@@ -47,7 +48,7 @@ pub struct Config {
     pub ping_interval: Duration,
     /// A node is suspected after this long without contact.
     pub suspect_after: Duration,
-    /// A node is declared dead, and its replicas are replaced, after this long without contact.
+    /// A node is declared dead after this long without contact. The replicas of a memory-only node are then replaced.
     pub dead_after: Duration,
     /// How long a founder waits for a rejoin probe before it serves. The actual wait is at least
     /// `suspect_after` plus two `rejoin_probe_interval`s.
@@ -96,7 +97,7 @@ pub struct Config {
     pub replace_after: Duration,
     /// Whether an empty durable node creates a ring only after every join address has said that it has no data.
     pub waits_for_seeds: bool,
-    /// How much longer than one and a half times the live data the WAL may get before checkpoints shorten it.
+    /// Checkpoints start when the WAL exceeds 1.5 times the live data plus this.
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
     pub disk_stall_after: Duration,

@@ -55,7 +55,7 @@ use std::sync::Arc;
 use store::Action;
 
 /// The most nodes of peer protocol 2 that are remembered as such.
-const OLD_PEERS_MAX: usize = 16_384;
+const LEGACY_PEERS_MAX: usize = 16_384;
 
 /// The sans-IO core of one node.
 #[derive(Debug)]
@@ -235,7 +235,7 @@ impl DhtNode {
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
     fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
-        if ctx.peers.feature_level > 0 && ctx.peers.old.contains(&from.id) {
+        if ctx.peers.feature_level > 0 && ctx.peers.legacy.contains(&from.id) {
             return true;
         }
         let is_dropped = ctx.peers.retired.contains(&from.id)
@@ -248,12 +248,12 @@ impl DhtNode {
 
     /// Records the protocol version that a handshake with `peer` has negotiated.
     pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
-        let old = &mut self.ctx.peers.old;
-        if protocol < 3 && !old.contains(&peer.id) {
-            if old.len() >= OLD_PEERS_MAX {
-                old.pop_first();
+        let legacy = &mut self.ctx.peers.legacy;
+        if protocol < 3 && !legacy.contains(&peer.id) {
+            if legacy.len() >= LEGACY_PEERS_MAX {
+                legacy.pop_first();
             }
-            old.insert(peer.id);
+            legacy.insert(peer.id);
         }
     }
 

@@ -56,7 +56,7 @@ impl core::error::Error for InvalidZone {}
 pub struct Profile {
     /// Its zone, if the operator has named one.
     pub zone: Option<Zone>,
-    /// The first node of its process. This is the node itself, unless it is a virtual node.
+    /// The main node of its process. This is the node itself, unless it is a virtual node.
     pub process: NodeId,
     /// Its memory limit.
     pub memory_bytes_max: u64,

@@ -5,7 +5,7 @@
 //! entry that took the lock, which is safe because the key has no other writer until the lock is released.
 //!
 //! Invariants:
-//! 1. A transaction is decided once, and no lock is installed or dropped before that.
+//! 1. A transaction is decided once, and before that none of its writes is applied and none of its locks is released.
 //! 2. A commit decision is kept until every participant has applied it. An abort decision is kept as long as
 //!    a commit could still arrive.
 //!
@@ -35,7 +35,7 @@ impl fmt::Display for TxId {
     }
 }
 
-/// The first half of a commit ID.
+/// Identifies a sequence of commits whose outcomes are remembered for retries; see [`CommitId`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommitSessionId(pub u64);
 

@@ -22,7 +22,7 @@ use systems::{Ring, Systems};
 
 const REPLICAS: u32 = 3;
 const KVNODE: &str = "kvnode";
-const BESIDE: &str = "beside";
+const BASELINE: &str = "baseline";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     no_etcd: bool,
     /// Another build of kvnode, whose rings are loaded alternately with the first's
     #[arg(long, value_name = "PROGRAM")]
-    beside: Option<PathBuf>,
+    baseline: Option<PathBuf>,
     /// Write the manual's charts into this folder
     #[arg(long, value_name = "FOLDER")]
     charts: Option<PathBuf>,
@@ -86,7 +86,7 @@ async fn round(scenario: &Scenario, settings: &Settings, systems: &Systems, repo
         Setup::Leader(nodes) => (nodes, true),
     };
     for ring in systems.rings.iter().filter(|ring| ring.nodes.len() == usize::from(nodes)) {
-        if ring.system == BESIDE && work == BenchWorkload::ErlangWrite {
+        if ring.system == BASELINE && work == BenchWorkload::ErlangWrite {
             continue;
         }
         if work == BenchWorkload::Cas {
@@ -119,7 +119,7 @@ fn print_ratios(report: &Report) {
         }
     }
     for label in report.workloads() {
-        if let Some((own, other)) = cpu_us(label, KVNODE).zip(cpu_us(label, BESIDE)) {
+        if let Some((own, other)) = cpu_us(label, KVNODE).zip(cpu_us(label, BASELINE)) {
             println!("| {label} | the other build | {:.2} | |", own / other);
         }
     }

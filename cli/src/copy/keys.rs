@@ -114,9 +114,9 @@ impl KeyCopier {
         &self,
         work: &KeyTask,
         entry: &Entry,
-        may_be_done: bool,
+        may_be_applied: bool,
     ) -> Result<KeyOutcome, Diagnostic> {
-        let mut may_be_done = may_be_done;
+        let mut may_be_applied = may_be_applied;
         let source = entry.version;
         let mut last = None;
         let has_ttl = matches!(work.expiry, Expiry::At(_));
@@ -126,7 +126,7 @@ impl KeyCopier {
             let present = self.to.get(&work.key).await.map_err(diagnose)?;
             let condition = match &present {
                 Some(p) if is_same(&p.value, &entry.value) && sets_expiry => Condition::Version(p.version),
-                Some(p) if is_same(&p.value, &entry.value) && may_be_done => {
+                Some(p) if is_same(&p.value, &entry.value) && may_be_applied => {
                     return Ok(copied(entry, p.version));
                 }
                 Some(p) if is_same(&p.value, &entry.value) => {
@@ -142,7 +142,7 @@ impl KeyCopier {
                 Some(_) => return Ok(KeyOutcome::Differs { source }),
                 None => Condition::Absent,
             };
-            let was_present = !may_be_done && present.is_some_and(|p| is_same(&p.value, &entry.value));
+            let was_present = !may_be_applied && present.is_some_and(|p| is_same(&p.value, &entry.value));
             match self.put(work, entry.value.clone(), condition).await {
                 Ok(stored) if was_present => {
                     return Ok(KeyOutcome::AlreadyPresent { source, destination: stored });
@@ -150,7 +150,7 @@ impl KeyCopier {
                 Ok(stored) => return Ok(copied(entry, stored)),
                 Err(Error::Rejected(d)) => return Err(diagnose(Error::Rejected(d))),
                 Err(e) => {
-                    may_be_done |= matches!(e, Error::Unknown(_));
+                    may_be_applied |= matches!(e, Error::Unknown(_));
                     last = Some(e);
                 }
             }

@@ -71,11 +71,11 @@ impl Upgrade {
 
 /// The members that do not support the newest level, and those that have not said so.
 fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
-    let is_old = |n: &NodeRef| {
-        ctx.peers.old.contains(&n.id)
+    let is_legacy = |n: &NodeRef| {
+        ctx.peers.legacy.contains(&n.id)
             || ctx.peers.report(n.id).is_some_and(|r| r.feature_level_max < FEATURE_LEVEL_MAX)
     };
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
-    members.filter(|n| is_old(n) || is_silent(n)).partition(is_old)
+    members.filter(|n| is_legacy(n) || is_silent(n)).partition(is_legacy)
 }

@@ -36,7 +36,7 @@ pub(crate) struct PeerState {
 pub(crate) struct Peers {
     pub(crate) states: BTreeMap<NodeId, PeerState>,
     /// The nodes that speak only peer protocol 2.
-    pub(crate) old: BTreeSet<NodeId>,
+    pub(crate) legacy: BTreeSet<NodeId>,
     /// The nodes that were removed, and the durable nodes that have left. It only grows.
     pub(crate) retired: BTreeSet<NodeId>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
@@ -60,6 +60,6 @@ impl Peers {
 
     /// Whether a member has this node's latest revision, or cannot receive it.
     pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
-        self.old.contains(&id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
+        self.legacy.contains(&id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
     }
 }

@@ -33,6 +33,7 @@ fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef
         let alive = members.iter().filter(|n| ctx.is_live(n.id)).count();
         let quorum = members.len() / 2 + 1;
         let dead = members.iter().filter(|n| ctx.process.is_dead(n.id)).count();
+        // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
         let is_available = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
         s.under_replicated += usize::from(alive < full || members.iter().any(is_absent));
         s.without_quorum += usize::from(!is_available);
@@ -48,12 +49,12 @@ impl DhtNode {
     /// The members of each partition: the actual ones if this node has a replica, or else the target
     /// placement. If all nodes are live, a single remote partition represents all remote ones.
     fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
-        let answers = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
-        let all_answer =
-            !self.ctx.hash_ring().is_empty() && self.ctx.hash_ring().iter().all(|(_, n)| answers(n));
+        let is_reachable = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
+        let all_reachable =
+            !self.ctx.hash_ring().is_empty() && self.ctx.hash_ring().iter().all(|(_, n)| is_reachable(n));
         let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
         let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
-        let elsewhere = elsewhere.take(if all_answer { 1 } else { usize::MAX });
+        let elsewhere = elsewhere.take(if all_reachable { 1 } else { usize::MAX });
         here.chain(elsewhere.map(|id| Cow::from(self.ctx.table_placement(id))))
     }
 
@@ -185,7 +186,7 @@ impl DhtNode {
             heard_ago: self.ctx.now.since(m.last_contact),
             round_trip: m.round_trip,
             version: self.ctx.peers.report(m.info.node.id).map(|r| r.version.clone()),
-            is_old: self.ctx.peers.old.contains(&m.info.node.id),
+            is_old: self.ctx.peers.legacy.contains(&m.info.node.id),
         });
         let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();
         all.sort_by_key(|m| m.info.node);

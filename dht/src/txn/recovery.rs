@@ -134,15 +134,15 @@ impl TxnRecovery {
             let m = self.tracked.entry((id, *tx)).or_insert_with(fresh);
             // A large transaction takes time, and does no harm until it blocks a request.
             let waited = blocking.get(tx).map(|(first, _)| now.since(*first));
-            let is_old = match waited {
+            let is_overdue = match waited {
                 Some(waited) => waited >= ctx.config.lock_age_max,
                 None => now.since(m.since) >= ctx.config.lock_age_max.max(ctx.config.operation_deadline),
             };
-            if m.checked_at.is_some() || m.next > now || !is_old && waited.is_none() {
+            if m.checked_at.is_some() || m.next > now || !is_overdue && waited.is_none() {
                 continue;
             }
             m.checked_at = Some(now);
-            let operation = if is_old {
+            let operation = if is_overdue {
                 GatewayOp::Execute(Action::Abort { tx: *tx })
             } else {
                 GatewayOp::TxnStatus(*tx)

@@ -44,12 +44,12 @@ impl FileError {
         let (code, problem, fix) = match self {
             FileError::Io(_) => (errors::FILE_UNREADABLE, "cannot be read", "check its path and permissions"),
             FileError::Foreign => (
-                errors::BACKUP_FOREIGN,
+                errors::NOT_A_BACKUP,
                 "is not a backup",
                 "pass a file of 'kvnode backup'; decompress or decrypt it first, and load an export with 'kvnode import'",
             ),
             FileError::EtcdDatabase => (
-                errors::BACKUP_FOREIGN,
+                errors::NOT_A_BACKUP,
                 "is not a backup of kvnode",
                 "restore it into an etcd, and copy that with 'kvnode copy --from etcd://HOST:PORT'",
             ),

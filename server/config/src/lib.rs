@@ -309,7 +309,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_DEAD_AFTER"],
         "TIME",
         "900ms",
-        "Declare a node dead and replace it after this long without a response; unless set, kept above --suspect-after",
+        "Declare a node dead after this long without a response, and replace it if it is memory-only; unless set, kept above --suspect-after",
     ),
     setting(
         "replace-after",

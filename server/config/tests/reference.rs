@@ -52,7 +52,7 @@ fn the_errors_page_is_current() {
     let introduction = "\
 # Error codes
 
-An error's code and reason are stable. Its message gives the cause with the actual values, and a fix. The outcome `not_done` means that the
+An error's code and reason are stable identifiers, which the last column explains. Its message gives the cause with the actual values, and a fix. The outcome `not_done` means that the
 operation was not applied and never will be; `unknown` means that it may have been. See also [Exit codes](operations.md#exit-codes).
 
 | code | reason | gRPC status | HTTP status | exit code | outcome | meaning |

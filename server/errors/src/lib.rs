@@ -134,7 +134,7 @@ catalogue! {
     VALUE_MALFORMED = "KV-VAL-002", InvalidArgument, 400, Usage, NotDone;
     /// The operation does not apply to the type of the stored value.
     VALUE_WRONG_TYPE = "KV-VAL-003", FailedPrecondition, 409, Condition, NotDone;
-    /// The patch exceeds a limit on its operations, copies, work or depth.
+    /// The patch exceeds a limit on its operations, bytes copied, bytes processed or nesting depth.
     PATCH_TOO_LARGE = "KV-VAL-004", ResourceExhausted, 413, Usage, NotDone;
     /// The key exists, but the condition requires it to be absent.
     KEY_EXISTS = "KV-CON-001", Aborted, 409, Condition, NotDone;
@@ -273,7 +273,7 @@ catalogue! {
     /// The ring at the join address has a different id or replication factor.
     RING_CONFLICT = "KV-JOIN-003", FailedPrecondition, 409, Conflict, NotDone;
     /// The file is not a backup.
-    BACKUP_FOREIGN = "KV-BAK-001", InvalidArgument, 400, Storage, NotDone;
+    NOT_A_BACKUP = "KV-BAK-001", InvalidArgument, 400, Storage, NotDone;
     /// The backup has a format that needs a newer release.
     BACKUP_NEWER = "KV-BAK-002", InvalidArgument, 400, Storage, NotDone;
     /// The backup file ends early.
@@ -301,7 +301,7 @@ catalogue! {
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.
-    DATA_FOREIGN = "KV-DATA-002", FailedPrecondition, 409, Storage, NotDone;
+    NOT_A_DATA_DIR = "KV-DATA-002", FailedPrecondition, 409, Storage, NotDone;
     /// The data directory is not writable.
     DATA_READ_ONLY = "KV-DATA-003", FailedPrecondition, 409, Storage, NotDone;
     /// The data directory or the ring needs a newer release.

@@ -146,7 +146,7 @@ impl Wal {
         self.folder.free_bytes()
     }
 
-    /// Whether `free_bytes` leaves space for no segment after the next one.
+    /// Whether `free_bytes` is too little for the next two segments, counting a preallocated one.
     pub fn is_space_exhausted(&self, free_bytes: u64) -> bool {
         let unallocated_segments = if self.maintenance.has_spare() { 1 } else { 2 };
         free_bytes < unallocated_segments * self.maintenance.segment_bytes()

@@ -1,7 +1,7 @@
 //! The processes under load, and the connections to them.
 
 use super::scenarios::Setup;
-use super::{BESIDE, KVNODE, Settings};
+use super::{BASELINE, KVNODE, Settings};
 use crate::commands::echo;
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers, preload};
 use benches::etcd_cluster::EtcdCluster;
@@ -111,7 +111,7 @@ impl Systems {
         let is_used =
             |n: &u8| settings.scenarios().any(|s| [Setup::AnyNode(*n), Setup::Leader(*n)].contains(&s.setup));
         for size in [3, 9].into_iter().filter(is_used) {
-            for (system, program) in [(KVNODE, Some(kvnode()?)), (BESIDE, settings.beside.as_deref())] {
+            for (system, program) in [(KVNODE, Some(kvnode()?)), (BASELINE, settings.baseline.as_deref())] {
                 let Some(program) = program else { continue };
                 let env = environment(system, files.as_ref());
                 let env: Vec<(&str, &str)> =

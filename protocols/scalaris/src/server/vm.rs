@@ -142,7 +142,7 @@ fn is_own(own: &NodeStatus, name: &str) -> bool {
 fn own_node(name: &str) -> Error {
     refused(
         NOT_IMPLEMENTED,
-        "the first node of a process ends with the process; nothing was changed",
+        "the main node of a process ends with the process; nothing was changed",
         &format!("{name} is the node through which this process serves clients"),
         "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
     )

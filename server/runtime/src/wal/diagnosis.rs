@@ -1,7 +1,7 @@
 //! The code and the fix for each error of a data directory.
 
 use errors::{
-    DATA_DAMAGED, DATA_FOREIGN, DATA_IO, DATA_LOCKED, DATA_NEWER, DATA_NO_SPACE, DATA_READ_ONLY, Diagnostic,
+    DATA_DAMAGED, DATA_IO, DATA_LOCKED, DATA_NEWER, DATA_NO_SPACE, DATA_READ_ONLY, Diagnostic, NOT_A_DATA_DIR,
 };
 use storage::Error;
 
@@ -14,12 +14,12 @@ pub fn diagnose(error: &Error) -> Diagnostic {
             "stop the process that uses it, or give each node its own --data-dir (KVNODE_DATA_DIR)",
         ),
         Error::NotFound { .. } => (
-            DATA_FOREIGN,
+            NOT_A_DATA_DIR,
             "the data directory does not exist",
             "use the path that the node has as --data-dir",
         ),
         Error::Foreign { .. } => (
-            DATA_FOREIGN,
+            NOT_A_DATA_DIR,
             "the directory holds other files",
             "set --data-dir (KVNODE_DATA_DIR) to a node's directory, an empty one, or one that does not exist yet",
         ),

@@ -32,7 +32,7 @@ use tracing::{debug, warn};
 pub const CATALOG_BYTES_MAX: usize = 64 << 20;
 /// The time between two reads that confirm the copy.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
-/// An older copy is stale. An ordinary failover takes less.
+/// The age at which the copy counts as stale. It is longer than an ordinary failover.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 /// How long [`Catalog::sync`] waits for a quorum and for the copy. It is longer than [`RECOVERY_GRACE`].
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
