@@ -47,7 +47,7 @@ impl Dissolve {
             ("other_address", r.other_address.clone()),
         ];
         let what = format!("about {} keys of ring {} on {} members", r.keys, r.ring, r.members);
-        let word = if r.executed {
+        let summary = if r.executed {
             format!(
                 "{what} were discarded; the members join ring {} through {}",
                 r.other_ring, r.other_address
@@ -72,7 +72,7 @@ impl Dissolve {
         Ok(Output {
             exit,
             has_changed: r.executed,
-            ..Output::new(format!("{word}\n{}", columns(&table)), json, table)
+            ..Output::new(format!("{summary}\n{}", columns(&table)), json, table)
         })
     }
 }

@@ -74,7 +74,7 @@ impl Healthcheck {
                 settings if settings.data_dir.is_some() => has_answered && awaits_peers(&settings).await,
                 settings => awaits_names(&settings).await,
             };
-        let word = match (is_ready, is_waiting) {
+        let summary = match (is_ready, is_waiting) {
             (true, _) if self.live => "live",
             (false, _) if self.live => "not live",
             (true, _) => "ready",
@@ -83,7 +83,7 @@ impl Healthcheck {
         };
         let json = json!({ (if self.live { "live" } else { "ready" }): is_ready, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
         let table = text.lines().map(|l| vec![l.to_owned()]).collect();
-        let mut output = Output::new(word, json, rows(&["CHECK"], table));
+        let mut output = Output::new(summary, json, rows(&["CHECK"], table));
         if !is_ready && !is_waiting {
             output.notes.extend(text.lines().map(str::to_owned));
             output.exit = Exit::Internal;

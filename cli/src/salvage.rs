@@ -39,7 +39,7 @@ impl Salvage {
             ("keys_found", r.keys.to_string()),
             ("lineage", r.lineage.to_string()),
         ];
-        let word = match (r.intervals, r.executed) {
+        let summary = match (r.intervals, r.executed) {
             (0, _) => "every partition has a quorum: nothing to salvage".to_owned(),
             (n, false) if !r.absent.is_empty() => format!(
                 "{n} partitions, {share:.2} % of the key space, have no quorum, but these durable members could return: {}. \
@@ -66,7 +66,7 @@ impl Salvage {
             "lineage": r.lineage,
             "absent": status::nodes(&r.absent),
         });
-        let text = format!("{word}\n{}", columns(&table));
+        let text = format!("{summary}\n{}", columns(&table));
         let is_open = r.intervals_failed > 0 || r.intervals > 0 && !r.executed;
         let exit = if is_open { Exit::Findings } else { Exit::Done };
         Ok(Output { exit, has_changed: r.executed, ..Output::new(text, json, table) })

@@ -28,7 +28,7 @@ const COMPACTIONS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
     /// The partition of each one that is not answered yet.
-    open: Vec<PartitionId>,
+    in_flight: Vec<PartitionId>,
     next_pass: Time,
 }
 
@@ -51,7 +51,7 @@ impl Reclaim {
         // Going a quarter below the limit makes passes rare.
         let target = replicas.reclaimable_bytes_max(ctx) / 4 * 3;
         replicas.deferred_bytes = 0;
-        // A lost log costs a lagging member a snapshot, while lost history costs clients an error. So the log
+        // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
         // gets the smaller share.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes();
         replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4));
@@ -63,7 +63,7 @@ impl Reclaim {
                 replicas.get(id).and_then(|p| p.records.collections().get(&name).compaction_point(excess));
             match point {
                 Some(revision) => {
-                    self.open.push(id);
+                    self.in_flight.push(id);
                     let action = Action::Edit { collection: name, edit: Edit::Compact { revision } };
                     gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
                 }
@@ -92,7 +92,7 @@ impl Reclaim {
         all.into_iter()
             .take_while(|(bytes, ..)| *bytes > share)
             // Their last compaction is still under way.
-            .filter(|(_, id, _, collection)| !self.open.contains(id) && !collection.needs_purge())
+            .filter(|(_, id, _, collection)| !self.in_flight.contains(id) && !collection.needs_purge())
             .take(COMPACTIONS_MAX)
             .map(|(bytes, id, name, _)| (id, name.clone(), bytes - share))
             .collect()
@@ -100,8 +100,8 @@ impl Reclaim {
 
     /// A compaction was answered or has failed. The next pass sees what is left to do.
     pub(crate) fn on_compaction_done(&mut self, id: PartitionId) {
-        if let Some(at) = self.open.iter().position(|open| *open == id) {
-            self.open.swap_remove(at);
+        if let Some(at) = self.in_flight.iter().position(|other| *other == id) {
+            self.in_flight.swap_remove(at);
         }
     }
 }

@@ -47,7 +47,7 @@ mod tests {
         let manager = UnixDatagram::bind_addr(address).expect("bound");
         send(name, STOPPING).expect("sent");
         let mut bytes = [0; 64];
-        let n = manager.recv(&mut bytes).expect("heard");
+        let n = manager.recv(&mut bytes).expect("received");
         String::from_utf8_lossy(bytes.get(..n).unwrap_or_default()).into_owned()
     }
 
@@ -60,8 +60,8 @@ mod tests {
             STOPPING
         );
         std::fs::remove_file(&path).expect("removed");
-        let hidden = net::SocketAddr::from_abstract_name(&name).expect("a name");
-        assert_eq!(received(&hidden, OsStr::new(&format!("@{name}"))), STOPPING);
+        let abstract_address = net::SocketAddr::from_abstract_name(&name).expect("a name");
+        assert_eq!(received(&abstract_address, OsStr::new(&format!("@{name}"))), STOPPING);
         assert!(send(path.as_os_str(), STOPPING).is_err());
     }
 }

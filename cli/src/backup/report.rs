@@ -52,22 +52,22 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         }
         _ => "etcdctl snapshot save; it has no TTLs, so its leases get 60 s".to_owned(),
     };
-    let mut facts = vec![
+    let mut fields = vec![
         ("source", source),
         ("holds", format!("{keys} plain keys, {collection_keys} keys in collections, {leases} leases")),
     ];
     for (name, counts) in names().take(COLLECTIONS_SHOWN) {
-        facts.push((
+        fields.push((
             "collection",
             format!("{}: {} keys, {} leases", key_text(&name), counts.collection_keys, counts.leases),
         ));
     }
     if summary.has_more_collections || summary.collections.len() > COLLECTIONS_SHOWN {
-        facts.push(("collection", "and others; -o json lists up to 1000".to_owned()));
+        fields.push(("collection", "and others; -o json lists up to 1000".to_owned()));
     }
-    facts.push(("versions", format!("up to {}", summary.version_max)));
-    facts.push(("size", format!("{} bytes", summary.file_bytes)));
-    facts.push(("sha256", sha256.clone()));
+    fields.push(("versions", format!("up to {}", summary.version_max)));
+    fields.push(("size", format!("{} bytes", summary.file_bytes)));
+    fields.push(("sha256", sha256.clone()));
 
     let collections: Vec<Json> = names()
         .map(|(name, c)| json!({ "name": name, "keys": c.collection_keys, "leases": c.leases }))
@@ -79,8 +79,10 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         "collections": collections, "collections_complete": !summary.has_more_collections,
         "version_max": summary.version_max, "bytes": summary.file_bytes, "sha256": sha256,
     });
-    let lines: Vec<String> = facts.iter().map(|(name, text)| format!("  {name:<10}  {text}")).collect();
-    let table =
-        rows(&["FACT", "VALUE"], facts.into_iter().map(|(name, text)| vec![name.to_owned(), text]).collect());
+    let lines: Vec<String> = fields.iter().map(|(name, text)| format!("  {name:<10}  {text}")).collect();
+    let table = rows(
+        &["FACT", "VALUE"],
+        fields.into_iter().map(|(name, text)| vec![name.to_owned(), text]).collect(),
+    );
     Output::new(format!("{headline}\n{}", lines.join("\n")), json, table)
 }

@@ -73,7 +73,7 @@ impl EtcdFlags {
         &self,
         copy: &super::Copy,
         target: &ClientOptions,
-        is_for_people: bool,
+        is_human_readable: bool,
     ) -> Result<Output, Diagnostic> {
         let began = Instant::now();
         let source = self.connect(&copy.from, target.timeout()).await?;
@@ -90,11 +90,11 @@ impl EtcdFlags {
             let fix = "pass the address of etcd with --from";
             return Err(Diagnostic::new(errors::USAGE, "a ring cannot be copied into itself", cause, fix));
         }
-        let options = mirror::Options { overwrites: copy.overwrite, shows_progress: is_for_people };
+        let options = mirror::Options { overwrites: copy.overwrite, shows_progress: is_human_readable };
         let collection = self.to_collection.as_deref().unwrap_or("etcd");
         let mut mirror = Mirror::start(source, destination, collection, options).await?;
         let report = match self.follow {
-            true => follow(&mut mirror, is_for_people).await?,
+            true => follow(&mut mirror, is_human_readable).await?,
             false => mirror.cut_over().await?,
         };
         Ok(output(&report, (format!("{from:x}"), format!("{to:x}")), began.elapsed()))
@@ -121,9 +121,9 @@ impl EtcdFlags {
 }
 
 /// Applies the source's changes until a signal arrives, and then cuts over.
-async fn follow(mirror: &mut Mirror, is_for_people: bool) -> Result<Report, Diagnostic> {
+async fn follow(mirror: &mut Mirror, is_human_readable: bool) -> Result<Report, Diagnostic> {
     let mut signals = crate::stop_signals()?;
-    let say = |text: String, json| if is_for_people { print_stderr(text) } else { print_stderr(json) };
+    let say = |text: String, json| if is_human_readable { print_stderr(text) } else { print_stderr(json) };
     let mut reported = (mirror.applied(), Instant::now());
     say(
         format!(

@@ -67,7 +67,7 @@ fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
 
 /// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below
 /// that share and below its limit by a margin, which is 5 % by default.
-fn has_room(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
+fn has_capacity(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
     load.per_mille_with(bytes).saturating_add(ctx.config.shed_above_per_mille.div_ceil(12))
         <= sender_per_mille.min(1000)
 }
@@ -163,7 +163,7 @@ impl LoadBalancer {
         let is_receiver = |m: &&MemberInfo| {
             let id = m.node.id;
             let is_holder = id != ctx.me.id && ctx.placement.holder(id).is_some() && ctx.is_responsive(id);
-            is_holder && !m.is_full && has_room(ctx, m.load, 0, used_per_mille)
+            is_holder && !m.is_full && has_capacity(ctx, m.load, 0, used_per_mille)
         };
         let receivers: Vec<&MemberInfo> = ctx.members.live_infos().filter(is_receiver).collect();
         if receivers.is_empty() || !is_settled(ctx, replicas) {
@@ -180,7 +180,7 @@ impl LoadBalancer {
             let bytes = to_u64(p.counted.live_bytes());
             let own_after =
                 Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }.per_mille_with(0);
-            for to in receivers.iter().filter(|m| has_room(ctx, m.load, bytes, used_per_mille)) {
+            for to in receivers.iter().filter(|m| has_capacity(ctx, m.load, bytes, used_per_mille)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
@@ -275,7 +275,7 @@ impl LoadBalancer {
             _ if !ctx.is_balanced() => {}
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
                 let fits =
-                    !ctx.is_disk_full && has_room(ctx, self.load(ctx, replicas), bytes, used_per_mille);
+                    !ctx.is_disk_full && has_capacity(ctx, self.load(ctx, replicas), bytes, used_per_mille);
                 if fits && may_move(ctx) && self.next_replica_accept <= ctx.now && is_settled(ctx, replicas) {
                     self.next_replica_accept = ctx.now + ROUND;
                     send(ctx, leader, BalanceMessage::MoveReplica { partition, from: from.id });

@@ -407,7 +407,7 @@ impl WatchStreamTask {
     /// Does nothing while a watcher is behind or this node's view may be stale.
     fn when_synced(&self, notify: impl FnOnce(&mut dyn Iterator<Item = (&WatcherState, u64)>)) {
         let Some(any) = self.watchers.values().next().filter(|_| self.behind.is_empty()) else { return };
-        if self.client.etcd.leadership.is_missing() || any.cursor.hub().silence() > SILENCE_MAX {
+        if self.client.etcd.leadership.is_missing() || any.cursor.hub().since_last_response() > SILENCE_MAX {
             return;
         }
         any.cursor.hub().with_delivery_paused(|up_to| {

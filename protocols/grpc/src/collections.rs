@@ -230,8 +230,8 @@ impl GrpcApi {
             let next = match next {
                 Ok(Ok(next)) => next,
                 Ok(Err(end)) => return collection_error(name, end),
-                Err(_) if watch.silence() > SILENCE_MAX => {
-                    let waited = watch.silence();
+                Err(_) if watch.since_last_response() > SILENCE_MAX => {
+                    let waited = watch.since_last_response();
                     return collection_error(
                         name,
                         CollectionError::Failure(messages::Failure::Unavailable { waited }),

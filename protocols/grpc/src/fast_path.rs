@@ -198,9 +198,9 @@ struct PendingBatch {
 
 impl PendingBatch {
     fn new(n: usize, responder: Responder) -> PendingBatch {
-        let parts = (0..n).map(|_| BatchSlot::Waiting).collect();
+        let slots = (0..n).map(|_| BatchSlot::Waiting).collect();
         PendingBatch {
-            slots: parts,
+            slots,
             waiting: n,
             value_bytes: 0,
             nested_bytes: 0,
@@ -209,19 +209,19 @@ impl PendingBatch {
         }
     }
 
-    fn set(this: &RefCell<PendingBatch>, i: usize, part: BatchSlot) {
+    fn set(this: &RefCell<PendingBatch>, i: usize, slot: BatchSlot) {
         let this = &mut *this.borrow_mut();
         if this.responder.is_none() {
             return;
         }
-        if let BatchSlot::Reply(_, reply) = &part {
+        if let BatchSlot::Reply(_, reply) = &slot {
             this.value_bytes += value_bytes(reply);
             this.nested_bytes += offload::conversion_bytes(reply);
             this.is_expensive |=
                 this.nested_bytes > offload::INLINE_PARSE_BYTES_MAX || offload::is_large(this.value_bytes);
         }
-        if let Some(place) = this.slots.get_mut(i) {
-            *place = part;
+        if let Some(waiting) = this.slots.get_mut(i) {
+            *waiting = slot;
         }
         if this.value_bytes > VALUES_BYTES_MAX {
             this.drop_excess_values();
@@ -230,11 +230,12 @@ impl PendingBatch {
         if this.waiting == 0
             && let Some(mut responder) = this.responder.take()
         {
-            let parts = core::mem::take(&mut this.slots);
-            // The trees of a small batch are gone before the event loop does anything else.
-            let trees = this.is_expensive.then(|| responder.new_reservation());
-            responder
-                .build_and_send(this.is_expensive, this.value_bytes, move || response(parts, trees.as_ref()));
+            let slots = core::mem::take(&mut this.slots);
+            // A small response is built and encoded synchronously, so its decoded values need no reservation.
+            let reservation = this.is_expensive.then(|| responder.new_reservation());
+            responder.build_and_send(this.is_expensive, this.value_bytes, move || {
+                response(slots, reservation.as_ref())
+            });
         }
     }
 
@@ -242,12 +243,12 @@ impl PendingBatch {
     fn drop_excess_values(&mut self) {
         let mut bytes_left = Some(VALUES_BYTES_MAX);
         self.value_bytes = 0;
-        for part in &mut self.slots {
-            let BatchSlot::Reply(_, reply) = part else { continue };
+        for slot in &mut self.slots {
+            let BatchSlot::Reply(_, reply) = slot else { continue };
             if fits(&mut bytes_left, reply) {
                 self.value_bytes += value_bytes(reply);
             } else {
-                *part = BatchSlot::Omitted;
+                *slot = BatchSlot::Omitted;
             }
         }
     }
@@ -264,13 +265,13 @@ fn value_bytes(reply: &Reply) -> usize {
     if let Reply::Value { value: Some(value), .. } = reply.without_age() { value.as_bytes().len() } else { 0 }
 }
 
-/// Builds a batch's response. Its lists and objects are charged to `trees`, and omitted if they do not fit.
-fn response(parts: Vec<BatchSlot>, trees: Option<&Reservation>) -> Result<BatchResponse, ApiError> {
-    let mut results = BatchResults::new(parts.len());
-    for part in parts {
-        match part {
+/// Builds a batch's response. Its lists and objects are charged to `reservation`, and omitted if they do not fit.
+fn response(slots: Vec<BatchSlot>, reservation: Option<&Reservation>) -> Result<BatchResponse, ApiError> {
+    let mut results = BatchResults::new(slots.len());
+    for slot in slots {
+        match slot {
             BatchSlot::Reply(finish, reply) => {
-                match trees.map_or(Ok(()), |reservation| {
+                match reservation.map_or(Ok(()), |reservation| {
                     reservation.grow_for_response(request_budget::reply_tree_bytes(&reply))
                 }) {
                     Ok(()) => results.add_reply(finish, reply)?,

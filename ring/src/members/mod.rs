@@ -239,7 +239,9 @@ impl Members {
         match applied {
             MergeOutcome::Ignored => return,
             MergeOutcome::Contradicted => return self.probe_dead(now, id),
-            MergeOutcome::Disputed => return self.dispute(now, sender, id, incarnation),
+            MergeOutcome::ContradictedDeath => {
+                return self.challenge_death_report(now, sender, id, incarnation);
+            }
             MergeOutcome::Added => self.event(MemberEvent::Up(id)),
             MergeOutcome::Updated { .. } => self.event(MemberEvent::Updated(id)),
             MergeOutcome::Returned => {

@@ -324,7 +324,13 @@ impl Members {
 
     /// Handles a death report about a member with recent direct contact. Tells the member, so that it
     /// refutes, and sends the local entry to the reporter.
-    pub(super) fn dispute(&mut self, now: Time, sender: Option<NodeRef>, id: NodeId, incarnation: u64) {
+    pub(super) fn challenge_death_report(
+        &mut self,
+        now: Time,
+        sender: Option<NodeRef>,
+        id: NodeId,
+        incarnation: u64,
+    ) {
         let Some(ours) = self.get(id).map(|m| m.info.clone()) else { return };
         let is_notified =
             self.send_death_notice(now, MemberInfo { incarnation, state: MemberState::Dead, ..ours.clone() });

@@ -126,7 +126,7 @@ pub(super) enum MergeOutcome {
     /// No change: the entry reports a dead member as alive, but is too old to refute the death.
     Contradicted,
     /// No change: the entry reports the death of a member with recent direct contact.
-    Disputed,
+    ContradictedDeath,
     /// An unknown node was added as a member.
     Added,
     /// An unknown node was added that is already dead or has left.
@@ -169,7 +169,7 @@ impl MemberTable {
         let was_in = m.is_in_ring();
         let has_recent_contact = m.is_contact_direct && now.since(m.last_contact) < config.suspect_after;
         if was_in && info.state == MemberState::Dead && has_recent_contact {
-            return MergeOutcome::Disputed;
+            return MergeOutcome::ContradictedDeath;
         }
         let is_load = m.info.state == info.state
             && m.info.position == info.position

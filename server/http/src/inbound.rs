@@ -24,7 +24,7 @@ pub(super) struct SocketState {
     pub(super) has_read: Cell<bool>,
     /// The client has closed its sending side.
     pub(super) is_at_eof: Cell<bool>,
-    /// `h2` may see that, which closes the connection.
+    /// Whether the EOF is passed on to `h2`, which then closes the connection.
     pub(super) reports_eof: Cell<bool>,
     /// A frame to send at the next flush, when `h2` is between frames. Empty once the socket has taken it.
     pub(super) extra_frame: Cell<&'static [u8]>,

@@ -72,7 +72,7 @@ struct BankClient {
     client_index: usize,
     endpoints: NodeEndpoints,
     stop: Arc<AtomicBool>,
-    books: Arc<Mutex<BankLedger>>,
+    ledger: Arc<Mutex<BankLedger>>,
     transfers: Counter,
     draw: SimRng,
 }
@@ -87,11 +87,11 @@ impl BankClient {
     }
 
     fn record_result<T>(&self, result: &Result<T, Error>) -> bool {
-        let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
             Ok(_) => return true,
-            Err(e) if e.outcome() == Outcome::Unknown => books.unknown += 1,
-            Err(_) => books.aborted += 1,
+            Err(e) if e.outcome() == Outcome::Unknown => ledger.unknown += 1,
+            Err(_) => ledger.aborted += 1,
         }
         false
     }
@@ -104,17 +104,17 @@ impl BankClient {
             if self.record_result(&result)
                 && let Ok(total) = result
             {
-                let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-                books.totals += 1;
+                let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+                ledger.totals += 1;
                 if total != expected() {
-                    books.wrong.push(format!("a total of {total} instead of {}", expected()));
+                    ledger.wrong.push(format!("a total of {total} instead of {}", expected()));
                 }
             }
         }
     }
 
     async fn transfer(mut self) {
-        let (mut last, mut done, mut open) = (0i64, 0i64, BTreeSet::new());
+        let (mut last, mut done, mut unknown) = (0i64, 0i64, BTreeSet::new());
         while !self.stop.load(Ordering::Relaxed) {
             tokio::time::sleep(self.draw.millis(10, 60)).await;
             let Some(kv) = self.client().await else { continue };
@@ -131,23 +131,25 @@ impl BankClient {
             if self.record_result(&result)
                 && let Ok(found) = result
             {
-                let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-                books.wrong.extend(check_receipt(self.client_index, found, done, &open).err());
+                let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+                ledger.wrong.extend(check_receipt(self.client_index, found, done, &unknown).err());
                 done = n;
-                open.clear();
+                unknown.clear();
                 self.transfers.increment();
             } else if result.is_err_and(|e| e.outcome() == Outcome::Unknown) {
-                open.insert(n);
+                unknown.insert(n);
             }
         }
-        let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-        books.receipts.push((self.client_index, done, open));
+        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        ledger.receipts.push((self.client_index, done, unknown));
     }
 }
 
-fn check_receipt(client_index: usize, found: i64, done: i64, open: &BTreeSet<i64>) -> Res<()> {
-    ensure(found == done || open.contains(&found), || {
-        format!("LOST: client {client_index} has receipt {found}; acknowledged was {done}, unknown {open:?}")
+fn check_receipt(client_index: usize, found: i64, done: i64, unknown: &BTreeSet<i64>) -> Res<()> {
+    ensure(found == done || unknown.contains(&found), || {
+        format!(
+            "LOST: client {client_index} has receipt {found}; acknowledged was {done}, unknown {unknown:?}"
+        )
     })
 }
 
@@ -181,7 +183,7 @@ async fn transfer_with_receipt(
 #[derive(Debug)]
 pub(crate) struct Bank {
     stop: Arc<AtomicBool>,
-    books: Arc<Mutex<BankLedger>>,
+    ledger: Arc<Mutex<BankLedger>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -190,7 +192,7 @@ impl Bank {
         let endpoints = campaign.fleet.node_endpoints.clone();
         campaign.open_accounts(&endpoints)?;
         let transfers = campaign.workload_counter("transfers committed");
-        let (stop, books) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BankLedger::default())));
+        let (stop, ledger) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BankLedger::default())));
         let mut tasks = Vec::new();
         for client_index in 0..CLIENTS {
             let draw_seed = campaign
@@ -202,7 +204,7 @@ impl Bank {
                 client_index,
                 endpoints: endpoints.clone(),
                 stop: Arc::clone(&stop),
-                books: Arc::clone(&books),
+                ledger: Arc::clone(&ledger),
                 transfers: transfers.clone(),
                 draw: SimRng::new(draw_seed, RngStream::Transactions),
             };
@@ -212,7 +214,7 @@ impl Bank {
                 campaign.runtime.spawn(bank_client.transfer())
             });
         }
-        Ok(Bank { stop, books, tasks })
+        Ok(Bank { stop, ledger, tasks })
     }
 
     /// Stops the clients, checks the invariants, and records a failure if one is broken.
@@ -221,12 +223,12 @@ impl Bank {
         self.stop.store(true, Ordering::Relaxed);
         let panics = self.tasks.into_iter().filter_map(|task| campaign.runtime.block_on(task).err());
         let panics: Vec<String> = panics.map(|e| e.to_string()).collect();
-        let mut books = std::mem::take(&mut *self.books.lock().unwrap_or_else(PoisonError::into_inner));
-        books.wrong.extend(panics);
-        campaign.tally.count("totals read by transactions", books.totals);
-        campaign.tally.count("transactions not applied", books.aborted);
-        campaign.tally.count("transactions of unknown outcome", books.unknown);
-        if let Err(why) = campaign.check_bank(&campaign.fleet.node_endpoints.clone(), &books) {
+        let mut ledger = std::mem::take(&mut *self.ledger.lock().unwrap_or_else(PoisonError::into_inner));
+        ledger.wrong.extend(panics);
+        campaign.tally.count("totals read by transactions", ledger.totals);
+        campaign.tally.count("transactions not applied", ledger.aborted);
+        campaign.tally.count("transactions of unknown outcome", ledger.unknown);
+        if let Err(why) = campaign.check_bank(&campaign.fleet.node_endpoints.clone(), &ledger) {
             campaign.fail(campaign.tally.rounds, &format!("bank: {why}"));
         }
     }
@@ -259,9 +261,9 @@ impl Campaign {
     }
 
     /// Checks the invariants after the workload and the faults have stopped.
-    fn check_bank(&mut self, endpoints: &NodeEndpoints, books: &BankLedger) -> Res<()> {
-        if let Some(wrong) = books.wrong.first() {
-            return Err(format!("{wrong} ({} violations in all)", books.wrong.len()));
+    fn check_bank(&mut self, endpoints: &NodeEndpoints, ledger: &BankLedger) -> Res<()> {
+        if let Some(wrong) = ledger.wrong.first() {
+            return Err(format!("{wrong} ({} violations in all)", ledger.wrong.len()));
         }
         let node = endpoints.open().last().cloned().ok_or("no node serves")?;
         let kv = self.runtime.block_on(node.client_with(DEADLINE)).map_err(|e| e.to_string())?;
@@ -290,10 +292,10 @@ impl Campaign {
         if total != expected() {
             return Err(format!("the accounts hold {total} at the end instead of {}", expected()));
         }
-        for (client_index, done, open) in &books.receipts {
+        for (client_index, done, unknown) in &ledger.receipts {
             let entry = self.runtime.block_on(kv.get(&receipt(*client_index))).map_err(|e| e.to_string())?;
             let found = number(entry.as_ref().map(|e| &e.value)).unwrap_or(0);
-            check_receipt(*client_index, found, *done, open)?;
+            check_receipt(*client_index, found, *done, unknown)?;
         }
         Ok(())
     }

@@ -14,18 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The replication health of a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationHealth {
-    /// The fewest members that any partition has beyond its quorum; negative if one has none.
+    /// The fewest members that any partition has beyond its quorum; negative if one has no quorum.
     pub spare_min: i64,
     /// Describes a partition that is under-replicated or leaderless, if there is one.
-    pub gap: Option<String>,
+    pub unhealthy: Option<String>,
     /// Describes a partition whose replicas disagree on the membership, if there is one.
-    pub mixed: Option<String>,
+    pub membership_mismatch: Option<String>,
 }
 
 impl ReplicationHealth {
     /// Whether every partition is fully replicated, has a leader and agrees on its membership.
     pub fn is_settled(&self) -> bool {
-        self.gap.is_none() && self.mixed.is_none()
+        self.unhealthy.is_none() && self.membership_mismatch.is_none()
     }
 
     /// Computes the health of `count` partitions of `members` replicas each, treating `without` as down.
@@ -41,13 +41,13 @@ impl ReplicationHealth {
                 held.entry(p.id).or_default().push((*node, p));
             }
         }
-        let mut out = ReplicationHealth { spare_min: i64::MAX, gap: None, mixed: None };
+        let mut out = ReplicationHealth { spare_min: i64::MAX, unhealthy: None, membership_mismatch: None };
         for id in (0..count).map(PartitionId) {
             let all = held.get(&id).map_or(&[][..], Vec::as_slice);
             let newest: Option<&Membership> =
                 all.iter().map(|(_, p)| p.log.members()).max_by_key(|m| m.index);
             let Some(newest) = newest else {
-                out.gap = Some(format!("{id} has no replica"));
+                out.unhealthy = Some(format!("{id} has no replica"));
                 out.spare_min = -1;
                 continue;
             };
@@ -59,13 +59,13 @@ impl ReplicationHealth {
             let leads = |(n, p): &&(NodeId, &Partition)| is_up(n) && p.log.is_serving();
             let leaders = all.iter().filter(leads).count();
             if up < members || newest.nodes.len() != up {
-                out.gap = Some(format!("{id} has {up} of {members} members, {newest:?}"));
+                out.unhealthy = Some(format!("{id} has {up} of {members} members, {newest:?}"));
             } else if leaders == 0 {
                 // More than one is fine: a deposed leader may not know yet that it was deposed.
-                out.gap = Some(format!("{id} has no leader"));
+                out.unhealthy = Some(format!("{id} has no leader"));
             }
             if all.iter().any(|(_, p)| p.log.members().index != newest.index) || up < newest.nodes.len() {
-                out.mixed = Some(format!("{id}: not every replica has {newest:?}"));
+                out.membership_mismatch = Some(format!("{id}: not every replica has {newest:?}"));
             }
             let spare = i64::try_from(up).unwrap_or(0) - i64::try_from(newest.quorum()).unwrap_or(0);
             let is_gone = |n: &NodeId| !is_up(n) || nodes.iter().all(|(holder, _)| holder != n);

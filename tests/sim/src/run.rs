@@ -277,7 +277,7 @@ impl<M: Machine> Run<M> {
             return Some(why);
         }
         let health = self.cluster.replication_health(&BTreeSet::new());
-        health.gap.or(health.mixed)
+        health.unhealthy.or(health.membership_mismatch)
     }
 
     /// Runs until `is_done`. Exceeding `limit` is a liveness violation.

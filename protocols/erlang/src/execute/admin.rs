@@ -114,7 +114,7 @@ impl Execution<'_> {
             .nil();
     }
 
-    /// The member table has no Erlang names, so the others are assumed to use this node's, each at its own address.
+    /// The member table has no Erlang node names, so each peer is reported with this node's name and its own IP address.
     async fn other_processes(&self, max: usize, out: &mut Writer) -> Result<(), ApiError> {
         let mut others = other_processes(&self.members().await?, self.api.info().client_addr);
         others.truncate(max);
@@ -148,15 +148,15 @@ fn write_ip(out: &mut Writer, ip: IpAddr) {
     };
 }
 
-/// The newest slot comes first, because the Java client takes the first as the current one.
-fn write_latencies(out: &mut Writer, slots: &[LatencySummary]) {
+/// The newest bucket comes first, because the Java client takes the first as the current one.
+fn write_latencies(out: &mut Writer, buckets: &[LatencySummary]) {
     let series = |out: &mut Writer, of: fn(&LatencySummary) -> f64| {
-        out.list(slots.len(), slots.iter().rev(), |out, slot| {
-            _ = out.tuple(2).integer(slot.start_s * 1000).float(of(slot))
+        out.list(buckets.len(), buckets.iter().rev(), |out, bucket| {
+            _ = out.tuple(2).integer(bucket.start_s * 1000).float(of(bucket))
         });
     };
-    series(out.begin_list(2).tagged("latency_avg"), |slot| slot.mean_ms);
-    series(out.tagged("latency_stddev"), |slot| slot.deviation_ms);
+    series(out.begin_list(2).tagged("latency_avg"), |bucket| bucket.mean_ms);
+    series(out.tagged("latency_stddev"), |bucket| bucket.deviation_ms);
     out.nil();
 }
 

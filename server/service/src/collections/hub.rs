@@ -72,18 +72,18 @@ struct SubscriptionIndex {
 }
 
 impl SubscriptionIndex {
-    fn add(&mut self, name: u64, span: &KeyRange) {
+    fn add(&mut self, id: u64, span: &KeyRange) {
         if span.until == RangeEnd::SingleKey {
-            self.single.entry(span.from.clone()).or_default().insert(name);
+            self.single.entry(span.from.clone()).or_default().insert(id);
         } else {
-            self.ranges.insert(name, span.clone());
+            self.ranges.insert(id, span.clone());
         }
     }
 
-    fn remove(&mut self, name: u64, span: &KeyRange) {
-        self.ranges.remove(&name);
+    fn remove(&mut self, id: u64, span: &KeyRange) {
+        self.ranges.remove(&id);
         if let Some(all) = self.single.get_mut(&span.from) {
-            all.remove(&name);
+            all.remove(&id);
             if all.is_empty() {
                 self.single.remove(&span.from);
             }
@@ -95,7 +95,7 @@ impl SubscriptionIndex {
         let keys = || revision.events.iter().map(|e| &e.current.key);
         let others = self.ranges.iter().filter(|(_, span)| keys().any(|key| span.contains(key)));
         let single = keys().filter_map(|key| self.single.get(key)).flatten();
-        single.chain(others.map(|(name, _)| name)).copied().collect()
+        single.chain(others.map(|(id, _)| id)).copied().collect()
     }
 }
 
@@ -111,17 +111,17 @@ struct HubState {
 }
 
 impl HubState {
-    fn remove(&mut self, name: u64) {
-        if let Some(subscription) = self.subscriptions.remove(&name) {
-            self.index.remove(name, &subscription.span);
+    fn remove(&mut self, id: u64) {
+        if let Some(subscription) = self.subscriptions.remove(&id) {
+            self.index.remove(id, &subscription.span);
         }
     }
 
     /// Delivers a revision to the listeners whose keys it touches.
     fn notify(&mut self, revision: RevisionEvents) {
         let (revision, mut cache, mut notified) = (Arc::new(revision), Extensions::new(), Vec::new());
-        for name in self.index.matching(&revision) {
-            let Some(subscription) = self.subscriptions.get(&name).filter(|l| l.after < revision.revision)
+        for id in self.index.matching(&revision) {
+            let Some(subscription) = self.subscriptions.get(&id).filter(|l| l.after < revision.revision)
             else {
                 continue;
             };
@@ -130,7 +130,7 @@ impl HubState {
                 notified.push(listener);
             } else {
                 listener.fall_behind(revision.revision - 1);
-                self.remove(name);
+                self.remove(id);
             }
         }
         notified.iter().for_each(|listener| listener.wake());
@@ -154,7 +154,7 @@ impl WatchHub {
     }
 
     /// The time since the leader last responded.
-    pub fn silence(&self) -> Duration {
+    pub fn since_last_response(&self) -> Duration {
         self.0.lock().last_response.elapsed()
     }
 
@@ -177,9 +177,9 @@ impl WatchHub {
     }
 
     /// Ends a subscription. Returns the revision up to which everything was delivered.
-    pub(super) fn unsubscribe(&self, name: u64) -> u64 {
+    pub(super) fn unsubscribe(&self, id: u64) -> u64 {
         let state = &mut *self.0.lock();
-        state.remove(name);
+        state.remove(id);
         state.up_to
     }
 
@@ -213,13 +213,13 @@ async fn poll_leader(collections: Collections, name: Key, hub: Weak<WatchHub>) {
         let Some(after) = hub.upgrade().map(|hub| hub.0.lock().up_to) else { return };
         // Previous values are always fetched. Watchers that do not want them drop them.
         let changes = collections.changes(&name, after, true).await;
-        let Some(now) = hub.upgrade() else { return };
+        let Some(live_hub) = hub.upgrade() else { return };
         match changes {
-            Ok(WatchBatch { revisions, up_to }) => now.publish(revisions, up_to),
-            Err(CollectionError::Store(StoreError::Compacted(first))) => now.on_compacted(first),
+            Ok(WatchBatch { revisions, up_to }) => live_hub.publish(revisions, up_to),
+            Err(CollectionError::Store(StoreError::Compacted(first))) => live_hub.on_compacted(first),
             Err(CollectionError::Closed(_)) => return,
             Err(_) => {
-                drop(now);
+                drop(live_hub);
                 Collections::back_off().await;
             }
         }
@@ -262,13 +262,13 @@ mod tests {
     fn join(hub: &WatchHub, span: &KeyRange, after: u64, capacity: usize) -> (Arc<TestListener>, u64) {
         let (log, woken_after, behind) = Default::default();
         let listener = Arc::new(TestListener { capacity, received: log, woken_after, behind });
-        let name = hub.subscribe(span, after, listener.clone()).expect("the hub is not ahead");
-        (listener, name)
+        let id = hub.subscribe(span, after, listener.clone()).expect("the hub is not ahead");
+        (listener, id)
     }
 
     fn revision(number: u64, key: &[u8]) -> RevisionEvents {
         let (key, value) = (Key::new(key), Some(Value::bytes(b"v")));
-        let now = CollectionItem {
+        let current = CollectionItem {
             key,
             value,
             create_revision: number,
@@ -276,7 +276,7 @@ mod tests {
             version: 1,
             lease: LeaseId::NONE,
         };
-        RevisionEvents { revision: number, events: vec![KeyEvent { current: now, previous: None }] }
+        RevisionEvents { revision: number, events: vec![KeyEvent { current, previous: None }] }
     }
 
     #[test]
@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(*late.received.lock(), [7], "it already had revision 6");
         assert_eq!(*all[3].0.woken_after.lock(), [1, 2]);
         assert!(hub.subscribe(&KeyRange::all(), 6, late).is_none(), "it would miss revision 7");
-        assert!(all.into_iter().all(|(_, name)| hub.unsubscribe(name) == 7));
+        assert!(all.into_iter().all(|(_, id)| hub.unsubscribe(id) == 7));
         let state = hub.0.lock();
         assert!(
             state.subscriptions.len() == 1 && state.index.single.is_empty() && state.index.ranges.len() == 1

@@ -94,8 +94,8 @@ impl Watch {
     }
 
     /// The time since the collection's leader last responded to this node, with or without changes.
-    pub fn silence(&self) -> Duration {
-        self.cursor.hub().silence()
+    pub fn since_last_response(&self) -> Duration {
+        self.cursor.hub().since_last_response()
     }
 
     /// Waits for changes in the range. Cancel-safe: dropping the future loses no event.

@@ -90,7 +90,7 @@ impl<M: Machine> Cluster<M> {
         self.pending_crash = None;
         if keeps_quorum {
             let left = self.replication_health(&BTreeSet::from([node]));
-            if left.spare_min < 0 || self.replication_health(&BTreeSet::new()).mixed.is_some() {
+            if left.spare_min < 0 || self.replication_health(&BTreeSet::new()).membership_mismatch.is_some() {
                 return false;
             }
         }

@@ -128,7 +128,7 @@ impl Nemesis {
         {
             let left = cluster.replication_health(&victims);
             let is_safe = cluster.serving().iter().any(|n| !victims.contains(&n.id))
-                && (!M::IS_REPLICATED || left.spare_min >= 0 && before.mixed.is_none());
+                && (!M::IS_REPLICATED || left.spare_min >= 0 && before.membership_mismatch.is_none());
             if !is_safe {
                 victims.remove(&node);
                 break;
