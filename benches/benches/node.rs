@@ -98,8 +98,8 @@ impl Ring {
                 Effect::Reply {
                     reply: Reply::Changed { .. } | Reply::Value { value: Some(_), .. }, ..
                 } => self.answered += 1,
-                Effect::Announce(messages::Event::Joined { ring, .. }) => self.ring = Some(ring),
-                Effect::Reply { .. } | Effect::Announce(_) => {}
+                Effect::Emit(messages::Event::Joined { ring, .. }) => self.ring = Some(ring),
+                Effect::Reply { .. } | Effect::Emit(_) => {}
             }
         }
     }

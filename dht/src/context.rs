@@ -165,7 +165,7 @@ impl Context {
     pub(crate) fn halt(&mut self, why: Event) {
         self.phase = Phase::Left;
         self.barrier();
-        self.announce(why);
+        self.emit(why);
     }
 
     /// Whether the batch in flight is overdue.
@@ -245,8 +245,8 @@ impl Context {
         self.effects.push_back(Effect::Reply { id, reply });
     }
 
-    pub(crate) fn announce(&mut self, event: Event) {
-        self.effects.push_back(Effect::Announce(event));
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.effects.push_back(Effect::Emit(event));
     }
 
     /// An id that is unique within this node.

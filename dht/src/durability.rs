@@ -14,7 +14,7 @@ mod checkpoints;
 pub(crate) mod replay;
 
 use crate::context::Context;
-use crate::context::journal::WalPin;
+use crate::context::journal::WalPosition;
 use crate::replication::Replicas;
 use messages::api::Phase;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
@@ -34,7 +34,7 @@ pub(crate) struct WalWriter {
     node_inputs: (u64, bool),
     retain_from: u64,
     /// The start of the oldest snapshot that was being received when the last batch was issued.
-    incoming: Option<WalPin>,
+    incoming: Option<WalPosition>,
     /// The last batch with more than checkpoints of unchanged replicas.
     last_change: u64,
     /// The last batch that changed a replica.
@@ -62,7 +62,7 @@ impl WalWriter {
         ctx: &mut Context,
         replicas: &mut Replicas,
         mut node: Option<NodeRecord>,
-        incoming: Option<WalPin>,
+        incoming: Option<WalPosition>,
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
@@ -154,7 +154,7 @@ impl WalWriter {
             ctx.peers.has_slow_disk = self.slow_until.is_some();
             ctx.peers.revision += 1;
             ctx.recheck_placement();
-            ctx.announce(Event::DiskStalled(ctx.peers.has_slow_disk));
+            ctx.emit(Event::DiskStalled(ctx.peers.has_slow_disk));
         }
     }
 

@@ -382,7 +382,7 @@ pub enum Effect {
         reply: Reply,
     },
     /// Report an event to the operator.
-    Announce(Event),
+    Emit(Event),
 }
 
 /// Something an operator may want to know.

@@ -174,7 +174,7 @@ pub(crate) fn not_served_to_etcd(name: &str) -> Diagnostic {
     Diagnostic::new(
         errors::USAGE,
         format!("the collection \"{}\" has keys that are not UTF-8", errors::key_text(name)),
-        "only etcd's API carries such keys, and a ring serves another collection there",
+        "only the etcd API supports such keys, and on one of the rings it serves a different collection",
         "start the nodes of each ring with this collection as --etcd-collection",
     )
 }

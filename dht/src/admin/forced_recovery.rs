@@ -202,7 +202,7 @@ pub(crate) fn recover_partition(
         && start_index > lost_membership
     {
         let keys = replicas.force_recover(ctx, id, start_index);
-        ctx.announce(Event::PartitionRecovered {
+        ctx.emit(Event::PartitionRecovered {
             partition: id,
             recovery_epoch: recovery_epoch(start_index),
             keys,

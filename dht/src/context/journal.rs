@@ -18,9 +18,9 @@ use store::{Command, Records, SnapshotChunk};
 /// The size of the chunks of a snapshot that is written at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A place in the WAL.
+/// A position in the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WalPin {
+pub(crate) struct WalPosition {
     pub(crate) batch: u64,
     /// The bytes that were written before that batch, approximately.
     pub(crate) position: u64,
@@ -31,7 +31,7 @@ pub(crate) struct WalPin {
 pub(crate) struct Stream {
     pub(crate) partition: PartitionId,
     pub(crate) id: u64,
-    pub(crate) start: WalPin,
+    pub(crate) start: WalPosition,
 }
 
 /// Where a snapshot comes from. A partition has at most one open stream of each kind.
@@ -64,7 +64,7 @@ pub(crate) struct Completion {
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// The start of the batch that is being collected.
-    pub(crate) head: WalPin,
+    pub(crate) head: WalPosition,
     pub(crate) records: Vec<WalRecord>,
     pub(crate) next: Completion,
     /// The batch that is being synced, and when it was issued.
@@ -81,8 +81,8 @@ pub(crate) struct Journal {
     pub(crate) is_closed: bool,
     /// The checkpoint that is being written in steps.
     pub(crate) rewrite: Option<Stream>,
-    pins: BTreeMap<PartitionId, WalPin>,
-    pins_by_age: BTreeSet<(WalPin, PartitionId)>,
+    pins: BTreeMap<PartitionId, WalPosition>,
+    pins_by_age: BTreeSet<(WalPosition, PartitionId)>,
 }
 
 impl Journal {
@@ -165,7 +165,7 @@ impl Journal {
         }
     }
 
-    pub(crate) fn pin(&mut self, partition: PartitionId, at: Option<WalPin>) {
+    pub(crate) fn pin(&mut self, partition: PartitionId, at: Option<WalPosition>) {
         if let Some(before) = self.pins.remove(&partition) {
             self.pins_by_age.remove(&(before, partition));
         }
@@ -176,7 +176,7 @@ impl Journal {
     }
 
     /// The replica with the oldest checkpoint.
-    pub(crate) fn oldest_pin(&self) -> Option<(WalPin, PartitionId)> {
+    pub(crate) fn oldest_pin(&self) -> Option<(WalPosition, PartitionId)> {
         self.pins_by_age.first().copied()
     }
 }

@@ -107,7 +107,7 @@ impl Context {
         let mut has_changed = degraded != self.degraded;
         let before = core::mem::replace(&mut self.degraded, degraded.clone());
         for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
-            self.announce(Event::MemberDegraded(node, why));
+            self.emit(Event::MemberDegraded(node, why));
         }
         self.has_durable = self.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
         let replicas = usize::from(self.partitions.space().replicas());

@@ -2,7 +2,7 @@
 //!
 //! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
 
-use crate::context::journal::{Journal, Stream, StreamKind, WalPin};
+use crate::context::journal::{Journal, Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
 use core::fmt;
 use messages::greeting::BootMark;
@@ -71,7 +71,7 @@ pub struct ReplaySummary {
 #[derive(Debug)]
 pub(crate) struct ReplayedReplica {
     pub(crate) partition: Partition,
-    pub(crate) pin: WalPin,
+    pub(crate) pin: WalPosition,
     pub(crate) is_damaged: bool,
     is_truncated: bool,
 }
@@ -91,7 +91,7 @@ pub struct Replay {
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
     /// The number and the end of the last batch.
-    pub(crate) last: WalPin,
+    pub(crate) last: WalPosition,
     pub(crate) retain_from: u64,
     has_gaps: bool,
 }
@@ -110,7 +110,7 @@ impl Replay {
     /// [`RestoreError::Inconsistent`] if a record does not continue its partition's log.
     pub fn apply(&mut self, batch: WriteBatch, end_position: u64) -> Result<(), RestoreError> {
         let position = if self.last.batch == 0 { end_position } else { self.last.position };
-        let start = WalPin { batch: batch.number, position };
+        let start = WalPosition { batch: batch.number, position };
         for record in batch.records {
             match record {
                 WalRecord::Node(node) => self.node = Some(*node),
@@ -127,7 +127,7 @@ impl Replay {
             }
         }
         (self.last, self.retain_from) =
-            (WalPin { batch: batch.number, position: end_position }, batch.retain_from);
+            (WalPosition { batch: batch.number, position: end_position }, batch.retain_from);
         Ok(())
     }
 

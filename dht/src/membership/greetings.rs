@@ -205,7 +205,7 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: u32) {
         ctx.refresh_placement();
         ctx.peers.revision += 1;
         ctx.barrier();
-        ctx.announce(Event::FeatureLevelRaised { level });
+        ctx.emit(Event::FeatureLevelRaised { level });
     }
 }
 
@@ -220,7 +220,7 @@ pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
     // An absent member may have lost its place on the hash ring, and still be in partitions for lack of a replacement.
     ctx.recheck_placement();
     if ctx.process.prove_dead(id) {
-        ctx.announce(Event::MemberRetired(id));
+        ctx.emit(Event::MemberRetired(id));
         replicas.on_node_lost(ctx, id);
         replicas.on_proved_dead(ctx, id);
     }

@@ -162,7 +162,7 @@ impl Joining {
         ctx.phase = Phase::Member;
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
-        ctx.announce(Event::Joined { ring, is_founder });
+        ctx.emit(Event::Joined { ring, is_founder });
     }
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
@@ -192,7 +192,7 @@ impl Joining {
         let nodes = others.iter().map(|o| o.node).collect();
         self.bootstrap.create_ring(ctx, replicas, others);
         if let Some(ring) = ctx.ring {
-            ctx.announce(Event::Rebootstrapped { ring, nodes });
+            ctx.emit(Event::Rebootstrapped { ring, nodes });
         }
     }
 
@@ -210,7 +210,7 @@ impl Joining {
     /// Abandons this node's ring in order to join another.
     pub(crate) fn abandon_ring(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if let Some(ring) = ctx.ring.take() {
-            ctx.announce(Event::EmptyRingAbandoned { ring });
+            ctx.emit(Event::EmptyRingAbandoned { ring });
         }
         let gone: Vec<NodeRef> = ctx.members.iter().map(|m| m.info.node).collect();
         for node in gone {
@@ -308,7 +308,7 @@ impl Joining {
         };
         if should_report && !self.refusals_reported.contains(&(from.addr, refusal)) {
             self.refusals_reported.push((from.addr, refusal));
-            ctx.announce(Event::JoinDenied { by: from, refusal });
+            ctx.emit(Event::JoinDenied { by: from, refusal });
         }
     }
 
@@ -350,7 +350,7 @@ impl Joining {
         self.probation_until = ctx.now + period;
         if ctx.uptime() >= period && self.awaited_seeds.as_ref() != Some(&awaited) {
             self.awaited_seeds = Some(awaited.clone());
-            ctx.announce(Event::AwaitingSeeds(awaited));
+            ctx.emit(Event::AwaitingSeeds(awaited));
         }
     }
 

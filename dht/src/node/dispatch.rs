@@ -279,7 +279,7 @@ impl DhtNode {
                 for node in nodes {
                     if ctx.process.prove_dead(node.id) {
                         ctx.barrier();
-                        ctx.announce(Event::ProvedDead(node));
+                        ctx.emit(Event::ProvedDead(node));
                         self.replicas.on_node_lost(ctx, node.id);
                         self.replicas.on_proved_dead(ctx, node.id);
                     }
@@ -317,8 +317,8 @@ impl DhtNode {
         };
         let ctx = &mut self.ctx;
         let node = ctx.members.get(id).map(|m| m.info.node);
-        if let (Some(node), Some(announcement)) = (node, make_event) {
-            ctx.announce(announcement(node));
+        if let (Some(node), Some(make_event)) = (node, make_event) {
+            ctx.emit(make_event(node));
         }
         if matches!(event, MemberEvent::Up(_) | MemberEvent::Refuted(_)) {
             self.greetings.schedule(ctx, Duration::ZERO);

@@ -3,7 +3,7 @@
 use super::DhtNode;
 use crate::config::Config;
 use crate::context::boots::Boots;
-use crate::context::journal::{Journal, WalPin};
+use crate::context::journal::{Journal, WalPosition};
 use crate::durability::WalWriter;
 use crate::durability::replay::{Replay, RestoreError};
 use crate::membership::greetings;
@@ -42,7 +42,7 @@ impl DhtNode {
         let token = ctx.rng.next_u64();
         ctx.begin_boot(Boots::after(stored.boots, replay.last.batch, token));
         let mut journal = Journal::default();
-        journal.head = WalPin { batch: replay.last.batch + 1, ..replay.last };
+        journal.head = WalPosition { batch: replay.last.batch + 1, ..replay.last };
         journal.barrier();
         ctx.peers.feature_level = stored.feature_level;
         ctx.peers.retired.extend(&stored.retired);
@@ -135,11 +135,11 @@ impl DhtNode {
 
     fn node_record(&self) -> NodeRecord {
         let ctx = &self.ctx;
-        // A member that is still expected back gets the same time again after a restart.
+        // The grace period of an absent member starts again after a restart.
         let entry = |m: &Member| {
-            let is_expected = m.is_in_ring() || m.is_expected(ctx.now, ctx.config.replace_after);
+            let is_kept = m.is_in_ring() || m.is_in_grace_period(ctx.now, ctx.config.replace_after);
             MemberInfo {
-                state: if is_expected { MemberState::Alive } else { m.info.state },
+                state: if is_kept { MemberState::Alive } else { m.info.state },
                 load: Load::default(),
                 ..m.info.clone()
             }

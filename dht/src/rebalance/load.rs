@@ -255,7 +255,7 @@ impl LoadBalancer {
             activity.quiet_since = ctx.now;
         }
         rebalancer.enqueue(ctx, id);
-        ctx.announce(Event::PlacementOverridden(id, why));
+        ctx.emit(Event::PlacementOverridden(id, why));
     }
 
     pub(crate) fn on_message(

@@ -12,7 +12,7 @@
 //! Source: `docs/protocol.md`, "Reconfiguration".
 
 use crate::context::Context;
-use crate::context::journal::{Stream, StreamKind, WalPin};
+use crate::context::journal::{Stream, StreamKind, WalPosition};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::Message;
@@ -77,7 +77,7 @@ impl SnapshotTransfers {
     }
 
     /// The place in the WAL at which the oldest incoming snapshot starts.
-    pub(crate) fn oldest_incoming(&self) -> Option<WalPin> {
+    pub(crate) fn oldest_incoming(&self) -> Option<WalPosition> {
         self.incoming.values().filter_map(|t| Some(t.stream?.start)).min()
     }
 

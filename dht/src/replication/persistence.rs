@@ -43,7 +43,7 @@ impl Replicas {
     pub(crate) fn restore(&mut self, ctx: &mut Context, mut p: Partition, is_damaged: bool) {
         let id = p.id;
         if is_damaged {
-            ctx.announce(messages::Event::ReplicaDamaged(id));
+            ctx.emit(messages::Event::ReplicaDamaged(id));
             self.damaged.insert(id, p.log);
             return;
         }

@@ -2,17 +2,17 @@
 
 use crate::call::{Call, CallLimits};
 use crate::envelope::Envelope;
-use crate::handshake::{Greeting, LocalNode};
+use crate::handshake::{LocalNode, NameMessage};
 use crate::term::{Reader, Term, Writer};
 use crate::value::{Decoder, NonFinite, encoded_bytes_max, write_value};
 use store::Value;
 
 const LIMITS: CallLimits = CallLimits { inflated_bytes_max: 64 << 20, operations_max: 1000 };
 
-/// Decodes `bytes` as a greeting, a frame, the arguments of a transaction, and a value. Panics only if a decoder violates its contract.
+/// Decodes `bytes` as a handshake, a frame, the arguments of a transaction, and a value. Panics only if a decoder violates its contract.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
-    Greeting::parse(bytes);
+    NameMessage::parse(bytes);
     let envelope = Envelope::parse(bytes, &LocalNode::new("node1@localhost", 4));
     if let Some((responder, offset)) = envelope.and_then(|envelope| envelope.call)
         && let Err(error) = Call::parse(&bytes[offset..], LIMITS)

@@ -49,14 +49,14 @@ impl LocalNode {
 }
 
 /// A client's first message.
-pub(crate) struct Greeting<'a> {
+pub(crate) struct NameMessage<'a> {
     is_version_5: bool,
     flags: u64,
     name: &'a str,
 }
 
-impl Greeting<'_> {
-    pub(crate) fn parse(message: &[u8]) -> Option<Greeting<'_>> {
+impl NameMessage<'_> {
+    pub(crate) fn parse(message: &[u8]) -> Option<NameMessage<'_>> {
         let (&tag, rest) = message.split_first()?;
         let mut reader = Reader(rest);
         let (flags, name) = match tag {
@@ -66,7 +66,7 @@ impl Greeting<'_> {
         };
         let flags = flags.iter().fold(0, |flags, byte| flags << 8 | u64::from(*byte));
         let name = str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)?;
-        Some(Greeting { is_version_5: tag == b'n', flags, name })
+        Some(NameMessage { is_version_5: tag == b'n', flags, name })
     }
 
     /// The status and the challenge, each with its length.
@@ -97,16 +97,16 @@ pub(crate) async fn accept(
 ) -> io::Result<LocalNode> {
     let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what);
     let first = read_message(stream).await?;
-    let greeting =
-        Greeting::parse(&first).ok_or_else(|| invalid("it does not speak Erlang's distribution protocol"))?;
+    let hello = NameMessage::parse(&first)
+        .ok_or_else(|| invalid("it does not speak Erlang's distribution protocol"))?;
     let (from, to) = (stream.peer_addr()?.ip().to_canonical(), stream.local_addr()?.ip().to_canonical());
-    let client = Dialler { name: greeting.name, is_runtime: greeting.flags & SPAWN != 0, from, to };
+    let client = Dialler { name: hello.name, is_runtime: hello.flags & SPAWN != 0, from, to };
     let node = LocalNode::new(&names.for_client(&client), creation);
     if node.name.len() > NAME_BYTES_MAX {
         return Err(invalid("its host name is too long"));
     }
     let challenge = getrandom::u32().map_err(|e| io::Error::other(e.to_string()))?;
-    stream.write_all(&greeting.answer(&node, challenge)).await?;
+    stream.write_all(&hello.answer(&node, challenge)).await?;
     let Ok(reply) = read_message(stream).await else {
         names.rejected(&client, &node.name);
         // A rejected guess is routine, and the retry gets the full name.

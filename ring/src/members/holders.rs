@@ -33,7 +33,8 @@ impl Members {
             holders.extend(self.absent().map(|m| &m.info).chain(memory.iter().copied().filter(is_staying)));
         } else if holders.len() == durable.len() {
             // A leaving member can be replaced only after the absent ones, so then they lose their places at once.
-            holders.extend(self.absent().filter(|m| m.is_expected(now, replace_after)).map(|m| &m.info));
+            holders
+                .extend(self.absent().filter(|m| m.is_in_grace_period(now, replace_after)).map(|m| &m.info));
         }
         if holders.is_empty() {
             holders = durable.into_iter().chain(memory.into_iter().filter(|m| !is_staying(m))).collect();

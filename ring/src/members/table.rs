@@ -74,7 +74,7 @@ impl Member {
 
     /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew of it,
     /// it probably has been replaced.
-    pub fn is_expected(&self, now: Time, replace_after: Duration) -> bool {
+    pub fn is_in_grace_period(&self, now: Time, replace_after: Duration) -> bool {
         self.is_absent() && !self.is_second_hand && now.since(self.since) < replace_after
     }
 

@@ -61,7 +61,8 @@ pub(super) struct Http2Connection {
     closing: CancellationToken,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
-    /// Set if the client should move to another node when this one leaves. Administration and health checks are meant for this node.
+    /// Set once the connection carries a call that any node could answer, so that it is drained when this node leaves.
+    /// Administration and health checks are meant for this node, and do not set it.
     drain_guard: RefCell<Option<DrainGuard>>,
 }
 
@@ -118,7 +119,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
 
 /// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
 fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize, FastPath)> {
-    let is_eligible = router.refused_above.is_none()
+    let is_eligible = router.exceeded_connection_limit.is_none()
         && router.identity != ClientIdentity::RejectedPlaintext
         && request.method() == http::Method::POST
         && is_grpc(request)

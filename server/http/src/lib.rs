@@ -247,7 +247,7 @@ impl ClientServer {
         router.identity = identity;
         router.quota = quota;
         router.opened_at = opened_at;
-        router.refused_above = (!admitted.is_served).then(|| self.admission.limit());
+        router.exceeded_connection_limit = (!admitted.is_served).then(|| self.admission.limit());
         let ended = match detected_stream {
             (HttpVersion::Http1, stream) => {
                 let claimed =

@@ -31,7 +31,7 @@ pub(super) struct Router {
     /// This connection's share of the memory budget.
     pub(super) quota: ConnectionQuota,
     /// The connection limit, if this connection exceeds it. Its calls are then rejected.
-    pub(super) refused_above: Option<usize>,
+    pub(super) exceeded_connection_limit: Option<usize>,
     pub(super) identity: ClientIdentity,
     /// When this connection was accepted.
     pub(super) opened_at: Instant,
@@ -59,7 +59,7 @@ impl Router {
             access,
             pages: Arc::new(ProbePages::new(readiness)),
             quota: ConnectionQuota::default(),
-            refused_above: None,
+            exceeded_connection_limit: None,
             identity: ClientIdentity::Anonymous,
             opened_at: Instant::now(),
         }
@@ -116,7 +116,7 @@ impl Router {
             Ok(caller) => caller,
             Err(report) => return Box::pin(ready(Ok(refuse(protocol, request, report)))),
         };
-        if let Some(limit) = self.refused_above
+        if let Some(limit) = self.exceeded_connection_limit
             && is_grpc(&request)
         {
             if !route.refuses_over_limit_itself {

@@ -368,7 +368,7 @@ impl EventLoop {
             match effect {
                 Some(Effect::Reply { id, reply }) => replies.push((id, reply)),
                 Some(Effect::Send { to, message, trace }) => self.send(to, message, trace),
-                Some(Effect::Announce(event)) => self.announce(event),
+                Some(Effect::Emit(event)) => self.emit(event),
                 None => break,
             }
         }
@@ -422,7 +422,7 @@ impl EventLoop {
         }
     }
 
-    fn announce(&self, event: Event) {
+    fn emit(&self, event: Event) {
         self.0.traffic.record_event(&event);
         let state = &mut *self.0.state.borrow_mut();
         // Update before the next message is sent: peers accept messages only from their own ring.

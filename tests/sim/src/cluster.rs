@@ -113,8 +113,8 @@ pub struct Cluster<M> {
     serial_last: u64,
     /// Whether any process was not a memory-only node of this release. Until then handshakes are left out.
     has_handshakes: bool,
-    /// The events announced at each address, if a script has asked for them.
-    announcements: Option<BTreeMap<SocketAddr, Vec<Event>>>,
+    /// The events emitted at each address, if a script has asked for them.
+    emitted_events: Option<BTreeMap<SocketAddr, Vec<Event>>>,
 }
 
 /// What a process does once it has carried out its effects.
@@ -172,7 +172,7 @@ impl<M: Machine> Cluster<M> {
             stale_checker: StaleChecker::new(settings.clock_drift_per_mille),
             serial_last: 0,
             has_handshakes: false,
-            announcements: None,
+            emitted_events: None,
             settings: settings.clone(),
         }
     }
@@ -223,9 +223,9 @@ impl<M: Machine> Cluster<M> {
         self.completions.pop_front()
     }
 
-    /// Records all announced events from now on, for [`Cluster::announcements`].
-    pub fn keep_announcements(&mut self) {
-        self.announcements.get_or_insert_default();
+    /// Records all emitted events from now on, for [`Cluster::emitted_events`].
+    pub fn record_events(&mut self) {
+        self.emitted_events.get_or_insert_default();
     }
 
     /// Starts a memory-only process at `host` with the join addresses `seeds`, replacing any process there.
@@ -488,7 +488,7 @@ impl<M: Machine> Cluster<M> {
                 None => break,
                 Some(Effect::Send { to, message, .. }) => self.send(me, to, message)?,
                 Some(Effect::Reply { id, reply }) => reaction = reaction.or(self.reply(node, id, reply)?),
-                Some(Effect::Announce(event)) => reaction = self.announce(node, event).or(reaction),
+                Some(Effect::Emit(event)) => reaction = self.emit(node, event).or(reaction),
             }
         }
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
@@ -601,12 +601,12 @@ impl<M: Machine> Cluster<M> {
 
     /// Records an event. Returns what the server does about it, if anything.
     #[allow(clippy::wildcard_enum_match_arm, reason = "the server only logs the other events")]
-    fn announce(&mut self, node: NodeId, event: Event) -> Option<Reaction> {
+    fn emit(&mut self, node: NodeId, event: Event) -> Option<Reaction> {
         self.transcript.note(self.now, core::mem::discriminant(&event), &[node.0]);
         self.transcript.line(self.now, format_args!("{node} announces {event:?}"));
         self.coverage.event(&event);
         let p = self.processes.get_mut(&node)?;
-        if let Some(all) = &mut self.announcements {
+        if let Some(all) = &mut self.emitted_events {
             all.entry(p.me.addr).or_default().push(event.clone());
         }
         match event {

@@ -76,7 +76,7 @@ impl<M: Machine> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
         let settings = Settings { config, layout: Layout::default(), disk, mutation: broken, ..drawn };
         let mut cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
-        cluster.keep_announcements();
+        cluster.record_events();
         Hosts { cluster, done: BTreeMap::new() }
     }
 

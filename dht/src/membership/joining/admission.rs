@@ -27,7 +27,7 @@ impl Joining {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
         } else if ctx.peers.feature_level > 0 && ctx.peers.legacy.contains(&from.id) {
             if ctx.phase == Phase::Member && self.last_old_joiner.replace(from.id) != Some(from.id) {
-                ctx.announce(Event::OldNodeRefused(from));
+                ctx.emit(Event::OldNodeRefused(from));
             }
             // Its protocol has no better reason. This one keeps it from bootstrapping a second ring.
             let refusal =

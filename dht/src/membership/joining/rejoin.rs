@@ -126,7 +126,7 @@ impl Joining {
     fn report_foreign_ring(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
         let before = self.foreign.replace(ForeignRing { ring, by, last_contact: ctx.now });
         if before.is_none_or(|f| f.ring != ring) {
-            ctx.announce(Event::ForeignRing { by, ring });
+            ctx.emit(Event::ForeignRing { by, ring });
         }
     }
 

@@ -70,12 +70,12 @@ async fn serve_connection(
         .with_interval(Duration::from_secs(5))
         .with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-    let greeting = async {
+    let handshake = async {
         let Some(mut stream) = accept_tls(stream, from, peers).await? else { return Ok(None) };
         let sender = accept_handshake(&mut stream, from, peers, has_slot).await?;
         Ok(sender.map(|sender| (stream, sender)))
     };
-    match timeout(peers.options.handshake_timeout, greeting).await {
+    match timeout(peers.options.handshake_timeout, handshake).await {
         Ok(Ok(Some((stream, (sender, protocol))))) => {
             on_input(PeerInput::Protocol(sender, protocol));
             read_frames(stream, sender, peers, on_input).await
@@ -159,7 +159,7 @@ async fn accept_handshake(
     let hello = match hello {
         Ok(hello) => hello,
         Err(e) => {
-            if peers.may_log(from.ip(), "greeting") {
+            if peers.may_log(from.ip(), "handshake") {
                 warn!(%from, "malformed peer handshake: {e}");
             }
             write_handshake(stream, &refusal(HandshakeRejection::Malformed).encode()).await?;

@@ -169,10 +169,10 @@ async fn attempt(
         expected,
         packet_bytes: u32::try_from(packet_bytes).unwrap_or(0),
     };
-    let greeting =
+    let handshake =
         timeout(options.handshake_timeout, perform_handshake(&mut stream, &hello, addr, peers.secure()))
             .await;
-    let (sender, protocol) = greeting.map_err(|_| {
+    let (sender, protocol) = handshake.map_err(|_| {
         let cause = format!("no response within {} ms", options.handshake_timeout.as_millis());
         PeerError::Silent { addr, cause }
     })??;

@@ -213,7 +213,7 @@ pub(super) async fn read_handshake(stream: &mut (impl AsyncRead + Unpin)) -> Res
     stream.read_exact(&mut size).await?;
     let size = usize::try_from(u32::from_le_bytes(size)).unwrap_or(usize::MAX);
     if size > HANDSHAKE_BYTES_MAX {
-        return Err(HandshakeError::Malformed(PeerWireError::OutOfRange("greeting")));
+        return Err(HandshakeError::Malformed(PeerWireError::OutOfRange("handshake")));
     }
     let mut body = vec![0u8; size];
     stream.read_exact(&mut body).await?;

@@ -21,9 +21,9 @@ impl<M: Machine> Cluster<M> {
         self.processes.get(self.at_address.get(&addr)?)
     }
 
-    /// The events announced at an address since [`Cluster::keep_announcements`].
-    pub fn announcements(&self, addr: SocketAddr) -> &[Event] {
-        self.announcements.as_ref().and_then(|all| all.get(&addr)).map_or(&[], Vec::as_slice)
+    /// The events emitted at an address since [`Cluster::record_events`].
+    pub fn emitted_events(&self, addr: SocketAddr) -> &[Event] {
+        self.emitted_events.as_ref().and_then(|all| all.get(&addr)).map_or(&[], Vec::as_slice)
     }
 
     /// The processes that serve clients.

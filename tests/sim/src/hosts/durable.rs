@@ -97,9 +97,9 @@ impl<M: Machine> Hosts<M> {
         &self.cluster.process_at(address(host)).unwrap_or_else(|| panic!("host {host} is down")).machine
     }
 
-    /// The events that the processes at a host have announced, oldest first.
+    /// The events that the processes at a host have emitted, oldest first.
     pub fn events(&self, host: u16) -> &[Event] {
-        self.cluster.announcements(address(host))
+        self.cluster.emitted_events(address(host))
     }
 
     /// A volume, for faults and inspection.

@@ -79,7 +79,7 @@ impl Machine for Shared {
                 MEMORY.set((0, BTreeMap::new()));
             }
             self.effects.push_back(Effect::Reply { id, reply: Reply::Ok });
-            self.effects.push_back(Effect::Announce(Event::Joined { ring: RingId(1), is_founder: false }));
+            self.effects.push_back(Effect::Emit(Event::Joined { ring: RingId(1), is_founder: false }));
             return;
         }
         if self.is_leaving {

@@ -59,7 +59,7 @@ fn a_node_that_finds_another_process_at_its_address_stops_and_keeps_its_replicas
                 Effect::Send { to, message: Message::IdentityProbe { nonce }, .. } if to.addr == me.addr => {
                     node.handle_message(now, other, Message::IdentityReply { nonce });
                 }
-                Effect::Announce(event) => events.push(event),
+                Effect::Emit(event) => events.push(event),
                 _ => {}
             }
         }
