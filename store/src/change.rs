@@ -159,6 +159,22 @@ pub enum ChangeOutcome {
     Refused(ChangeRefusal),
 }
 
+impl Patch {
+    /// The effect of this patch on a key's value.
+    pub(crate) fn apply(&self, current: Option<&Value>) -> ChangeOutcome {
+        // These usually hold JSON as text, which a merge patch would silently replace.
+        if let Some(found @ ("string" | "bytes")) = current.map(Value::type_name) {
+            return ChangeOutcome::Refused(ChangeRefusal::WrongType { found, needed: "object" });
+        }
+        match self.patched(current) {
+            Ok(None) => ChangeOutcome::Refused(ChangeRefusal::NotFound),
+            Ok(Some(patched)) if current == Some(&patched) => ChangeOutcome::Unchanged,
+            Ok(Some(patched)) => ChangeOutcome::Write(Some(patched)),
+            Err(error) => ChangeOutcome::Refused(ChangeRefusal::Patch(error)),
+        }
+    }
+}
+
 impl Change {
     /// Computes the effect of this change on `record`. Values are limited to `value_max_bytes`, and sums also
     /// to [`NUMBER_BYTES_MAX`].

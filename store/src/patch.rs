@@ -15,7 +15,6 @@ mod pointer;
 #[cfg(test)]
 mod tests;
 
-use crate::change::{ChangeOutcome, ChangeRefusal};
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
@@ -135,25 +134,15 @@ impl Patch {
         }
     }
 
-    /// The effect of this patch on a key's value.
-    pub(crate) fn apply(&self, current: Option<&Value>) -> ChangeOutcome {
-        // These usually hold JSON as text, which a merge patch would silently replace.
-        if let Some(found @ ("string" | "bytes")) = current.map(Value::type_name) {
-            return ChangeOutcome::Refused(ChangeRefusal::WrongType { found, needed: "object" });
-        }
+    /// The patched document, or `None` if this patch needs a document and there is none.
+    pub(crate) fn patched(&self, current: Option<&Value>) -> Result<Option<Value>, PatchError> {
         let mut work = Budget { bytes_left: WORK_BYTES_MAX, exceeded: PatchReason::TooMuchWork };
         let encoding = match (self, current.map(Value::as_bytes)) {
-            (Patch::Merge(patch), document) => merge::apply(document, patch.as_bytes(), &mut work),
-            (Patch::Operations(list), Some(document)) => operations::apply(document, list, &mut work),
-            (Patch::Operations(_), None) => return ChangeOutcome::Refused(ChangeRefusal::NotFound),
+            (Patch::Merge(patch), document) => merge::apply(document, patch.as_bytes(), &mut work)?,
+            (Patch::Operations(list), Some(document)) => operations::apply(document, list, &mut work)?,
+            (Patch::Operations(_), None) => return Ok(None),
         };
         // The parts are valid, so only their depth can be wrong.
-        match encoding
-            .and_then(|bytes| Value::try_from_bytes(&bytes).map_err(|_| PatchReason::TooDeep.into()))
-        {
-            Ok(patched) if current == Some(&patched) => ChangeOutcome::Unchanged,
-            Ok(patched) => ChangeOutcome::Write(Some(patched)),
-            Err(error) => ChangeOutcome::Refused(ChangeRefusal::Patch(error)),
-        }
+        Value::try_from_bytes(&encoding).map(Some).map_err(|_| PatchReason::TooDeep.into())
     }
 }

@@ -11,7 +11,9 @@
 //!
 //! Source: `docs/protocol.md`, on client sessions and transactions.
 
-use crate::backup::Pin;
+mod backup;
+mod restore;
+
 use crate::change::{Change, ChangeOutcome};
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
@@ -21,6 +23,7 @@ use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+use backup::Pin;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! The examples of the RFCs, the limits, and a comparison with a straightforward implementation on trees.
 
 use super::*;
+use crate::change::{ChangeOutcome, ChangeRefusal};
 use crate::value::{DEPTH_MAX, Data};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;

@@ -1,0 +1,197 @@
+//! Backups: a copy-on-write view of a partition at one log index.
+//!
+//! Pinning copies only the locks and leases. From then on, the first write to a key saves its former state, so the
+//! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
+//!
+//! Invariants:
+//! 1. The pages of a pin hold each key and lease of the pinned state exactly once.
+//! 2. A locked key has the lock's write and version if the caller names its transaction as committed.
+//!
+//! Source: `docs/protocol.md`, "Backup and restore".
+
+use super::Records;
+use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
+use crate::collection::CollectionItem;
+use crate::key::Key;
+use crate::record::{Index, Record};
+use crate::transaction::{Decision, Intent, Lock, TxId};
+use core::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Approximate memory of a saved key, apart from its entry.
+const SAVED_KEY_BYTES: usize = 100;
+/// The most concurrent backups.
+const PINS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct Pin {
+    id: PinId,
+    summary: PinSummary,
+    locks: BTreeMap<Key, Lock>,
+    /// The pinned state of the leases, the locked keys and the keys that have changed. `None` means absent.
+    saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
+    saved_bytes: usize,
+}
+
+impl Pin {
+    fn save(&mut self, position: BackupPosition, entry: Option<BackupEntry>) {
+        self.saved.entry(position).or_insert_with(|| {
+            self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(0, BackupEntry::size_bytes);
+            entry
+        });
+    }
+
+    /// The entry of a saved key, with the write of a committed transaction that had locked it.
+    fn resolve(&self, position: &BackupPosition, committed: &[TxId]) -> Option<BackupEntry> {
+        if let BackupPosition::Key(key) = position
+            && let Some(lock) = self.locks.get(key).filter(|lock| committed.contains(&lock.tx))
+        {
+            let Intent::Put(value) = lock.intent.clone() else { return None };
+            return Some(BackupEntry::Key { key: key.clone(), value, version: lock.version, ttl_ms: None });
+        }
+        self.saved.get(position)?.clone()
+    }
+}
+
+impl Records {
+    /// Pins the current state, whose last log entry is `index`. A repeated call keeps the first pin. Returns `None`
+    /// if the backup has a pin of a later round, or there are too many backups.
+    pub fn pin(&mut self, id: PinId, index: Index) -> Option<PinSummary> {
+        if let Some(pin) = self.pins.iter().find(|p| p.id.backup == id.backup && p.id.round >= id.round) {
+            return (pin.id == id).then(|| pin.summary.clone());
+        }
+        self.unpin(id.backup);
+        if self.pins.len() >= PINS_MAX {
+            return None;
+        }
+        let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
+        let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
+        let commits = self.decisions.iter().filter(|(_, d)| matches!(d, Decision::Committed(_)));
+        let summary = PinSummary {
+            index,
+            version_max: self.version_at(index),
+            entries: u64::try_from(self.len() + self.collections.lease_count()).unwrap_or(u64::MAX),
+            locked_by: locks.values().map(|lock| lock.tx).collect::<BTreeSet<_>>().into_iter().collect(),
+            commits: commits.map(|(name, _)| *name).collect(),
+        };
+        let mut pin = Pin {
+            id,
+            summary: summary.clone(),
+            locks: BTreeMap::new(),
+            saved: BTreeMap::new(),
+            saved_bytes: 0,
+        };
+        for key in locks.keys() {
+            pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
+        }
+        for (name, collection) in self.collections.iter() {
+            for (lease, granted) in collection.leases() {
+                let entry = BackupEntry::Lease { collection: name.clone(), lease, ttl_s: granted.ttl_s };
+                pin.save(BackupPosition::Lease(name.clone(), lease), Some(entry));
+            }
+        }
+        self.pins.push(Pin { locks, ..pin });
+        Some(summary)
+    }
+
+    /// Drops a backup's pin.
+    pub fn unpin(&mut self, backup: u64) {
+        self.pins.retain(|pin| pin.id.backup != backup);
+    }
+
+    /// Approximate memory of the states that pins have saved.
+    pub fn pinned_bytes(&self) -> usize {
+        self.pins.iter().map(|pin| pin.saved_bytes).sum()
+    }
+
+    /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`.
+    pub fn pinned_page(
+        &self,
+        (id, index): (PinId, Index),
+        after: Option<&BackupPosition>,
+        committed: &[TxId],
+        bytes_max: usize,
+    ) -> Option<BackupPage> {
+        let pin = self.pins.iter().find(|pin| pin.id == id && pin.summary.index == index)?;
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut saved = pin.saved.range((from, Bound::Unbounded)).map(|(position, _)| position).peekable();
+        let mut current = self.current_entries(after).peekable();
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        loop {
+            let is_first = |s: &&BackupPosition| current.peek().is_none_or(|(c, _)| *s <= c);
+            let (position, entry) = if let Some(position) = saved.next_if(is_first) {
+                current.next_if(|(c, _)| c == position);
+                (position.clone(), pin.resolve(position, committed))
+            } else if let Some(next) = current.next() {
+                next
+            } else {
+                return Some(BackupPage { entries, next: None });
+            };
+            // Absent keys count too, which bounds the work for one page.
+            bytes += entry.as_ref().map_or(24, BackupEntry::size_bytes);
+            entries.extend(entry);
+            if bytes >= bytes_max {
+                return Some(BackupPage { entries, next: Some(position) });
+            }
+        }
+    }
+
+    /// The keys of the current state after a position, in order. Deleted keys that have history are included.
+    fn current_entries<'a>(
+        &'a self,
+        after: Option<&'a BackupPosition>,
+    ) -> impl Iterator<Item = (BackupPosition, Option<BackupEntry>)> {
+        let (keys_from, items_after) = match after {
+            None | Some(BackupPosition::Lease(..)) => (Some(Bound::Unbounded), None),
+            Some(BackupPosition::Key(key)) => (Some(Bound::Excluded(key)), None),
+            Some(BackupPosition::Item(name, key)) => (None, Some((name, key))),
+        };
+        let records =
+            keys_from.into_iter().flat_map(|from| self.records.range::<Key, _>((from, Bound::Unbounded)));
+        let keys = records.map(|(key, record)| (BackupPosition::Key(key.clone()), self.entry(key, record)));
+        let from = items_after.map_or(Bound::Unbounded, |(name, _)| Bound::Included(name));
+        let collections = self.collections.all.range::<Key, _>((from, Bound::Unbounded));
+        keys.chain(collections.flat_map(move |(name, collection)| {
+            let after = items_after.filter(|(first, _)| *first == name).map(|(_, key)| key);
+            collection.items_after(after).map(|(key, item)| item_entry(name, key, item))
+        }))
+    }
+
+    fn entry(&self, key: &Key, record: &Record) -> Option<BackupEntry> {
+        let ttl_ms = self.expiring.get(key).map(|(_, ttl_ms)| *ttl_ms);
+        Some(BackupEntry::Key {
+            key: key.clone(),
+            value: record.value.clone()?,
+            version: record.version,
+            ttl_ms,
+        })
+    }
+
+    fn current_entry(&self, key: &Key) -> Option<BackupEntry> {
+        self.entry(key, self.records.get(key)?)
+    }
+
+    /// Saves a plain key that is about to change.
+    pub(crate) fn save_key(&mut self, key: &Key) {
+        let entry = self.current_entry(key);
+        for pin in &mut self.pins {
+            pin.save(BackupPosition::Key(key.clone()), entry.clone());
+        }
+    }
+
+    /// Saves the former state of the keys that `revision` has just changed in a collection.
+    pub(crate) fn save_items(&mut self, name: &Key, revision: Index) {
+        for pin in &mut self.pins {
+            let Some(collection) = self.collections.all.get(name) else { return };
+            for (key, item) in collection.replaced_by(revision) {
+                let (position, entry) = item_entry(name, key, item);
+                pin.save(position, entry);
+            }
+        }
+    }
+}
+
+fn item_entry(name: &Key, key: &Key, item: Option<CollectionItem>) -> (BackupPosition, Option<BackupEntry>) {
+    let entry = item.map(|item| BackupEntry::Item { collection: name.clone(), item });
+    (BackupPosition::Item(name.clone(), key.clone()), entry)
+}

@@ -1,0 +1,124 @@
+//! Restores: loading a backup's entries into a partition that is closed to clients.
+//!
+//! A version is normally the index of a log entry. A restored partition adds an offset to it, so that its versions
+//! continue above those of the ring that the backup came from.
+//!
+//! Invariants:
+//! 1. The version offset never decreases.
+//! 2. Between `Begin` and `Finish`, only the steps of that restore change keys and leases.
+//! 3. `Begin` discards no client's key or lease.
+//!
+//! Source: `docs/protocol.md`, "Backup and restore".
+
+use super::{Records, change_tracker};
+use crate::backup::BackupEntry;
+use crate::command::CommandResult;
+use crate::key::Key;
+use crate::record::Index;
+use crate::restore::{FIRST_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
+use crate::snapshot_progress::SnapshotCursor;
+
+impl Records {
+    /// The version that the log entry at `index` would write now.
+    pub fn version_at(&self, index: Index) -> Index {
+        index.saturating_add(self.versioning.version_offset)
+    }
+
+    /// The state of the last restore.
+    pub fn restore_state(&self) -> RestoreState {
+        self.versioning.restore
+    }
+
+    /// Whether a restore is in progress, so that no client may see or change the partition.
+    pub fn is_restoring(&self) -> bool {
+        matches!(self.versioning.restore, RestoreState::Loading(_))
+    }
+
+    /// Whether it has a client's key, lease or lock.
+    pub fn is_in_use(&self) -> bool {
+        !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.locks.is_empty())
+    }
+
+    /// The empty state of a partition whose replicas are all lost, in a ring whose versions have this offset.
+    pub fn with_version_offset(version_offset: Index) -> Records {
+        let mut records = Records::default();
+        records.versioning.version_offset = version_offset;
+        records
+    }
+
+    /// Raises the offset so that the entry with this version gets at least `first`. Returns its new version.
+    fn raise_version(&mut self, version: Index, first: Index) -> Index {
+        let raise = first.min(FIRST_VERSION_MAX).saturating_sub(version);
+        self.versioning.version_offset += raise;
+        version + raise
+    }
+
+    /// Moves a collection to a revision above `above`, and compacts it there.
+    pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
+        let version = self.raise_version(version, above.saturating_add(1));
+        let on_changed = change_tracker(&mut self.outgoing, name, version);
+        self.collections.change(version, name, on_changed, |c| c.restart_at(version));
+        CommandResult::Done { version, value: None }
+    }
+
+    pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
+        let is_own = self.versioning.restore == RestoreState::Loading(id);
+        match step {
+            RestoreStep::Begin { first_version } if !self.is_in_use() => {
+                version = self.raise_version(version, *first_version);
+                self.clear(version);
+                self.versioning.restore = RestoreState::Loading(id);
+            }
+            RestoreStep::Load(entries) if is_own => {
+                entries.iter().for_each(|entry| self.load(version, entry))
+            }
+            RestoreStep::Finish if is_own || self.versioning.restore == RestoreState::Finished(id) => {
+                self.versioning.restore = RestoreState::Finished(id);
+            }
+            RestoreStep::Cancel if is_own => {
+                self.clear(version);
+                self.versioning.restore = RestoreState::None;
+            }
+            RestoreStep::Begin { .. } | RestoreStep::Load(_) | RestoreStep::Finish | RestoreStep::Cancel => {
+                return CommandResult::Aborted;
+            }
+        }
+        CommandResult::Done { version, value: None }
+    }
+
+    fn clear(&mut self, version: Index) {
+        self.pins.clear();
+        for key in self.records.keys().cloned().collect::<Vec<_>>() {
+            self.write(version, &key, None);
+        }
+        self.removed = version;
+        for (name, collection) in self.collections.clear(version) {
+            for (key, _) in collection.items_after(None) {
+                self.resend_history(&name, key);
+            }
+        }
+    }
+
+    fn load(&mut self, version: Index, entry: &BackupEntry) {
+        match entry {
+            BackupEntry::Key { key, value, version, ttl_ms } => {
+                self.write(*version, key, Some(value.clone()));
+                self.expiring.extend(ttl_ms.map(|ttl_ms| (key.clone(), (*version, ttl_ms))));
+            }
+            BackupEntry::Lease { collection, lease, ttl_s } => {
+                self.collections.change(version, collection, |_| (), |c| c.load_lease(*lease, *ttl_s));
+            }
+            BackupEntry::Item { collection, item } => {
+                self.collections.change(version, collection, |_| (), |c| c.load_item(item));
+                self.resend_history(collection, &item.key);
+            }
+        }
+    }
+
+    /// Makes outgoing snapshots send all of a key's history again.
+    fn resend_history(&mut self, name: &Key, key: &Key) {
+        for snapshot in &mut self.outgoing {
+            snapshot.mark_changed(SnapshotCursor::CollectionKey(name.clone(), key.clone()), 0);
+        }
+    }
+}
