@@ -10,13 +10,14 @@
 
 mod backup;
 mod blocked;
+mod freshness;
 mod query;
 mod reads;
 
 use crate::context::{Context, OwnEntry};
-use crate::stale::freshness::Freshness;
 use backup::Holds;
 use core::time::Duration;
+use freshness::Freshness;
 use messages::backup::BackupOp;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;

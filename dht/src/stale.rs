@@ -129,7 +129,7 @@ impl PendingRead {
     /// Records one node's answer. Returns the client's reply if it has the data.
     fn on_answer(&mut self, answer: StaleAnswer) -> Option<Reply> {
         match answer {
-            StaleAnswer::Data(data, age) => return Some(data.into_reply(age)),
+            StaleAnswer::Data(data, age) => return Some(Reply::stale(data, age)),
             StaleAnswer::Behind(age) => {
                 self.is_behind = true;
                 self.age_min = self.age_min.into_iter().chain(age).min();
@@ -273,7 +273,7 @@ impl StaleReads {
         };
         let Some(read) = self.take(id) else { return };
         node.ctx.totals.stale_reads.leader += 1;
-        self.keep_or_finish(&mut node, read, Some(data.into_reply(Some(Duration::ZERO))));
+        self.keep_or_finish(&mut node, read, Some(Reply::stale(data, Some(Duration::ZERO))));
     }
 
     pub(crate) fn handle_timeout(&mut self, mut node: Components<'_>) {

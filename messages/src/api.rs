@@ -1,5 +1,6 @@
 //! The interface between the core and the process that drives it: requests, replies, effects and events.
 
+pub mod backup;
 mod status;
 
 pub use ring::members::Degradation;
@@ -8,12 +9,12 @@ pub use status::{
     PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport, ZoneStatus,
 };
 
-use crate::backup::{BackupError, BackupReply, BackupRequest};
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::message::{JoinRefusal, Message};
-use crate::stale::{StaleTarget, Staleness};
+use crate::stale::{StaleData, StaleTarget, Staleness};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
+use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
@@ -221,6 +222,16 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The reply to a stale read.
+    pub fn stale(data: StaleData, age: Option<Duration>) -> Reply {
+        let read = match data {
+            StaleData::Key(Some((version, value))) => Reply::Value { value: Some(value), version },
+            StaleData::Key(None) => Reply::Value { value: None, version: 0 },
+            StaleData::Queried(result) => Reply::Queried(result),
+        };
+        Reply::Stale { age, read: Box::new(read) }
+    }
+
     /// The reply itself, or the read inside the reply to a stale read.
     #[inline]
     pub fn without_age(&self) -> &Reply {

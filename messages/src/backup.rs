@@ -1,111 +1,11 @@
-//! Backup and restore: the requests to the coordinating node, and its operations on partitions.
+//! Backup and restore: the coordinating node's operations on partitions.
 
-use crate::api::Failure;
 use paxos::Index;
 use ring::NodeRef;
 use serde::{Deserialize, Serialize};
+use store::TxId;
 use store::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
-use store::restore::{RestoreId, RestoreState};
-use store::{Key, TxId};
-
-/// A step of a backup or a restore. All need feature level 1.
-#[derive(Clone, Debug, PartialEq)]
-pub enum BackupRequest {
-    /// Pins one consistent instant of the whole ring. The reply is [`BackupReply::Begun`].
-    Begin,
-    /// Reads the next entries, one request at a time. The reply is [`BackupReply::Entries`]. A backup ends after its
-    /// last entries, after an error, or after a minute without this request.
-    Next {
-        /// The backup, which this node coordinates.
-        backup: u64,
-    },
-    /// Ends a backup early. The reply is [`BackupReply::Done`].
-    End {
-        /// The backup.
-        backup: u64,
-    },
-    /// Closes an empty ring to clients, or takes over from an interrupted restore. The reply is
-    /// [`BackupReply::RestoreBegun`]. The other steps may be sent to any node, and repeated.
-    BeginRestore {
-        /// A fingerprint of the backup.
-        backup: u64,
-        /// All new versions and revisions are at least this. It is above every version in the backup.
-        first_version: Index,
-    },
-    /// Loads entries, in any order. The reply is [`BackupReply::Done`].
-    Load {
-        /// The restore.
-        restore: RestoreId,
-        /// The entries.
-        entries: Vec<BackupEntry>,
-    },
-    /// Opens the ring, after every `Load` has succeeded. The reply is [`BackupReply::Done`].
-    FinishRestore {
-        /// The restore.
-        restore: RestoreId,
-    },
-    /// Moves a collection to a revision above `above`, and compacts it there. The reply is
-    /// [`BackupReply::Revision`].
-    RaiseRevision {
-        /// The collection.
-        collection: Key,
-        /// The revision that the new one exceeds.
-        above: Index,
-    },
-}
-
-/// The result of a [`BackupRequest`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum BackupReply {
-    /// The instant is pinned.
-    Begun {
-        /// The backup's id.
-        backup: u64,
-        /// No version or revision in the ring was higher.
-        version_max: Index,
-        /// The number of entries, apart from the keys that transactions were creating or deleting.
-        entries_estimate: u64,
-    },
-    /// Some entries, in no particular order.
-    Entries {
-        /// About 2 MiB at most, unless values are large. There may be none.
-        entries: Vec<BackupEntry>,
-        /// Whether the backup is complete.
-        is_last: bool,
-    },
-    /// The ring is closed to clients.
-    RestoreBegun {
-        /// The id for the other steps.
-        restore: RestoreId,
-        /// Whether an interrupted restore of this backup has loaded everything, so that only `FinishRestore` is left.
-        is_loaded: bool,
-    },
-    /// The collection's new revision.
-    Revision(Index),
-    /// The step has succeeded.
-    Done,
-}
-
-/// Why a [`BackupRequest`] failed.
-#[derive(Clone, Debug, PartialEq)]
-pub enum BackupError {
-    /// The ring is at feature level 0.
-    UpgradeNotFinished,
-    /// No round found all partitions unchanged, because leaders changed or nodes were slow. It can be retried.
-    NoConsistentCut,
-    /// The backup has timed out, or a node has lost its pinned state. It has to start again.
-    Lost,
-    /// No backup can be taken, because a restore is in progress or was interrupted.
-    Restoring,
-    /// The ring has keys or leases.
-    NotEmpty,
-    /// Another restore has taken over.
-    Superseded,
-    /// A version is above [`store::restore::FIRST_VERSION_MAX`].
-    VersionTooHigh,
-    /// An ordinary failure, such as a missing quorum, full memory, or a value above this ring's limit.
-    Failed(Failure),
-}
+use store::restore::RestoreState;
 
 /// An operation on one partition. Needs protocol 3.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

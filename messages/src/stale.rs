@@ -5,7 +5,6 @@
 //!
 //! Source: `docs/protocol.md`, "Stale reads".
 
-use crate::api::Reply;
 use crate::collections::QueryResult;
 use core::time::Duration;
 use paxos::Index;
@@ -57,16 +56,6 @@ impl StaleData {
             StaleData::Key(found) => found.as_ref().map_or(0, |(_, value)| value.as_bytes().len()),
             StaleData::Queried(result) => result.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         }
-    }
-
-    /// The reply to a client.
-    pub fn into_reply(self, age: Option<Duration>) -> Reply {
-        let read = match self {
-            StaleData::Key(Some((version, value))) => Reply::Value { value: Some(value), version },
-            StaleData::Key(None) => Reply::Value { value: None, version: 0 },
-            StaleData::Queried(result) => Reply::Queried(result),
-        };
-        Reply::Stale { age, read: Box::new(read) }
     }
 }
 

@@ -10,7 +10,8 @@ use super::stream::Streams;
 use super::{Holders, Next, Phase, Results, backup_answer, on_all_leaders};
 use crate::context::Context;
 use crate::gateway::Gateway;
-use messages::backup::{BackupError, BackupOp, BackupOpResult};
+use messages::api::backup::BackupError;
+use messages::backup::{BackupOp, BackupOpResult};
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
@@ -78,7 +79,7 @@ impl Cut {
             }
         }
         if is_unchanged {
-            return Next::Reply(Ok(streams.open(ctx, self)));
+            return Next::Reply(Ok(streams.open(ctx, self.id, self.pins, self.holders)));
         }
         self.id.round += 1;
         if self.hold_ms().is_some() {

@@ -7,7 +7,8 @@
 use super::{Next, Operations, Phase, Results, answer, backup_answer, on_all_leaders};
 use crate::context::Context;
 use crate::gateway::{GatewayOp, limits};
-use messages::backup::{BackupError, BackupOp, BackupOpResult, BackupReply};
+use messages::api::backup::{BackupError, BackupReply};
+use messages::backup::{BackupOp, BackupOpResult};
 use messages::message::AttemptResult;
 use paxos::Index;
 use rand_core::RngCore;

@@ -2,18 +2,18 @@
 //!
 //! Invariant: a backup that has failed to read a page ends, so `is_last` follows only a complete sequence.
 
-use super::cut::Cut;
 use super::{Holders, Next, Phase, Results, backup_answer};
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp};
 use core::time::Duration;
 use messages::api::Failure;
-use messages::backup::{BackupError, BackupOp, BackupOpResult, BackupReply};
+use messages::api::backup::{BackupError, BackupReply};
+use messages::backup::{BackupOp, BackupOpResult};
 use paxos::Index;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::TxId;
-use store::backup::{BackupPosition, PinId};
+use store::backup::{BackupPosition, PinId, PinSummary};
 
 /// The most partitions that one request reads.
 const PAGES_PER_REQUEST: usize = 8;
@@ -45,8 +45,13 @@ struct Stream {
 pub(super) struct Streams(BTreeMap<u64, Stream>);
 
 impl Streams {
-    pub(super) fn open(&mut self, ctx: &Context, cut: Cut) -> BackupReply {
-        let Cut { id, pins, holders } = cut;
+    pub(super) fn open(
+        &mut self,
+        ctx: &Context,
+        id: PinId,
+        pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
+        holders: Holders,
+    ) -> BackupReply {
         let decisions =
             pins.iter().flat_map(|(id, (_, pin))| pin.commits.iter().map(move |name| (*id, *name)));
         let committed: BTreeSet<TxId> =

@@ -1,7 +1,7 @@
 //! The supported paths, and the instances that each selects.
 
+use crate::diagnostics::{malformed, not_supported};
 use crate::params::Params;
-use crate::response::{malformed, not_supported};
 use errors::{Diagnostic, abbreviate};
 use percent_encoding::percent_decode_str;
 use service::discovery::{Instance, Service, Snapshot};

@@ -9,6 +9,7 @@
 
 mod agent;
 mod catalog;
+mod diagnostics;
 mod endpoint;
 mod params;
 mod read;

@@ -1,6 +1,6 @@
 //! The query parameters of a request. Unknown ones are ignored, as in Consul.
 
-use crate::response::{malformed, not_supported};
+use crate::diagnostics::{malformed, not_supported};
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use percent_encoding::percent_decode_str;

@@ -87,15 +87,6 @@ impl Error {
     }
 }
 
-pub(crate) fn malformed(cause: String) -> Diagnostic {
-    Diagnostic::new(errors::REQUEST_MALFORMED, "the request is malformed", cause, "see docs/consul.md")
-}
-
-pub(crate) fn not_supported(what: &str, fix: &str) -> Diagnostic {
-    let cause = "kvnode serves only the reads of Consul's catalog, health, agent/self and status (see docs/consul.md)";
-    Diagnostic::new(errors::NOT_IMPLEMENTED, format!("{what} is not supported"), cause, fix)
-}
-
 pub(crate) fn json(value: &impl Serialize, params: &Params) -> Result<Response<Body>, Error> {
     let encoded = if params.is_pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
     let mut bytes = encoded.map_err(|e| {

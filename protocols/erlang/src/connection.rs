@@ -12,7 +12,7 @@ mod outbox;
 use crate::envelope::{Envelope, LENGTH_BYTES};
 use crate::error::too_large;
 use crate::handshake::LocalNode;
-use crate::server::ServerState;
+use crate::state::ServerState;
 use crate::term::Reader;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;

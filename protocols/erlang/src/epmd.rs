@@ -3,8 +3,8 @@
 //! The node answers epmd's requests itself. If the port is taken, it registers with whatever holds it, and takes the port over when
 //! that process ends. While it holds the port, it also registers other nodes of this machine, because `erl` cannot start otherwise.
 
+use crate::accept::accept;
 use crate::handshake::{read_message, sized};
-use crate::server::accept;
 use crate::term::Reader;
 use core::time::Duration;
 use parking_lot::Mutex;

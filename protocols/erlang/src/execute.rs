@@ -2,16 +2,14 @@
 
 mod admin;
 mod keys;
-mod nodes;
 mod results;
 
-pub(crate) use nodes::ProcessNodes;
 pub(crate) use results::ResultFormat;
 
 use crate::call::Call;
 use crate::envelope::Responder;
 use crate::error::CallError;
-use crate::server::ServerState;
+use crate::state::ServerState;
 use crate::term::Writer;
 use crate::value::NonFinite;
 use service::Api;

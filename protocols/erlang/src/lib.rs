@@ -11,6 +11,7 @@
 //!
 //! Source: ERTS User's Guide, "Distribution Protocol" and "External Term Format". Differences from Scalaris are in `docs/erlang.md`.
 
+mod accept;
 mod call;
 mod connection;
 mod envelope;
@@ -20,9 +21,12 @@ mod execute;
 mod fuzz;
 mod handshake;
 mod name;
+mod nodes;
 mod server;
+mod state;
 pub mod term;
 pub mod value;
 
 pub use fuzz::fuzz;
-pub use server::{RangeReader, Server, ServerSetup};
+pub use server::{Server, ServerSetup};
+pub use state::RangeReader;

@@ -1,31 +1,27 @@
-//! The listener, and the state that all connections share.
+//! The listener, which admits connections and runs their handshakes.
 
-use crate::call::CallLimits;
+use crate::accept::accept;
 use crate::epmd::{self, PortMapper, Registration};
-use crate::execute::ProcessNodes;
 use crate::name::{NodeNames, host_addresses};
+use crate::nodes::ProcessNodes;
+use crate::state::{RangeReader, ServerState};
 use crate::{connection, handshake};
-use auth::Caller;
 use config::erlang::Cookie;
 use core::time::Duration;
-use errors::Diagnostic;
-use futures_util::future::{BoxFuture, join_all};
-use ring::Position;
+use futures_util::future::join_all;
 use runtime::event_loop::{ClientListener, EventLoop};
 use runtime::{listener, task};
 use rustix::process::{Resource, getrlimit};
 use service::Api;
-use service::scalaris::latencies::{Latencies, LatencySummary};
-use service::scalaris::process::ReplicaListing;
+use service::scalaris::latencies::Latencies;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use telemetry::moment::Moment;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -36,11 +32,8 @@ const UNRESPONSIVE_MAX: Duration = Duration::from_secs(60);
 const DRAIN_MAX: Duration = Duration::from_secs(6);
 /// A frame may be this many times the largest value. A long string takes two bytes per character, and a call may have two values.
 const FRAME_VALUES: usize = 4;
-/// Room for keys, logs and request lists, however small the limit on values is.
+/// Space for keys, logs and request lists, however small the limit on values is.
 const FRAME_OVERHEAD_BYTES: usize = 1 << 20;
-
-/// Lists the replicas' contents between two ring positions, across all processes.
-pub type RangeReader = fn(Api, Position, Position) -> BoxFuture<'static, Result<ReplicaListing, Diagnostic>>;
 
 /// The bound ports of the Erlang interface.
 pub struct Server {
@@ -64,22 +57,6 @@ pub struct ServerSetup {
     pub opened: CancellationToken,
     /// Closes the listener.
     pub shutdown: CancellationToken,
-}
-
-pub(crate) struct ServerState {
-    /// The node, with its own permissions.
-    pub(crate) api: Api,
-    /// The runtime for expensive work.
-    pub(crate) runtime: Handle,
-    pub(crate) names: NodeNames,
-    pub(crate) nodes: ProcessNodes,
-    pub(crate) range_reader: RangeReader,
-    pub(crate) frame_bytes_max: usize,
-    cookie: Cookie,
-    creation: u32,
-    user: Option<String>,
-    latencies: Latencies,
-    slots: Arc<Semaphore>,
 }
 
 impl Server {
@@ -164,26 +141,6 @@ impl Server {
 }
 
 impl ServerState {
-    /// The identity that the cookie stands for. It is looked up for each call, so that it follows the users file.
-    pub(crate) fn caller(&self) -> Result<Caller, Diagnostic> {
-        self.api.info().access.caller_named(self.user.as_deref())
-    }
-
-    pub(crate) fn limits(&self) -> CallLimits {
-        CallLimits {
-            inflated_bytes_max: self.frame_bytes_max,
-            operations_max: self.api.info().batch_operations_max,
-        }
-    }
-
-    pub(crate) fn record_latency(&self, took: Duration) {
-        self.latencies.record(unix_seconds(), took);
-    }
-
-    pub(crate) fn latencies(&self) -> Vec<LatencySummary> {
-        self.latencies.summaries(unix_seconds())
-    }
-
     async fn serve(self: Arc<Self>, listener: TcpListener, event_loop: EventLoop, opened: CancellationToken) {
         opened.cancelled().await;
         loop {
@@ -229,23 +186,8 @@ impl ServerState {
     }
 }
 
-/// Accepts the next connection. Neither an aborted connection nor a lack of file descriptors stops a listener.
-pub(crate) async fn accept(listener: &TcpListener) -> TcpStream {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => return stream,
-            Err(error) => warn!(%error, "cannot accept an Erlang client's connection"),
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// This port takes at most a quarter of the file descriptors, because the client port and the peers need the rest.
 fn connections_max(configured: usize) -> u32 {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     u32::try_from(configured.min(files.unwrap_or(usize::MAX) / 4)).unwrap_or(u32::MAX)
-}
-
-fn unix_seconds() -> u64 {
-    Moment::now().stable_unix_ms() / 1000
 }

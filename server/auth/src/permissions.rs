@@ -8,7 +8,7 @@ use super::users::User;
 use core::fmt;
 use errors::{Diagnostic, key_text};
 use messages::Request;
-use messages::backup::BackupRequest;
+use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use std::sync::Arc;
 

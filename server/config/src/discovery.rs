@@ -1,6 +1,6 @@
 //! The settings of service discovery, for DNS and Consul's API.
 
-use crate::settings::checked;
+use crate::validation::checked;
 use crate::{Layers, parse};
 use errors::Diagnostic;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The settings of the Erlang interface.
 
-use crate::settings::{checked, invalid};
+use crate::validation::{checked, invalid};
 use crate::{ERLANG_PORT, Layers, parse};
 use core::fmt;
 use errors::text::{decode, trimmed};

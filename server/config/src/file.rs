@@ -1,13 +1,9 @@
 //! The TOML configuration file, in the encodings that common editors save.
 
-use super::{Origin, SETTINGS, Setting, suggestion};
+use super::{FileValues, Origin, SETTINGS, Setting, suggestion};
 use errors::text::{decode, look_alike_hint, trimmed};
 use errors::{Diagnostic, FILE_KEY_UNKNOWN, FILE_UNREADABLE};
-use std::collections::BTreeMap;
 use std::path::Path;
-
-/// Unparsed values by setting name, each with its line.
-pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 
 /// Reads and parses the file at `path`. One of Scalaris' may also yield a warning.
 pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnostic> {
@@ -108,6 +104,7 @@ mod tests {
     use super::super::{Layers, Settings};
     use super::*;
     use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     proptest! {
         #[test]

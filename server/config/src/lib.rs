@@ -17,6 +17,7 @@ mod parse;
 mod scalaris_file;
 pub mod security;
 mod settings;
+mod validation;
 
 pub use auto::{AddressReason, AutoAddress, reachable};
 pub use effective::{EffectiveSetting, effective_settings};
@@ -399,6 +400,9 @@ impl fmt::Display for Origin {
         }
     }
 }
+
+/// Unparsed values by setting name, each with its line.
+pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 
 /// The unparsed value of every setting, with its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,7 @@
 
 mod terms;
 
-use super::{CLIENT_PORT, Origin, PEER_PORT};
-use crate::file::FileValues;
+use super::{CLIENT_PORT, FileValues, Origin, PEER_PORT};
 use errors::text::decode;
 use errors::{Diagnostic, FILE_UNREADABLE};
 use std::collections::BTreeMap;

@@ -1,14 +1,13 @@
 //! Parsed and validated server settings.
 
-use super::{
-    CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, SETTINGS, memory, parse,
-};
+use super::{CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
 use crate::discovery::DiscoverySettings;
 use crate::erlang::ErlangSettings;
 use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
+use crate::validation::{checked, invalid};
+use errors::Diagnostic;
 use errors::text::trimmed;
-use errors::{Diagnostic, SETTING_INVALID};
 use ring::Zone;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -312,22 +311,6 @@ fn link_local_error(ip: Ipv6Addr) -> String {
         "{ip} is a link-local address, which other machines cannot reach without their own zone; use a global or \
          unique local address (fd00::/8)"
     )
-}
-
-pub(crate) fn checked<T>(
-    layers: &Layers,
-    name: &str,
-    parse: impl Fn(&str) -> Result<T, String>,
-) -> Result<T, Diagnostic> {
-    parse(layers.get(name).0).map_err(|cause| invalid(layers, name, cause))
-}
-
-pub(crate) fn invalid(layers: &Layers, name: &str, cause: String) -> Diagnostic {
-    let (_, origin) = layers.get(name);
-    let env = SETTINGS.iter().find(|s| s.name == name).and_then(|s| s.env.first()).unwrap_or(&"");
-    let fix =
-        format!("set --{name} ({env}) to a valid value; 'kvnode config show --origin' lists all settings");
-    Diagnostic::new(SETTING_INVALID, format!("the setting {name} (from {origin}) is not valid"), cause, fix)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::error::{ApiError, failure, unexpected, value_too_long};
 use auth::Permission;
 use backup::{Block, ENTRIES_MAX};
 use errors::Diagnostic;
-use messages::backup::{BackupError, BackupReply, BackupRequest};
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::{Failure, Reply, Request};
 use proto::v1;
 use runtime::{offload, request_budget};

@@ -1,27 +1,21 @@
 //! Information about the process and its ring, and stopping the process.
 
 use super::Execution;
-use super::nodes::virtual_nodes;
 use super::results::{ResultFormat, reserve_value};
 use crate::call::{AdminCall, Encoding};
 use crate::error::malformed;
+use crate::nodes::{node_status, virtual_nodes};
 use crate::term::Writer;
 use crate::value::write_value;
+use messages::Request;
 use messages::api::{MemberView, NodeStatus, Phase};
-use messages::{Reply, Request};
 use ring::Position;
 use runtime::offload;
-use service::Api;
-use service::error::{ApiError, closed, unexpected};
+use service::error::{ApiError, closed};
 use service::scalaris::latencies::LatencySummary;
 use service::scalaris::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes};
 use std::net::IpAddr;
 use store::{Change, ChangeOutcome, Record, Value};
-
-pub(super) async fn node_status(api: &Api) -> Result<Box<NodeStatus>, ApiError> {
-    let reply = api.handle().request(Request::Status).await.map_err(closed)?;
-    if let Reply::Status(status) = reply { Ok(status) } else { Err(unexpected(&reply)) }
-}
 
 impl Execution<'_> {
     pub(super) async fn admin(&self, call: AdminCall, out: &mut Writer) -> Result<(), ApiError> {

@@ -15,7 +15,7 @@ use core::future::poll_fn;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use messages::Request;
-use messages::backup::{BackupError, BackupReply, BackupRequest};
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use proto::v1::BackupChunk;
 use runtime::handle::HandleError;
 use runtime::{offload, task};

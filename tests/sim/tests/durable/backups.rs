@@ -3,8 +3,8 @@
 use crate::support::{back_up, backup_step, edit, empty_ring, populate, put_item, read_backup, restore};
 use core::time::Duration;
 use dht::Config;
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{TxOutcome, TxRequest};
-use messages::backup::{BackupError, BackupReply, BackupRequest};
 use messages::tx::Step;
 use messages::{Reply, Request, RequestId};
 use sim::cluster::address;

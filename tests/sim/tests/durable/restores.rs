@@ -4,7 +4,7 @@ use crate::support::{
     ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, load,
     populate, put_item, restore, revision, write_keys,
 };
-use messages::backup::{BackupError, BackupReply, BackupRequest};
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::collections::Query;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get, put};

@@ -2,7 +2,7 @@
 
 use dht::Config;
 use messages::api::NodeStats;
-use messages::backup::{BackupError, BackupReply, BackupRequest};
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::stale::{StaleTarget, Staleness};
 use messages::storage::NodeRecord;
 use messages::{Failure, Reply, Request, RequestId};

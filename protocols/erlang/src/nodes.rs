@@ -3,13 +3,14 @@
 //! The first node serves the clients, and cannot stop alone. Scalaris has no such node, so its clients may name any. When they name
 //! the first, an added node stops instead, and the first takes over that node's name.
 
-use super::admin::node_status;
 use crate::call::NodeSelection;
 use crate::term::Writer;
 use errors::{Diagnostic, NOT_IMPLEMENTED};
+use messages::api::NodeStatus;
+use messages::{Reply, Request};
 use parking_lot::Mutex;
 use service::Api;
-use service::error::ApiError;
+use service::error::{ApiError, closed, unexpected};
 use service::virtual_nodes::VirtualNodes;
 use std::sync::Arc;
 
@@ -22,7 +23,12 @@ pub(crate) struct ProcessNodes {
     stopping: tokio::sync::Mutex<()>,
 }
 
-pub(super) fn virtual_nodes(api: &Api) -> Result<&Arc<VirtualNodes>, ApiError> {
+pub(crate) async fn node_status(api: &Api) -> Result<Box<NodeStatus>, ApiError> {
+    let reply = api.handle().request(Request::Status).await.map_err(closed)?;
+    if let Reply::Status(status) = reply { Ok(status) } else { Err(unexpected(&reply)) }
+}
+
+pub(crate) fn virtual_nodes(api: &Api) -> Result<&Arc<VirtualNodes>, ApiError> {
     api.info().virtual_nodes.as_ref().ok_or_else(|| {
         let message = "this server does not start or stop nodes; nothing was changed";
         Diagnostic::new(
@@ -37,13 +43,13 @@ pub(super) fn virtual_nodes(api: &Api) -> Result<&Arc<VirtualNodes>, ApiError> {
 
 impl ProcessNodes {
     /// The names of all nodes.
-    pub(super) async fn names(&self, api: &Api) -> Result<Vec<String>, ApiError> {
+    pub(crate) async fn names(&self, api: &Api) -> Result<Vec<String>, ApiError> {
         let added = api.info().virtual_nodes.iter().flat_map(|nodes| nodes.names());
         Ok(core::iter::once(self.first_name(api).await?).chain(added).collect())
     }
 
     /// Stops nodes after they have handed over their replicas, and appends the result.
-    pub(super) async fn stop(
+    pub(crate) async fn stop(
         &self,
         api: &Api,
         selection: NodeSelection,

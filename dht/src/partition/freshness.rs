@@ -1,0 +1,70 @@
+//! The age of a replica, from the freshness checks. `stale::freshness` sends them, and lists the invariants.
+
+use super::Partition;
+use crate::context::Context;
+use core::time::Duration;
+use paxos::Index;
+use ring::{NodeId, Time};
+use smallvec::SmallVec;
+
+/// No entry after `index` was decided before `at`.
+#[derive(Clone, Copy, Debug)]
+struct Confirmation {
+    index: Index,
+    at: Time,
+}
+
+/// What the checks have shown about one replica.
+#[derive(Debug, Default)]
+pub(crate) struct Freshness {
+    /// The id and time of the check that has yet to confirm the replica.
+    open: Option<(u64, Time)>,
+    reports: SmallVec<[(NodeId, Index); 3]>,
+    latest: Option<Confirmation>,
+    /// The last confirmation that precedes all of the replica's locks.
+    before_locks: Option<Confirmation>,
+}
+
+impl Freshness {
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.latest.is_some()
+    }
+
+    /// Replaces the open check.
+    pub(crate) fn begin_check(&mut self, check_id: u64, now: Time) {
+        self.open = Some((check_id, now));
+        self.reports.clear();
+    }
+
+    /// Records where a member's votes end, if that answers the open check.
+    pub(crate) fn record(&mut self, check_id: u64, from: NodeId, votes_end: Index) {
+        if self.open.is_some_and(|(open, _)| open == check_id) && self.reports.iter().all(|r| r.0 != from) {
+            self.reports.push((from, votes_end));
+        }
+    }
+}
+
+impl Partition {
+    /// Concludes the open check, if this replica has caught up with the reports of a quorum.
+    pub(crate) fn conclude_check(&mut self, ctx: &Context) {
+        let f = &mut self.freshness;
+        let Some((_, at)) = f.open else { return };
+        let Some(index) = self.log.decided_bound(&ctx.process, &f.reports) else { return };
+        let first_lock = self.records.locks().map(|(_, lock)| lock.version).min().unwrap_or(Index::MAX);
+        let previous = f.latest.replace(Confirmation { index, at });
+        f.before_locks =
+            previous.filter(|c| self.records.version_at(c.index) < first_lock).or(f.before_locks);
+        f.open = None;
+    }
+
+    /// The age of this replica, or of a key that has a write lock with the version `lock`.
+    pub(crate) fn age(&mut self, ctx: &Context, lock: Option<Index>) -> Option<Duration> {
+        self.conclude_check(ctx);
+        let alone = self.log.decided_bound(&ctx.process, &[(ctx.me.id, self.log.votes_end())]);
+        let now = alone.map(|index| Confirmation { index, at: ctx.now });
+        let mut newest_first =
+            [now, self.freshness.latest, self.freshness.before_locks].into_iter().flatten();
+        let valid = newest_first.find(|c| lock.is_none_or(|lock| self.records.version_at(c.index) < lock))?;
+        Some(ctx.now.since(valid.at))
+    }
+}

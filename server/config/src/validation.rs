@@ -1,0 +1,20 @@
+//! Parses one setting, and reports an invalid value with its origin.
+
+use super::{Layers, SETTINGS};
+use errors::{Diagnostic, SETTING_INVALID};
+
+pub(crate) fn checked<T>(
+    layers: &Layers,
+    name: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<T, Diagnostic> {
+    parse(layers.get(name).0).map_err(|cause| invalid(layers, name, cause))
+}
+
+pub(crate) fn invalid(layers: &Layers, name: &str, cause: String) -> Diagnostic {
+    let (_, origin) = layers.get(name);
+    let env = SETTINGS.iter().find(|s| s.name == name).and_then(|s| s.env.first()).unwrap_or(&"");
+    let fix =
+        format!("set --{name} ({env}) to a valid value; 'kvnode config show --origin' lists all settings");
+    Diagnostic::new(SETTING_INVALID, format!("the setting {name} (from {origin}) is not valid"), cause, fix)
+}
