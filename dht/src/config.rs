@@ -1,6 +1,7 @@
 //! The limits and timeouts of the core, with their defaults.
 
 use core::time::Duration;
+use messages::storage::FEATURE_LEVEL_MAX;
 use ring::{NodeId, Profile, Zone};
 
 /// The settings of one node's core.
@@ -101,6 +102,23 @@ pub struct Config {
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
     pub disk_stall_after: Duration,
+    /// The size limit of a peer message, which is that of the transport's frames less a margin.
+    pub message_bytes_max: usize,
+    /// A message carries log entries until their size and work reach this, and at least one.
+    pub batch_bytes_max: usize,
+    /// A leader proposes nothing large or expensive while the size and work of a partition's undecided entries
+    /// exceed this. It is also what a leader sends to a follower ahead of its votes.
+    pub undecided_bytes_max: usize,
+    /// A durable node takes no further entries or chunks while this many bytes wait for the next sync.
+    pub wal_batch_bytes_max: usize,
+    /// The work that expensive commands may do before other inputs get their turn.
+    pub slice_work_bytes: usize,
+    /// Checkpoints are written so that replaying the WAL takes about this much work, beyond loading the data.
+    pub replay_work_bytes_max: usize,
+    /// How long a node that has crashed does not lead after its return. It doubles while the node keeps crashing.
+    pub restart_delay: Duration,
+    /// How often a leader logs the remaining times of TTLs that are longer than this.
+    pub ttl_checkpoint_interval: Duration,
     /// The release, as reported to peers.
     pub version: String,
     /// The newest peer protocol that this node speaks. The simulator lowers it to imitate an older release.
@@ -108,6 +126,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// The newest feature level that this node supports.
+    pub fn feature_level_max(&self) -> u32 {
+        self.peer_protocol_max.saturating_sub(2).min(FEATURE_LEVEL_MAX)
+    }
+
     /// The profile of the node `id` with these settings.
     pub(crate) fn profile(&self, id: NodeId) -> Profile {
         let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);
@@ -164,8 +187,16 @@ impl Default for Config {
             waits_for_seeds: true,
             wal_slack_bytes: 32 << 20,
             disk_stall_after: Duration::from_secs(1),
+            message_bytes_max: 63 << 20,
+            batch_bytes_max: 4 << 20,
+            undecided_bytes_max: 16 << 20,
+            wal_batch_bytes_max: 32 << 20,
+            slice_work_bytes: 4 << 20,
+            replay_work_bytes_max: 256 << 20,
+            restart_delay: Duration::from_secs(2),
+            ttl_checkpoint_interval: Duration::from_secs(300),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            peer_protocol_max: 3,
+            peer_protocol_max: 4,
         }
     }
 }

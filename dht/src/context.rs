@@ -71,6 +71,7 @@ pub(crate) struct Context {
     /// `None` on a memory-only node.
     pub(crate) journal: Option<Box<Journal>>,
     pub(crate) is_disk_full: bool,
+    pub(crate) is_disk_gone: bool,
     /// Whether this node has ever known a durable member, itself included.
     pub(crate) has_durable: bool,
     started_at: Time,
@@ -118,10 +119,11 @@ impl Context {
             placement_changed_at: now,
             placement_version: 0,
             process: ProcessState::new(me),
-            peers: Peers { revision: 1, ..Peers::default() },
+            peers: Peers::new(),
             boots: Boots::after(Vec::new(), 0, me.id.0),
             journal: None,
             is_disk_full: false,
+            is_disk_gone: false,
             has_durable: me.id.kind() != NodeKind::Memory,
             started_at: now,
             rng,
@@ -168,10 +170,10 @@ impl Context {
         self.emit(why);
     }
 
-    /// Whether the batch in flight is overdue.
+    /// Whether the batch in flight is overdue, or no batch will be synced again.
     pub(crate) fn is_disk_stalled(&self) -> bool {
         let issued_at = self.journal.as_ref().and_then(|j| Some(j.in_flight.as_ref()?.1));
-        issued_at.is_some_and(|at| self.now.since(at) >= self.config.disk_stall_after)
+        self.is_disk_gone || issued_at.is_some_and(|at| self.now.since(at) >= self.config.disk_stall_after)
     }
 
     /// Whether the disk has stalled, and no more messages may wait for it.

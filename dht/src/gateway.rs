@@ -372,7 +372,7 @@ impl Gateway {
                             self.back_off(ctx, op_id)
                         }
                     }
-                    Rejection::Busy => self.back_off(ctx, op_id),
+                    Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
                     Rejection::Full | Rejection::Locked => {
                         // As leader this node has counted the refusal already.
                         if rejection == Rejection::Full && from.id != ctx.me.id {

@@ -54,9 +54,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use store::Action;
 
-/// The most nodes of peer protocol 2 that are remembered as such.
-const LEGACY_PEERS_MAX: usize = 16_384;
-
 /// The sans-IO core of one node.
 #[derive(Debug)]
 pub struct DhtNode {
@@ -127,6 +124,7 @@ impl DhtNode {
             packet_bytes_max: 0,
             profile: (config.peer_protocol_max >= 3).then(|| Arc::new(config.profile(me.id))),
             load: ring::Load::default(),
+            health: None,
         };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
@@ -235,7 +233,7 @@ impl DhtNode {
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
     fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
-        if ctx.peers.feature_level > 0 && ctx.peers.legacy.contains(&from.id) {
+        if ctx.peers.feature_level > 0 && ctx.peers.is_legacy(from.id) {
             return true;
         }
         let is_dropped = ctx.peers.retired.contains(&from.id)
@@ -248,13 +246,7 @@ impl DhtNode {
 
     /// Records the protocol version that a handshake with `peer` has negotiated.
     pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
-        let legacy = &mut self.ctx.peers.legacy;
-        if protocol < 3 && !legacy.contains(&peer.id) {
-            if legacy.len() >= LEGACY_PEERS_MAX {
-                legacy.pop_first();
-            }
-            legacy.insert(peer.id);
-        }
+        self.ctx.peers.set_protocol(peer.id, protocol);
     }
 
     /// Handles a request from a client or from the server process.

@@ -81,7 +81,7 @@ pub(crate) struct Components<'a> {
 
 /// Whether a node is a live peer that knows the messages of stale reads.
 fn can_ask(ctx: &Context, id: NodeId) -> bool {
-    id != ctx.me.id && ctx.is_live(id) && !ctx.peers.legacy.contains(&id)
+    id != ctx.me.id && ctx.is_live(id) && !ctx.peers.is_legacy(id)
 }
 
 /// The nodes that should have a replica, with the one to ask first at the end.

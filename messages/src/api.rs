@@ -1,9 +1,11 @@
 //! The interface between the core and the process that drives it: requests, replies, effects and events.
 
+mod availability;
 pub mod backup;
 mod status;
 
-pub use ring::members::Degradation;
+pub use availability::AvailabilityStatus;
+pub use ring::members::{Degradation, Impairment};
 pub use status::{
     DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,
     PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport, ZoneStatus,
@@ -505,6 +507,16 @@ pub enum Event {
     DiskStalled(bool),
     /// This node, as a partition's leader, has proposed a change of its placement override.
     PlacementOverridden(PartitionId, OverrideReason),
+    /// The direct link to a member is broken, and messages travel through another. `None` when it works again.
+    LinkRelayed {
+        /// The member.
+        to: NodeRef,
+        /// The relay.
+        via: Option<NodeRef>,
+    },
+    /// This node's replica of a partition has stopped, because a peer, a disk or a logged command violated this
+    /// invariant.
+    InvariantViolated(PartitionId, &'static str),
 }
 
 /// Why a partition's placement override changes.

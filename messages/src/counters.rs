@@ -64,6 +64,12 @@ pub struct Totals {
     pub snapshots_installed: u64,
     /// Stale reads of this node's clients.
     pub stale_reads: StaleReadCounts,
+    /// The bytes that applying commands has processed, beyond the commands themselves.
+    pub work_bytes: u64,
+    /// Messages that this node forwarded for two members whose link is broken.
+    pub messages_relayed: u64,
+    /// How often this node gave up the leadership of a partition because it reached no quorum.
+    pub resignations: u64,
 }
 
 /// Stale reads, by the source of their answer.
@@ -132,6 +138,7 @@ impl MessageKind {
             Message::Log { message, .. } => match &message.body {
                 PaxosBody::Prepare { .. }
                 | PaxosBody::Promise { .. }
+                | PaxosBody::PartialPromise { .. }
                 | PaxosBody::Nack { .. }
                 | PaxosBody::TransferLeadership => MessageKind::Elect,
                 PaxosBody::Accept { .. } | PaxosBody::Accepted { .. } => MessageKind::Accept,
@@ -148,7 +155,10 @@ impl MessageKind {
             | Message::SnapshotChunk { .. }
             | Message::SnapshotAck { .. }
             | Message::LeaderHint { .. }
+            | Message::NoRoom { .. }
+            | Message::LastCopy { .. }
             | Message::Balance(_) => MessageKind::CatchUp,
+            Message::Relay { messages, .. } => messages.first().map_or(MessageKind::Gossip, MessageKind::of),
             Message::Inspect { .. }
             | Message::InspectReply { .. }
             | Message::ListCollections { .. }

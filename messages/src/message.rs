@@ -7,7 +7,8 @@
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
-//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `Balance` |
+//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `Balance`, `NoRoom`, `LastCopy` |
+//! | routing around a broken link | `Relay` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
@@ -19,7 +20,7 @@ use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::greeting::Greeting;
 use crate::stale::{StaleAnswer, StaleTarget};
 use core::time::Duration;
-use paxos::{Ballot, Index, Membership, PaxosBody};
+use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
 use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use serde::{Deserialize, Serialize};
@@ -106,6 +107,8 @@ pub enum Rejection {
     Busy,
     /// A transaction has locked the key, and the attempt could not wait or waited too long.
     Locked,
+    /// The partition has as much undecided data or work as it may. An older protocol gets `Busy` instead.
+    Overloaded,
 }
 
 /// The result of one attempt of a [`PartitionOp`].
@@ -218,7 +221,7 @@ pub enum Message {
         /// The partition.
         partition: PartitionId,
         /// The Paxos message.
-        message: paxos::PaxosMessage<Command>,
+        message: PaxosMessage<Command>,
     },
     /// Asks a peer whether it still follows the sender, for all partitions at once.
     LeadershipCheck {
@@ -373,6 +376,26 @@ pub enum Message {
     },
     /// Moves a replica or a leader away from its computed place, or announces such moves. Needs protocol 3.
     Balance(Box<BalanceMessage>),
+    /// Carries messages around a broken link, through one other member. Needs protocol 4.
+    Relay {
+        /// The node that sent the messages.
+        origin: NodeRef,
+        /// The node for which they are meant.
+        to: NodeRef,
+        /// The messages.
+        messages: Vec<Message>,
+    },
+    /// Tells a target member that it gets no snapshots of these partitions, because they would not fit. Needs
+    /// protocol 4.
+    NoRoom {
+        /// The partitions.
+        partitions: Vec<PartitionId>,
+    },
+    /// Precedes the chunks of a snapshot that must not be refused, because no other copy stays. Needs protocol 4.
+    LastCopy {
+        /// The partition.
+        partition: PartitionId,
+    },
 }
 
 impl Message {
@@ -384,6 +407,7 @@ impl Message {
         | Message::SnapshotRequest { partition }
         | Message::SnapshotChunk { partition, .. }
         | Message::SnapshotAck { partition, .. }
+        | Message::LastCopy { partition }
         | Message::ForceRecovery { partition, .. } = self
         {
             return Some(*partition);
@@ -393,6 +417,17 @@ impl Message {
 
     /// The oldest peer protocol that has this message. It is dropped on a connection with an older one.
     pub fn protocol_min(&self) -> u32 {
+        let needs_version_4 = matches!(
+            self,
+            Message::Relay { .. }
+                | Message::NoRoom { .. }
+                | Message::LastCopy { .. }
+                | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::Overloaded), .. }
+                | Message::Log { message: PaxosMessage { body: PaxosBody::PartialPromise { .. }, .. }, .. }
+        );
+        if needs_version_4 || self.members().iter().any(|m| m.health.is_some()) {
+            return 4;
+        }
         let is_new = matches!(
             self,
             Message::JoinAcceptedAtLevel(..)
@@ -407,14 +442,28 @@ impl Message {
         if is_new || self.members().iter().any(|m| m.profile.is_some()) { 3 } else { 2 }
     }
 
-    /// The member table entries in a message of protocol 2.
-    #[allow(clippy::wildcard_enum_match_arm, reason = "protocol 2 is frozen")]
+    /// The member table entries in this message.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "few messages have any")]
     fn members(&self) -> &[MemberInfo] {
         match self {
             Message::Join { info, .. } => core::slice::from_ref(info),
             Message::JoinAccepted(grant) => &grant.members,
+            Message::JoinAcceptedAtLevel(grant, ..) => &grant.members,
+            Message::Greeting(greeting) => core::slice::from_ref(&greeting.info),
             Message::Gossip(gossip) => gossip.members(),
             _ => &[],
+        }
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "few messages have any")]
+    fn members_mut(&mut self) -> &mut [MemberInfo] {
+        match self {
+            Message::Join { info, .. } => core::slice::from_mut(info),
+            Message::JoinAccepted(grant) => &mut grant.members,
+            Message::JoinAcceptedAtLevel(grant, ..) => &mut grant.members,
+            Message::Greeting(greeting) => core::slice::from_mut(&mut greeting.info),
+            Message::Gossip(gossip) => gossip.members_mut(),
+            _ => &mut [],
         }
     }
 
@@ -423,6 +472,15 @@ impl Message {
     pub fn adapt_to(&mut self, protocol: u32) -> bool {
         if let (Message::Join { info, .. }, ..3) = (&mut *self, protocol) {
             info.profile = None;
+        }
+        if protocol < 4 {
+            self.members_mut().iter_mut().for_each(|m| m.health = None);
+            if let Message::AttemptReply {
+                result: AttemptResult::Rejected(r @ Rejection::Overloaded), ..
+            } = self
+            {
+                *r = Rejection::Busy;
+            }
         }
         self.protocol_min() <= protocol
     }

@@ -16,9 +16,9 @@ use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use store::{Command, SnapshotChunk};
 
-/// The newest feature level that this release supports. Level 0 is that of peer protocol 2, and level 1 adds
-/// durable nodes and the placement by zones and memory limits.
-pub const FEATURE_LEVEL_MAX: u32 = 1;
+/// The newest feature level that this release supports. Level 0 is that of peer protocol 2. Level 1 adds durable
+/// nodes and the placement by zones and memory limits, and level 2 the commands of peer protocol 4.
+pub const FEATURE_LEVEL_MAX: u32 = 2;
 
 /// The records of one group commit.
 #[derive(Clone, Debug, PartialEq)]

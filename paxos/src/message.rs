@@ -99,13 +99,31 @@ pub enum PaxosBody<C> {
     },
     /// Asks a caught-up member to start an election now.
     TransferLeadership,
+    /// A part of a promise that is too large for one message. The candidate asks for the next part with a
+    /// `Prepare` whose `chosen` is the end of this one, and the last part is a `Promise`.
+    PartialPromise {
+        /// The promised ballot.
+        ballot: Ballot,
+        /// The highest index that the acceptor knows to be decided.
+        chosen: Index,
+        /// The index before `entries`.
+        after: Index,
+        /// Some of the accepted entries, each with the ballot under which it was accepted.
+        entries: Vec<(Ballot, Arc<Entry<C>>)>,
+    },
 }
 
 impl<C> PaxosBody<C> {
     /// Whether a durable replica must sync its state before it sends this. A `Prepare` waits so that the
     /// candidate's own promise is synced before it counts, and so that no ballot is used twice.
     pub fn requires_sync(&self) -> bool {
-        matches!(self, PaxosBody::Prepare { .. } | PaxosBody::Promise { .. } | PaxosBody::Accepted { .. })
+        matches!(
+            self,
+            PaxosBody::Prepare { .. }
+                | PaxosBody::Promise { .. }
+                | PaxosBody::PartialPromise { .. }
+                | PaxosBody::Accepted { .. }
+        )
     }
 }
 
@@ -122,6 +140,7 @@ impl<C> PaxosMessage<C> {
                 | PaxosBody::CatchUpHint { .. }
                 | PaxosBody::TransferLeadership => true,
                 PaxosBody::Promise { .. }
+                | PaxosBody::PartialPromise { .. }
                 | PaxosBody::Nack { .. }
                 | PaxosBody::Accepted { .. }
                 | PaxosBody::CatchUpRequest { .. }

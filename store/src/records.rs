@@ -13,6 +13,7 @@
 
 mod backup;
 mod restore;
+mod work;
 
 use crate::change::{Change, ChangeOutcome};
 use crate::collections::Collections;
@@ -51,6 +52,7 @@ pub struct Records {
     pub(crate) placement_override: Vec<NodeId>,
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
     pub(crate) pins: Vec<Pin>,
+    pub(crate) violation: Option<&'static str>,
 }
 
 /// The result of looking up a plain key.
@@ -148,6 +150,11 @@ impl Records {
     /// The plain keys in order, without those of collections.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Record)> {
         self.records.iter()
+    }
+
+    /// The first invariant that a command or a snapshot has violated. The state must then not be used any more.
+    pub fn violation(&self) -> Option<&'static str> {
+        self.violation
     }
 
     /// The gateways' client sessions.

@@ -7,7 +7,6 @@ use crate::context::Context;
 use crate::membership::greetings;
 use core::time::Duration;
 use messages::api::{Failure, Phase, Reply, RequestId, UpgradeReport};
-use messages::storage::FEATURE_LEVEL_MAX;
 use ring::{NodeRef, Time};
 
 /// How long members may take to acknowledge a greeting.
@@ -50,13 +49,14 @@ impl Upgrade {
         if !is_answered && ctx.now < u.deadline && ctx.phase != Phase::Left {
             return;
         }
-        let is_due = ctx.peers.feature_level < FEATURE_LEVEL_MAX;
+        let is_due = ctx.peers.feature_level < ctx.config.feature_level_max();
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = ctx.now + ROUND_TIMEOUT;
-            return greetings::raise_feature_level(ctx, FEATURE_LEVEL_MAX);
+            return greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
         }
-        let (level_before, level, level_max) = (u.level_before, ctx.peers.feature_level, FEATURE_LEVEL_MAX);
+        let (level_before, level, level_max) =
+            (u.level_before, ctx.peers.feature_level, ctx.config.feature_level_max());
         ctx.reply(
             u.request,
             Reply::Upgrade(Box::new(UpgradeReport { level_before, level, level_max, old, silent })),
@@ -72,8 +72,8 @@ impl Upgrade {
 /// The members that do not support the newest level, and those that have not said so.
 fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
     let is_legacy = |n: &NodeRef| {
-        ctx.peers.legacy.contains(&n.id)
-            || ctx.peers.report(n.id).is_some_and(|r| r.feature_level_max < FEATURE_LEVEL_MAX)
+        ctx.peers.is_legacy(n.id)
+            || ctx.peers.report(n.id).is_some_and(|r| r.feature_level_max < ctx.config.feature_level_max())
     };
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);

@@ -5,6 +5,11 @@ use messages::greeting::BootMark;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The newest peer protocol.
+const PROTOCOL_NEWEST: u32 = 4;
+/// The most nodes of an older protocol that are remembered as such.
+const OLDER_PEERS_MAX: usize = 16_384;
+
 /// The state that a member has reported in its current boot.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerReport {
@@ -35,8 +40,8 @@ pub(crate) struct PeerState {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     pub(crate) states: BTreeMap<NodeId, PeerState>,
-    /// The nodes that speak only peer protocol 2.
-    pub(crate) legacy: BTreeSet<NodeId>,
+    /// The nodes that speak an older peer protocol than the newest, each with its version.
+    older: BTreeMap<NodeId, u32>,
     /// The nodes that were removed, and the durable nodes that have left. It only grows.
     pub(crate) retired: BTreeSet<NodeId>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
@@ -50,6 +55,30 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    /// The state of a node that has greeted no member yet.
+    pub(crate) fn new() -> Peers {
+        Peers { revision: 1, ..Peers::default() }
+    }
+
+    /// The protocol of the last handshake with a node, or the newest if there was none.
+    pub(crate) fn protocol(&self, id: NodeId) -> u32 {
+        self.older.get(&id).copied().unwrap_or(PROTOCOL_NEWEST)
+    }
+
+    /// Whether a node speaks only peer protocol 2.
+    pub(crate) fn is_legacy(&self, id: NodeId) -> bool {
+        self.protocol(id) < 3
+    }
+
+    /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back.
+    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: u32) {
+        if protocol >= PROTOCOL_NEWEST {
+            self.older.remove(&id);
+        } else if self.older.insert(id, protocol).is_none() && self.older.len() > OLDER_PEERS_MAX {
+            self.older.pop_first();
+        }
+    }
+
     pub(crate) fn report(&self, id: NodeId) -> Option<&PeerReport> {
         self.states.get(&id)?.report.as_ref()
     }
@@ -60,6 +89,6 @@ impl Peers {
 
     /// Whether a member has this node's latest revision, or cannot receive it.
     pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
-        self.legacy.contains(&id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
+        self.is_legacy(id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
     }
 }

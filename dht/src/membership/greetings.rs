@@ -14,7 +14,6 @@ use crate::context::peers::PeerReport;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::greeting::Greeting;
-use messages::storage::FEATURE_LEVEL_MAX;
 use messages::{Event, Message};
 use ring::members::Gossip;
 use ring::{NodeId, NodeRef, Time};
@@ -119,7 +118,7 @@ fn greet(ctx: &mut Context, to: NodeRef) {
         info: ctx.members.me().clone(),
         version: ctx.config.version.clone(),
         feature_level: ctx.peers.feature_level,
-        feature_level_max: FEATURE_LEVEL_MAX,
+        feature_level_max: ctx.config.feature_level_max(),
         mark: ctx.boots.current(),
         avoids_leading: ctx.avoids_leading(ctx.me.id),
         retired: ctx.peers.retired.iter().copied().collect(),
@@ -137,7 +136,7 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     if greeting.retired.contains(&ctx.me.id) {
         ctx.peers.retired.insert(ctx.me.id);
         return ctx.halt(Event::Retired);
-    } else if greeting.feature_level > FEATURE_LEVEL_MAX {
+    } else if greeting.feature_level > ctx.config.feature_level_max() {
         return ctx.halt(Event::FeatureLevelUnsupported { level: greeting.feature_level });
     } else if is_reply && greeting.remembered.is_some_and(|mark| !ctx.boots.includes(mark)) {
         ctx.boots.is_outdated = true;

@@ -24,7 +24,6 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::message::{JoinGrant, JoinRefusal, Message};
-use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Profile, RingId, Space, Time};
 use std::collections::BTreeMap;
@@ -109,7 +108,7 @@ impl Joining {
         self.seeds = seeds;
         self.seeds.retain(|a| *a != ctx.me.addr);
         self.replication_factor = replication_factor;
-        ctx.set_feature_level(if ctx.config.peer_protocol_max >= 3 { FEATURE_LEVEL_MAX } else { 0 });
+        ctx.set_feature_level(ctx.config.feature_level_max());
         if skip_probation {
             self.bootstrap.create_ring(ctx, replicas, Vec::new());
             self.become_member(ctx, true);
@@ -266,7 +265,7 @@ impl Joining {
         };
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
-        if feature_level > FEATURE_LEVEL_MAX {
+        if feature_level > ctx.config.feature_level_max() {
             ctx.halt(Event::FeatureLevelUnsupported { level: feature_level });
             return false;
         }

@@ -51,6 +51,7 @@ impl DhtNode {
             Message::Balance(message) => {
                 self.balancer.on_message(ctx, &mut self.replicas, &mut self.rebalancer, from, *message);
             }
+            Message::Relay { .. } | Message::NoRoom { .. } | Message::LastCopy { .. } => {}
             Message::Greeting(greeting) => self.on_greeting(from, *greeting),
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
             Message::RejoinProbe { info, members } => {

@@ -8,7 +8,7 @@ use crate::durability::WalWriter;
 use crate::durability::replay::{Replay, RestoreError};
 use crate::membership::greetings;
 use messages::api::Phase;
-use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, RingRecord, WriteBatch};
+use messages::storage::{NodeRecord, RingRecord, WriteBatch};
 use rand_core::RngCore;
 use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
@@ -35,7 +35,7 @@ impl DhtNode {
         }
         let retired = replay.predecessor.into_iter().collect();
         let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, retired, ..NodeRecord::default() });
-        check(&stored, me)?;
+        check(&config, &stored, me)?;
         let mut node = DhtNode::new(config, me, client_addr, seed, now);
         node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);
         let ctx = &mut node.ctx;
@@ -115,6 +115,11 @@ impl DhtNode {
         self.ctx.is_disk_full = is_full;
     }
 
+    /// Reports that the WAL's files were deleted or replaced. No further sync completes, so the node votes no more.
+    pub fn set_disk_gone(&mut self) {
+        self.ctx.is_disk_gone = true;
+    }
+
     /// Sets whether only the WAL's preallocated space is left. Checkpoints then pause, because they could use it up
     /// before they free anything, and elections and deletes need it.
     pub fn set_space_exhausted(&mut self, is_exhausted: bool) {
@@ -179,10 +184,10 @@ impl DhtNode {
     }
 }
 
-fn check(stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
+fn check(config: &Config, stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
     if stored.id != me.id {
         Err(RestoreError::WrongNode(stored.id))
-    } else if stored.feature_level > FEATURE_LEVEL_MAX {
+    } else if stored.feature_level > config.feature_level_max() {
         Err(RestoreError::FeatureLevel(stored.feature_level))
     } else if stored.has_left {
         Err(RestoreError::HasLeft)

@@ -111,6 +111,7 @@ impl DhtNode {
                 .unwrap_or(0),
             durability: self.durability_status(),
             zones: self.zone_status(),
+            availability: Default::default(),
         }
     }
 
@@ -186,7 +187,7 @@ impl DhtNode {
             heard_ago: self.ctx.now.since(m.last_contact),
             round_trip: m.round_trip,
             version: self.ctx.peers.report(m.info.node.id).map(|r| r.version.clone()),
-            is_old: self.ctx.peers.legacy.contains(&m.info.node.id),
+            is_old: self.ctx.peers.is_legacy(m.info.node.id),
         });
         let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();
         all.sort_by_key(|m| m.info.node);

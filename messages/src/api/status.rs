@@ -1,6 +1,6 @@
 //! Status reports about a node and its ring.
 
-use super::Phase;
+use super::{AvailabilityStatus, Phase};
 use crate::counters::{Rounds, Totals};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
@@ -137,7 +137,7 @@ pub struct NodeStatus {
     pub is_fully_replicated: bool,
     /// Partitions of the ring.
     pub partitions: usize,
-    /// Partitions that can be neither read nor written, because no quorum of their members is alive.
+    /// Partitions that can be neither read nor written, because no quorum of their members is alive and can vote.
     pub partitions_without_quorum: usize,
     /// Partitions whose target placement includes this node, but of which it is not a member yet.
     pub partitions_awaited: usize,
@@ -164,6 +164,8 @@ pub struct NodeStatus {
     pub durability: DurabilityStatus,
     /// The failure domains.
     pub zones: ZoneStatus,
+    /// Lasting faults.
+    pub availability: AvailabilityStatus,
 }
 
 /// Replicas in this node's memory by state.

@@ -82,6 +82,17 @@ impl NodeProcess {
             }
             Event::DiskStalled(false) => info!("the disk is responsive again"),
             Event::PlacementOverridden(partition, why) => info!("partition {partition} {why}"),
+            Event::LinkRelayed { to, via: Some(via) } => {
+                let fix = "check the network and the firewalls between the two nodes";
+                warn!(member = %to, via = %via, fix, "the direct link to a member is broken: relaying through another")
+            }
+            Event::LinkRelayed { to, via: None } => {
+                info!(member = %to, "no longer relaying messages to a member")
+            }
+            Event::InvariantViolated(partition, invariant) => {
+                let fix = "report this as a bug, and restart the node";
+                tracing::error!(partition = %partition, invariant, fix, "an invariant was violated: this replica has stopped")
+            }
             Event::PartitionRecovered { partition, recovery_epoch: lineage, keys } => {
                 warn!(partition = %partition, lineage, keys, "forced recovery of a partition without a quorum from its remaining data");
             }

@@ -24,6 +24,7 @@ mod etcd;
 mod event_loop;
 mod export_import;
 mod grpc;
+mod identity;
 mod locks;
 mod loopback;
 mod misbehaving_clients;

@@ -260,6 +260,12 @@ impl<C> Replica<C> {
         self.log.last() - self.log.truncated()
     }
 
+    /// The entries held in memory.
+    pub fn retained(&self) -> impl Iterator<Item = (Index, &Entry<C>)> {
+        let first = self.log.truncated() + 1;
+        (first..).zip(self.log.iter_from(first).map(|a| &*a.entry))
+    }
+
     /// How up to date the log is, for forced recovery. Of two replicas of a membership that has lost its
     /// quorum, the one with the greater value has every entry that the other may know to be decided.
     pub fn recency(&self) -> (Ballot, Index) {
@@ -380,7 +386,7 @@ impl<C> Replica<C> {
                 self.step_down(ElectionDelay::Random, out);
                 self.campaign(process, out);
             }
-            PaxosBody::TransferLeadership => {}
+            PaxosBody::TransferLeadership | PaxosBody::PartialPromise { .. } => {}
         }
     }
 

@@ -53,7 +53,7 @@ impl TestMessage {
         match self {
             TestMessage::Log(_, m) => match m.body {
                 PaxosBody::Prepare { .. } => 0,
-                PaxosBody::Promise { .. } => 1,
+                PaxosBody::Promise { .. } | PaxosBody::PartialPromise { .. } => 1,
                 PaxosBody::Nack { .. } => 2,
                 PaxosBody::Accept { .. } => 3,
                 PaxosBody::Accepted { .. } => 4,

@@ -11,6 +11,7 @@ use ring::members::Gossip;
 use store::{CommandResult, EditResult, Value};
 
 /// The approximate size of a message on the wire.
+#[allow(clippy::too_many_lines, reason = "it has one arm per message")]
 pub fn size_estimate(message: &Message) -> usize {
     const SMALL: usize = 64;
     const MEMBER: usize = 120;
@@ -22,7 +23,9 @@ pub fn size_estimate(message: &Message) -> usize {
                 PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } => {
                     entries.iter().map(|e| entry(e)).sum()
                 }
-                PaxosBody::Promise { entries, .. } => entries.iter().map(|(_, e)| entry(e)).sum(),
+                PaxosBody::Promise { entries, .. } | PaxosBody::PartialPromise { entries, .. } => {
+                    entries.iter().map(|(_, e)| entry(e)).sum()
+                }
                 PaxosBody::Prepare { .. }
                 | PaxosBody::Nack { .. }
                 | PaxosBody::Accepted { .. }
@@ -72,6 +75,9 @@ pub fn size_estimate(message: &Message) -> usize {
                     0
                 }
             }
+            Message::Relay { messages, .. } => messages.iter().map(size_estimate).sum(),
+            Message::NoRoom { partitions } => partitions.len() * 2,
+            Message::LastCopy { .. } => 0,
             Message::Greeting(g) => 2 * MEMBER + g.retired.len() * 10,
             Message::Gossip(gossip) => match gossip {
                 Gossip::Ping { updates, .. }

@@ -106,6 +106,7 @@ fn member(state: MemberState) -> MemberInfo {
         packet_bytes_max: 1448,
         profile: None,
         load: Load::default(),
+        health: None,
     }
 }
 

@@ -60,6 +60,7 @@ mod tests {
             packet_bytes_max: *packet_bytes,
             profile: None,
             load: crate::Load::default(),
+            health: None,
         };
         let all: Vec<MemberInfo> = (0..).zip(all).map(member_info).collect();
         find_degraded(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()

@@ -65,6 +65,17 @@ pub enum Gossip {
 }
 
 impl Gossip {
+    /// The member table entries that it carries, to adapt them to a peer's protocol.
+    pub fn members_mut(&mut self) -> &mut [MemberInfo] {
+        match self {
+            Gossip::Ping { updates, .. }
+            | Gossip::Ack { updates, .. }
+            | Gossip::PingRequest { updates, .. } => updates,
+            Gossip::Table { members, .. } => members,
+            Gossip::IndirectAck { .. } | Gossip::Digest { .. } => &mut [],
+        }
+    }
+
     /// The member table entries that it carries.
     pub fn members(&self) -> &[MemberInfo] {
         match self {

@@ -1,5 +1,6 @@
 //! The information that a node gossips about itself. All of it is advisory.
 
+use super::health::{Health, Impairment};
 use crate::ident::NodeRef;
 use crate::profile::{Load, Profile};
 use crate::space::Position;
@@ -50,6 +51,15 @@ pub struct MemberInfo {
     pub profile: Option<Arc<Profile>>,
     /// Its load. It is sent only together with a profile.
     pub load: Load,
+    /// Its problems, if it has any. They need peer protocol 4.
+    pub health: Option<Arc<Health>>,
+}
+
+impl MemberInfo {
+    /// What is wrong with its disk.
+    pub fn impairment(&self) -> Option<Impairment> {
+        self.health.as_ref()?.impairment
+    }
 }
 
 /// The encoding of [`MemberInfo`], which peer protocol 2 has frozen.
@@ -74,13 +84,15 @@ enum Optional {
     None,
     ClientAddr(SocketAddr),
     WithProfile(Option<SocketAddr>, Arc<Profile>, Load),
+    WithHealth(Option<SocketAddr>, Option<Arc<Profile>>, Load, Arc<Health>),
 }
 
 impl From<MemberInfo> for Encoded {
     fn from(m: MemberInfo) -> Encoded {
-        let optional = match m.profile {
-            Some(profile) => Optional::WithProfile(m.client_addr, profile, m.load),
-            None => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
+        let optional = match (m.profile, m.health) {
+            (profile, Some(health)) => Optional::WithHealth(m.client_addr, profile, m.load, health),
+            (Some(profile), None) => Optional::WithProfile(m.client_addr, profile, m.load),
+            (None, None) => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
         };
         Encoded {
             node: m.node,
@@ -100,10 +112,11 @@ impl From<MemberInfo> for Encoded {
 
 impl From<Encoded> for MemberInfo {
     fn from(m: Encoded) -> MemberInfo {
-        let (client_addr, profile, load) = match m.optional {
-            Optional::None => (None, None, Load::default()),
-            Optional::ClientAddr(addr) => (Some(addr), None, Load::default()),
-            Optional::WithProfile(addr, profile, load) => (addr, Some(profile), load),
+        let (client_addr, profile, load, health) = match m.optional {
+            Optional::None => (None, None, Load::default(), None),
+            Optional::ClientAddr(addr) => (Some(addr), None, Load::default(), None),
+            Optional::WithProfile(addr, profile, load) => (addr, Some(profile), load, None),
+            Optional::WithHealth(addr, profile, load, health) => (addr, profile, load, Some(health)),
         };
         MemberInfo {
             node: m.node,
@@ -119,6 +132,7 @@ impl From<Encoded> for MemberInfo {
             packet_bytes_max: m.packet_bytes_max,
             profile,
             load,
+            health,
         }
     }
 }

@@ -23,6 +23,7 @@ mod degraded;
 mod detector;
 mod exchange;
 mod gossip;
+mod health;
 mod holders;
 pub mod info;
 mod probing;
@@ -33,6 +34,7 @@ mod tests;
 pub use degraded::{Degradation, find_degraded};
 pub use detector::DetectorConfig;
 pub use gossip::Gossip;
+pub use health::{Health, Impairment};
 pub use info::{MemberInfo, MemberState};
 pub use table::Member;
 

@@ -30,6 +30,7 @@ fn info(i: u64, incarnation: u64, state: MemberState) -> MemberInfo {
         packet_bytes_max: 0,
         profile: None,
         load: crate::Load::default(),
+        health: None,
     }
 }
 

@@ -442,6 +442,7 @@ mod tests {
             recovery_epoch: 0,
             durability: Default::default(),
             zones: Default::default(),
+            availability: Default::default(),
         }
     }
 

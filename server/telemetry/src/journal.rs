@@ -101,6 +101,15 @@ impl Journal {
             Event::DiskStalled(true) => ("bad", "the disk has stalled".to_owned()),
             Event::DiskStalled(false) => ("note", "the disk responds normally again".to_owned()),
             Event::PlacementOverridden(partition, why) => ("note", format!("partition {partition} {why}")),
+            Event::LinkRelayed { to, via: Some(via) } => {
+                ("bad", format!("the link to {to} is broken, and {via} relays its messages"))
+            }
+            Event::LinkRelayed { to, via: None } => {
+                ("note", format!("messages to {to} are no longer relayed"))
+            }
+            Event::InvariantViolated(partition, invariant) => {
+                ("bad", format!("the replica of partition {partition} has stopped: {invariant}"))
+            }
             Event::JoinDenied { by, .. } => ("note", format!("{} has not admitted this node yet", by.addr)),
         };
         self.add(tone, text);

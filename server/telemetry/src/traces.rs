@@ -231,7 +231,7 @@ impl Tracer {
             | AttemptResult::ReadIndex(_) => ("done", false),
             AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),
             AttemptResult::Rejected(Rejection::Locked) => ("locked", false),
-            AttemptResult::Rejected(Rejection::Busy) => ("busy", true),
+            AttemptResult::Rejected(Rejection::Busy | Rejection::Overloaded) => ("busy", true),
             AttemptResult::Rejected(Rejection::Full) => ("full", true),
             AttemptResult::LeadershipLost => ("unknown", true),
         };

@@ -79,6 +79,7 @@ fn join_response(new_node: NodeId) -> Res<(NodeRef, Message)> {
             packet_bytes_max: 0,
             profile: None,
             load: ring::Load::default(),
+            health: None,
         }
     };
     let from = hash_ring.iter().next().ok_or("the large ring has no members")?.1;

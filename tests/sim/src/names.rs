@@ -50,6 +50,10 @@ pub const MESSAGES: &[&str] = &[
     "message StaleRead",
     "message StaleReadReply",
     "message Balance",
+    "message Relay",
+    "message NoRoom",
+    "message LastCopy",
+    "message PartialPromise",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -87,6 +91,9 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::StaleRead { .. } => 39,
         Message::StaleReadReply { .. } => 40,
         Message::Balance(_) => 41,
+        Message::Relay { .. } => 42,
+        Message::NoRoom { .. } => 43,
+        Message::LastCopy { .. } => 44,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -98,6 +105,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
             PaxosBody::CatchUpHint { .. } => 32,
             PaxosBody::Removed { .. } => 33,
             PaxosBody::TransferLeadership => 34,
+            PaxosBody::PartialPromise { .. } => 45,
         },
     };
     (place, MESSAGES.get(place).and_then(|n| n.strip_prefix("message ")).unwrap_or("?"))
@@ -117,6 +125,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 42);
+        assert_eq!(MESSAGES.len(), 46);
     }
 }

@@ -25,7 +25,7 @@ impl Joining {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
         } else if ctx.ring.is_some() && ctx.peers.feature_level == 0 && from.id.is_durable() {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
-        } else if ctx.peers.feature_level > 0 && ctx.peers.legacy.contains(&from.id) {
+        } else if ctx.peers.feature_level > 0 && ctx.peers.is_legacy(from.id) {
             if ctx.phase == Phase::Member && self.last_old_joiner.replace(from.id) != Some(from.id) {
                 ctx.emit(Event::OldNodeRefused(from));
             }

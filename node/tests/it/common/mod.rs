@@ -344,6 +344,7 @@ impl Map {
             recovery_epoch: 0,
             durability: Default::default(),
             zones: Default::default(),
+            availability: Default::default(),
         }
     }
 
@@ -383,6 +384,7 @@ impl Map {
                 packet_bytes_max: 0,
                 profile: None,
                 load: ring::Load::default(),
+                health: None,
             },
             is_suspected: false,
             heard_ago: Duration::from_millis(3),

@@ -57,6 +57,7 @@ pub(crate) fn node_record() -> NodeRecord {
         packet_bytes_max: 36,
         profile: None,
         load: ring::Load::default(),
+        health: None,
     };
     let info = RingInfo {
         ring: RingId(10),

@@ -389,6 +389,8 @@ impl Traffic {
             | Event::AwaitingSeeds(_)
             | Event::DiskStalled(_)
             | Event::PlacementOverridden(..)
+            | Event::LinkRelayed { .. }
+            | Event::InvariantViolated(..)
             | Event::Replaced { .. } => {}
         }
     }

@@ -9,6 +9,7 @@ mod bootstrap;
 mod checkpoints;
 mod damage;
 mod full_disks;
+mod identity;
 mod leaving;
 mod mixed_rings;
 mod power_cuts;

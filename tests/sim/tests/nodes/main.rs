@@ -3,6 +3,7 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 
 mod balancing;
+mod bounded_state;
 mod collections;
 mod coordinator;
 mod counts;
@@ -11,6 +12,8 @@ mod dissolve;
 mod expiry;
 mod growing;
 mod hot;
+mod identity;
+mod leases;
 mod memory;
 mod outcomes;
 mod patches;

@@ -1,0 +1,27 @@
+//! What stands between a ring and serving every request, as one node sees it.
+
+use ring::members::Impairment;
+use ring::{NodeRef, PartitionId};
+
+/// The lasting faults of a ring. All but `partitions_unserved` are about the whole ring, from its members' gossip.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AvailabilityStatus {
+    /// Running members that cannot store what they are sent, this node included. They do not count towards
+    /// `tolerated_failures`.
+    pub impaired: Vec<(NodeRef, Impairment)>,
+    /// Pairs of members whose direct link is broken, and which talk through a third. Each pair is listed once.
+    pub relayed_links: Vec<(NodeRef, NodeRef)>,
+    /// Members with the number of replicas that they should hold and have no room for. Those replicas are not in
+    /// `partitions_awaited`.
+    pub replicas_refused: Vec<(NodeRef, usize)>,
+    /// Partitions that have had pending entries for several seconds and decided none, each with its leader. Only the
+    /// first few of each leader are listed.
+    pub stuck: Vec<(PartitionId, NodeRef)>,
+    /// Replicas that have stopped because an invariant was violated. Only the first few of each node are listed.
+    pub stopped: Vec<(PartitionId, NodeRef)>,
+    /// Partitions with fewer live and unimpaired members than they should have.
+    pub partitions_under_replicated: usize,
+    /// Partitions that have a quorum of live members which can vote, and that this node has been unable to serve for
+    /// several seconds: they are stuck, or its replica finds no leader.
+    pub partitions_unserved: usize,
+}

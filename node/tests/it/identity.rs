@@ -1,0 +1,1 @@
+//! A process serves only the ring that it was meant for.

@@ -1,0 +1,1 @@
+//! A durable node serves only the ring that it was meant for.

@@ -1,0 +1,1 @@
+//! A partition's state, snapshots and entries are bounded in bytes.

@@ -1,0 +1,1 @@
+//! A node serves only the ring that it was meant for.

@@ -1,0 +1,1 @@
+//! Leases and TTLs end neither early nor unboundedly late.
