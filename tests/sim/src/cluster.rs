@@ -22,8 +22,9 @@ use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::names;
 use crate::network::Network;
-use crate::process::{Clock, Input, Process, ProcessKind};
+use crate::process::{Clock, Input, Process, ProcessKind, Release};
 use crate::queue::Queue;
+use crate::relay;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
 use crate::stale::StaleChecker;
@@ -33,7 +34,7 @@ use crate::volume::{Exit, Volume, VolumeId};
 use core::time::Duration;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, Time};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 /// A timer that the driver of the run has scheduled.
@@ -111,8 +112,8 @@ pub struct Cluster<M> {
     sync_rules: SyncChecker,
     stale_checker: StaleChecker,
     serial_last: u64,
-    /// Whether any process was not a memory-only node of this release. Until then handshakes are left out.
-    has_handshakes: bool,
+    /// The release on each host that does not simply have the current one.
+    releases: BTreeMap<SocketAddr, Release>,
     /// The events emitted at each address, if a script has asked for them.
     emitted_events: Option<BTreeMap<SocketAddr, Vec<Event>>>,
 }
@@ -171,7 +172,7 @@ impl<M: Machine> Cluster<M> {
             sync_rules: SyncChecker::default(),
             stale_checker: StaleChecker::new(settings.clock_drift_per_mille),
             serial_last: 0,
-            has_handshakes: false,
+            releases: BTreeMap::new(),
             emitted_events: None,
             settings: settings.clone(),
         }
@@ -259,9 +260,7 @@ impl<M: Machine> Cluster<M> {
         };
         let me = NodeRef { id: NodeId::new(node_kind, self.draw.bits()), addr };
         let (clock, seed) = self.draw_clock_and_seed();
-        let mut settings = self.settings.at(addr);
-        settings.config.peer_protocol_max = kind.protocol_max();
-        let machine = M::new(&settings, me, seed, clock.local(self.now));
+        let machine = M::new(&self.settings_of(kind, addr), me, seed, clock.local(self.now));
         self.launch(me, kind, machine, clock, seeds, skip_probation)?;
         Ok(me.id)
     }
@@ -291,7 +290,7 @@ impl<M: Machine> Cluster<M> {
             self.remove(*old, Exit::Killed);
         }
         self.at_address.insert(me.addr, me.id);
-        self.has_handshakes |= kind != ProcessKind::Memory;
+        let protocol_max = self.protocol_max(kind, me.addr);
         self.serial_last += 1;
         self.processes.insert(
             me.id,
@@ -299,7 +298,8 @@ impl<M: Machine> Cluster<M> {
                 me,
                 serial: self.serial_last,
                 kind,
-                connections: BTreeSet::new(),
+                protocol_max,
+                connections: BTreeMap::new(),
                 machine,
                 clock,
                 started: self.now,
@@ -392,8 +392,7 @@ impl<M: Machine> Cluster<M> {
             }
         };
         if let Input::Message { from, origin, message, .. } = &mut input
-            && (!self.network.passes(from.addr, to.addr)
-                || self.has_handshakes && !self.connect(*from, *origin, to, message)?)
+            && (!self.network.passes(from.addr, to.addr) || !self.connect(*from, *origin, to, message)?)
         {
             return Ok(());
         }
@@ -488,13 +487,16 @@ impl<M: Machine> Cluster<M> {
                 None => break,
                 Some(Effect::Send { to, message, .. }) => self.send(me, to, message)?,
                 Some(Effect::Reply { id, reply }) => reaction = reaction.or(self.reply(node, id, reply)?),
+                Some(Effect::Emit(Event::InvariantViolated(partition, what))) => {
+                    return violated("core invariant", format!("{partition} at {me}: {what}"));
+                }
                 Some(Effect::Emit(event)) => reaction = self.emit(node, event).or(reaction),
             }
         }
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         let ring = p.ring_of_replicas();
         self.invariants.check_node(node, ring, p.machine.partitions())?;
-        if self.has_handshakes {
+        if !self.volumes.is_empty() {
             p.machine.partitions().try_for_each(|p| self.sync_rules.check_decided(node, p))?;
         }
         p.handled += u64::from(ring.is_some() || !node.is_durable());
@@ -549,10 +551,16 @@ impl<M: Machine> Cluster<M> {
     }
 
     fn send(&mut self, me: NodeRef, to: NodeRef, message: Message) -> Result<(), Violation> {
-        if me.id.is_durable() {
-            self.sync_rules.on_sent(me.id, to.id, &message)?;
+        let (addressee, own) = relay::sent_by(me, to, &message);
+        for own in own {
+            if me.id.is_durable() {
+                self.sync_rules.on_sent(me.id, addressee.id, own)?;
+            }
+            self.coverage.message(own);
         }
-        self.coverage.message(&message);
+        if matches!(message, Message::Relay { .. }) {
+            self.coverage.message(&message);
+        }
         let mut arrivals = core::mem::take(&mut self.arrivals);
         self.network.arrivals(self.now, me.addr, to.addr, &message, &mut arrivals);
         if self.transcript.is_printed() && arrivals.is_empty() {

@@ -25,6 +25,7 @@ pub mod operator;
 pub mod order;
 pub mod process;
 pub mod queue;
+pub mod relay;
 pub mod report;
 pub mod rng;
 pub mod run;

@@ -98,6 +98,34 @@ impl MutantNode {
         self.node.partitions().find(|p| p.id == id)
     }
 
+    /// Mutates a message for this node, or those that a relay brings it.
+    fn receive(&mut self, from: NodeRef, message: Message) -> Message {
+        match message {
+            Message::Relay { origin, to, messages } if to.id == self.me.id => {
+                let messages = messages.into_iter().map(|m| self.receive(origin, m)).collect();
+                Message::Relay { origin, to, messages }
+            }
+            message => {
+                let message = self.mutate_inbound(from, message);
+                if let Some(reply) = self.reply_before_sync(&message) {
+                    self.inject_outbound(from, reply);
+                }
+                message
+            }
+        }
+    }
+
+    /// Mutates a message of this node, or those that it hands to a relay. Returns `None` to drop it.
+    fn send(&mut self, next_hop: NodeRef, message: Message) -> Option<Message> {
+        match message {
+            Message::Relay { origin, to, messages } if origin.id == self.me.id => {
+                let messages = messages.into_iter().filter_map(|m| self.send(to, m)).collect();
+                Some(Message::Relay { origin, to, messages })
+            }
+            message => self.mutate_outbound(next_hop, message).and_then(|m| self.hold_vote(next_hop, m)),
+        }
+    }
+
     /// Returns the message that the node receives in place of `message`.
     fn mutate_inbound(&mut self, from: NodeRef, mut message: Message) -> Message {
         self.collections.observe_inbound(from, &message);
@@ -169,7 +197,9 @@ impl MutantNode {
         let membership = message.membership;
         let is_ahead = self.rule == Rule::LearnersCaughtUp && own.is_none_or(|o| o < membership);
         match &mut message.body {
-            PaxosBody::Promise { entries, .. } if self.rule == Rule::HighestBallot => {
+            PaxosBody::Promise { entries, .. } | PaxosBody::PartialPromise { entries, .. }
+                if self.rule == Rule::HighestBallot =>
+            {
                 entries.iter_mut().for_each(|e| e.0 = Ballot::default());
             }
             PaxosBody::Accept { ballot, after, entries, chosen, check_id, .. } => {
@@ -305,6 +335,10 @@ impl MutantNode {
                 entries.clear();
                 *chosen = *after;
             }
+            PaxosBody::PartialPromise { ballot, after, .. } if self.rule == Rule::PromiseHasEntries => {
+                let (ballot, after) = (*ballot, *after);
+                message.body = PaxosBody::Promise { ballot, chosen: after, after, entries: Vec::new() };
+            }
             PaxosBody::Accepted { up_to, has_gap: is_missing, promise_count: number, .. } => {
                 match (self.rule, proposed) {
                     (Rule::NoGaps, Some(p)) if *is_missing => (*up_to, *is_missing) = (p.end, false),
@@ -387,10 +421,8 @@ impl Machine for MutantNode {
     }
     fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
         self.now = now;
-        let message = self.mutate_inbound(from, message);
-        let early = self.reply_before_sync(&message);
+        let message = self.receive(from, message);
         self.node.handle_message(now, from, message);
-        early.into_iter().for_each(|reply| self.inject_outbound(from, reply));
     }
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.now = now;
@@ -415,9 +447,7 @@ impl Machine for MutantNode {
             }
             match self.node.poll_effect() {
                 Some(Effect::Send { to, message, trace }) => {
-                    if let Some(message) =
-                        self.mutate_outbound(to, message).and_then(|m| self.hold_vote(to, m))
-                    {
+                    if let Some(message) = self.send(to, message) {
                         return Some(Effect::Send { to, message, trace });
                     }
                 }

@@ -7,6 +7,7 @@
 //! 3. A node's messages to itself always arrive immediately.
 
 use crate::names;
+use crate::relay;
 use crate::rng::SimRng;
 use core::time::Duration;
 use messages::Message;
@@ -173,7 +174,7 @@ impl Network {
             out.push(now + Duration::from_micros(1));
             return;
         }
-        let is_once = matches!(message, Message::Attempt { .. });
+        let is_once = relay::contents(message).iter().any(|m| matches!(m, Message::Attempt { .. }));
         let w = self.conditions;
         if self.draw.chance(w.replay_per_mille) {
             // For an at-most-once message, the replay replaces the original.

@@ -12,12 +12,12 @@ mod faults;
 mod plan;
 mod upgrade;
 
-pub use plan::{DurableFault, Plan, Storage, nodes};
+pub use plan::{DurableFault, Plan, Storage, UpgradeFrom, nodes};
 
 use crate::cluster::{Cluster, SimTimer, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
-use crate::process::ProcessKind;
+use crate::process::{ProcessKind, Release};
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
 use crate::volume::{Exit, VolumeId};
@@ -52,6 +52,8 @@ enum State {
 struct Slot {
     host: u16,
     kind: ProcessKind,
+    /// What its next process runs.
+    release: Release,
     state: State,
     /// Whether its next start has `--create`.
     creates: bool,
@@ -95,7 +97,7 @@ impl Operator {
     /// Creates the operator, if the run is durable. Its first ticks start the nodes.
     pub fn new(settings: &Settings) -> Option<Operator> {
         let plan = settings.plan.clone()?;
-        let is_upgrade = plan.storage == Storage::Upgrade;
+        let from = plan.upgrade_from;
         let mut operator = Operator {
             draw: SimRng::new(settings.seed, RngStream::Operator),
             plan,
@@ -106,14 +108,17 @@ impl Operator {
             removals: Vec::new(),
             left: Vec::new(),
             is_repairing: false,
-            upgrade: is_upgrade.then(Upgrade::default),
+            upgrade: from.map(Upgrade::new),
             is_healing: false,
             tally: BTreeMap::new(),
         };
-        let creates = is_upgrade || operator.draw.chance(400);
+        let kind = from.and_then(UpgradeFrom::kind);
+        let creates = kind.is_some() || operator.draw.chance(400);
         for first in (0..settings.nodes).map(|n| n == 0) {
             let at = Time(0) + operator.draw.millis(0, 2000);
-            operator.add_slot(is_upgrade.then_some(ProcessKind::Old), at).creates = creates && first;
+            let slot = operator.add_slot(kind, at);
+            slot.creates = creates && first;
+            slot.release = if from.is_some() { Release::Previous } else { Release::Current };
         }
         Some(operator)
     }
@@ -169,12 +174,13 @@ impl Operator {
         if matches!(reply, Some(Reply::Removed(RemoveOutcome::Removed(_) | RemoveOutcome::AlreadyGone))) {
             self.removals.retain(|r| !r.requests.contains(&id));
         } else if let (Some(Reply::Upgrade(report)), Some(upgrade)) = (reply, &mut self.upgrade) {
-            upgrade.is_finished |= report.level == report.level_max;
+            upgrade.level = upgrade.level.max(report.level);
         }
     }
 
     /// Does what is due: restarts nodes, ends disk faults, removes lost nodes and continues an upgrade.
     pub fn tick<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
+        Operator::check_rollback(cluster)?;
         for id in self.slots.keys().copied().collect::<Vec<_>>() {
             self.maintain(cluster, id)?;
         }
@@ -297,6 +303,7 @@ impl Operator {
         let Some(slot) = self.slots.get_mut(&id) else { return Ok(()) };
         let (host, kind, creates) = (slot.host, slot.kind, core::mem::take(&mut slot.creates));
         slot.state = State::Up;
+        cluster.install(host, slot.release);
         if kind != ProcessKind::Durable(id) {
             seeds.retain(|h| *h != host);
             return cluster.start_as(kind, host, &seeds, creates).map(drop);
@@ -352,6 +359,7 @@ impl Operator {
         let slot = Slot {
             host: self.free_host(),
             kind: kind.unwrap_or(ProcessKind::Durable(self.slot_last)),
+            release: Release::Current,
             state: State::Down(at),
             creates: false,
             is_removed: false,

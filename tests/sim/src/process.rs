@@ -9,14 +9,34 @@ use crate::machine::Machine;
 use crate::volume::VolumeId;
 use core::time::Duration;
 use messages::{Message, Request, RequestId};
-use ring::{NodeRef, RingId, Time};
-use std::collections::{BTreeSet, VecDeque};
+use ring::{NodeId, NodeRef, RingId, Time};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
-/// The release of a process, and where it keeps its replicas.
+/// The binary that is installed on a host. Today's code imitates an earlier release with its peer protocol and
+/// feature level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// Release 0.3, with peer protocol 3 and feature level 1.
+    Previous,
+    /// This release.
+    Current,
+}
+
+impl Release {
+    /// The newest peer protocol that it offers.
+    pub fn protocol_max(self) -> u32 {
+        match self {
+            Release::Previous => 3,
+            Release::Current => 4,
+        }
+    }
+}
+
+/// Where a process keeps its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessKind {
-    /// A memory-only node of the previous release.
+    /// A memory-only node of release 0.2, whatever is installed on its host.
     Old,
     /// A memory-only node.
     Memory,
@@ -35,9 +55,9 @@ impl ProcessKind {
         }
     }
 
-    /// The newest peer protocol that it offers.
-    pub fn protocol_max(self) -> u32 {
-        if self == ProcessKind::Old { 2 } else { 3 }
+    /// The newest peer protocol that it offers on a host with this release.
+    pub fn protocol_max(self, release: Release) -> u32 {
+        if self == ProcessKind::Old { 2 } else { release.protocol_max() }
     }
 }
 
@@ -48,6 +68,8 @@ pub struct Origin {
     pub serial: u64,
     /// Its kind.
     pub kind: ProcessKind,
+    /// The newest peer protocol that it offers.
+    pub protocol_max: u32,
 }
 
 /// An input to a process.
@@ -142,8 +164,10 @@ pub struct Process<M> {
     pub serial: u64,
     /// Its kind.
     pub kind: ProcessKind,
-    /// The serial numbers of the processes with which it has had a handshake.
-    pub connections: BTreeSet<u64>,
+    /// The newest peer protocol that it offers.
+    pub protocol_max: u32,
+    /// The serial number of each node's newest process with which it has had a handshake.
+    pub connections: BTreeMap<NodeId, u64>,
     /// The node that it runs.
     pub machine: M,
     /// Its clock.
@@ -176,7 +200,7 @@ impl<M> Process<M> {
 
     /// What its peers learn about it in a handshake.
     pub fn origin(&self) -> Origin {
-        Origin { serial: self.serial, kind: self.kind }
+        Origin { serial: self.serial, kind: self.kind, protocol_max: self.protocol_max }
     }
 
     /// Its uptime.

@@ -222,7 +222,8 @@ impl Synced {
             Message::Log { partition, message } => {
                 let (ballot, last, chosen) = match message.body {
                     PaxosBody::Prepare { ballot, .. } => (ballot, 0, 0),
-                    PaxosBody::Promise { ballot, chosen, .. } => (ballot, chosen, chosen),
+                    PaxosBody::Promise { ballot, chosen, .. }
+                    | PaxosBody::PartialPromise { ballot, chosen, .. } => (ballot, chosen, chosen),
                     PaxosBody::Accepted { ballot, up_to, chosen, .. } => (ballot, up_to, chosen),
                     _ => return true,
                 };

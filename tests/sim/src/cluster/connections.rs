@@ -3,15 +3,35 @@
 //! Invariants:
 //! 1. Processes without a common protocol exchange nothing.
 //! 2. A message is dropped if it needs a newer protocol than its connection has.
+//! 3. A late message of a node's earlier process does not undo the handshake with its successor.
 
-use super::{Cluster, Queued};
+use super::{Cluster, Queued, address};
 use crate::invariants::Violation;
 use crate::machine::Machine;
-use crate::process::{Input, Origin};
+use crate::process::{Input, Origin, ProcessKind, Release};
+use crate::settings::Settings;
 use messages::Message;
 use ring::NodeRef;
+use std::net::SocketAddr;
 
 impl<M: Machine> Cluster<M> {
+    /// Installs a release on a host. It takes effect at the next start of a process there.
+    pub fn install(&mut self, host: u16, release: Release) {
+        self.releases.insert(address(host), release);
+    }
+
+    /// The settings of a process that starts now.
+    pub(super) fn settings_of(&self, kind: ProcessKind, addr: SocketAddr) -> Settings {
+        let mut settings = self.settings.at(addr);
+        settings.config.peer_protocol_max = self.protocol_max(kind, addr);
+        settings
+    }
+
+    pub(super) fn protocol_max(&self, kind: ProcessKind, addr: SocketAddr) -> u32 {
+        let release = self.releases.get(&addr).copied().unwrap_or(Release::Current);
+        kind.protocol_max(release).min(self.settings.config.peer_protocol_max)
+    }
+
     /// Performs the handshake unless it has happened. Returns whether the message can be delivered.
     pub(super) fn connect(
         &mut self,
@@ -21,7 +41,7 @@ impl<M: Machine> Cluster<M> {
         message: &mut Message,
     ) -> Result<bool, Violation> {
         let Some(target) = self.processes.get(&to.id).map(|p| p.origin()) else { return Ok(false) };
-        let protocol = origin.kind.protocol_max().min(target.kind.protocol_max());
+        let protocol = origin.protocol_max.min(target.protocol_max);
         if protocol < origin.kind.protocol_min().max(target.kind.protocol_min()) {
             self.coverage.count("handshake without a common protocol");
             if let Some(at) = self.network.hint(self.now) {
@@ -31,7 +51,9 @@ impl<M: Machine> Cluster<M> {
         }
         for (me, own, peer, other) in [(to, target, from, origin), (from, origin, to, target)] {
             let process = self.processes.get_mut(&me.id).filter(|p| p.serial == own.serial);
-            if me != peer && process.is_some_and(|p| p.connections.insert(other.serial)) {
+            let Some(known) = process.map(|p| p.connections.entry(peer.id).or_default()) else { continue };
+            if me != peer && *known < other.serial {
+                *known = other.serial;
                 self.deliver(me, Input::Connected { peer, protocol })?;
             }
         }

@@ -6,7 +6,7 @@
 use super::{Hosts, PARTITIONS};
 use crate::cluster::address;
 use crate::machine::Machine;
-use crate::process::ProcessKind;
+use crate::process::{ProcessKind, Release};
 use crate::volume::{DATA_DIR, Exit, Volume, VolumeId};
 use dht::{Config, Replay};
 use messages::api::{NodeStatus, RemoveOutcome, UpgradeReport};
@@ -75,7 +75,12 @@ impl<M: Machine> Hosts<M> {
         self.cluster.start_durable(host, host, seeds, true).expect("no invariant is violated")
     }
 
-    /// Starts a node of the previous release, which speaks only peer protocol 2.
+    /// Installs a release on these hosts, for the processes that start there from now on.
+    pub fn install(&mut self, hosts: &[u16], release: Release) {
+        hosts.iter().for_each(|host| self.cluster.install(*host, release));
+    }
+
+    /// Starts a node of release 0.2, which speaks only peer protocol 2.
     pub fn start_old(&mut self, host: u16, seeds: &[u16], skip_probation: bool) -> NodeId {
         self.cluster
             .start_as(ProcessKind::Old, host, seeds, skip_probation)

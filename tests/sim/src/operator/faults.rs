@@ -83,7 +83,7 @@ impl Operator {
             .unwrap_or(Loss::All)
     }
 
-    fn restart<M: Machine>(
+    pub(super) fn restart<M: Machine>(
         &mut self,
         cluster: &mut Cluster<M>,
         what: &'static str,
@@ -110,7 +110,7 @@ impl Operator {
         cluster.inject_outage_after(node, self.draw.below(40), outage);
     }
 
-    fn stop<M: Machine>(
+    pub(super) fn stop<M: Machine>(
         &mut self,
         cluster: &mut Cluster<M>,
         nodes: &[(VolumeId, NodeId)],

@@ -14,7 +14,7 @@ pub enum Storage {
     Memory,
     /// On disk.
     Durable,
-    /// They start on the previous release, and are upgraded and given disks under load.
+    /// They start on an earlier release, and are upgraded under load. Those without disks then get them.
     Upgrade,
 }
 
@@ -27,6 +27,17 @@ impl Storage {
     pub fn name(self) -> &'static str {
         Storage::NAMES.iter().find(|n| n.1 == self).map_or("memory", |n| n.0)
     }
+}
+
+/// The ring with which an upgrade begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpgradeFrom {
+    /// Release 0.2, which has no disks.
+    Old,
+    /// Release 0.3 without disks.
+    PreviousMemory,
+    /// Release 0.3 with disks. Its nodes keep their ids when they are upgraded or rolled back.
+    PreviousDurable,
 }
 
 /// A fault that the operator can inject.
@@ -78,6 +89,8 @@ const DISKS: [DurableFault; 6] = [F::FailSync, F::Stall, F::Full, F::Wipe, F::Ol
 pub struct Plan {
     /// Never [`Storage::Memory`].
     pub storage: Storage,
+    /// The ring at the start, if the run has an upgrade.
+    pub upgrade_from: Option<UpgradeFrom>,
     /// The enabled faults.
     pub faults: Vec<DurableFault>,
     /// Whether nodes may restart at other addresses.
@@ -125,7 +138,14 @@ impl Settings {
             Profile::Swarm => all.into_iter().filter(|_| d.chance(500)).collect(),
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
-        self.plan = Some(Plan { storage, faults, moves_addresses });
+        let origins = [
+            UpgradeFrom::Old,
+            UpgradeFrom::PreviousMemory,
+            UpgradeFrom::PreviousDurable,
+            UpgradeFrom::PreviousDurable,
+        ];
+        let upgrade_from = d.pick(&origins).filter(|_| storage == Storage::Upgrade);
+        self.plan = Some(Plan { storage, upgrade_from, faults, moves_addresses });
         self
     }
 }

@@ -1,14 +1,16 @@
-//! The rolling upgrade: the previous release, this release, `kvnode upgrade finish`, and then disks.
+//! The rolling upgrade: an earlier release, this release, `kvnode upgrade finish`, and then disks for the nodes
+//! that have none.
 //!
 //! Invariants:
 //! 1. Each step waits until the ring has recovered from the one before.
+//! 2. No node is rolled back once `kvnode upgrade finish` has been run.
 
-use super::{Operator, State};
+use super::{Operator, Slot, State, UpgradeFrom};
 use crate::cluster::{Cluster, address};
-use crate::invariants::Violation;
+use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::process::ProcessKind;
-use crate::volume::VolumeId;
+use crate::process::{ProcessKind, Release};
+use crate::volume::{Exit, VolumeId};
 use core::time::Duration;
 use messages::Request;
 use ring::Time;
@@ -17,17 +19,43 @@ const ROLLBACKS_MAX: u8 = 2;
 const FINISH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The progress of an upgrade.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Upgrade {
+    from: UpgradeFrom,
     pub(super) has_begun: bool,
     next_step: Time,
     rollbacks: u8,
-    /// Whether `kvnode upgrade finish` has been run, after which no node is rolled back.
+    /// Whether `kvnode upgrade finish` has been run.
     is_finishing: bool,
-    /// Whether that command has succeeded.
-    pub(super) is_finished: bool,
+    /// The highest feature level that the command has reported.
+    pub(super) level: u32,
     /// A node whose replacement was started first.
     superseded: Option<VolumeId>,
+}
+
+impl Upgrade {
+    pub(super) fn new(from: UpgradeFrom) -> Upgrade {
+        Upgrade {
+            from,
+            has_begun: false,
+            next_step: Time(0),
+            rollbacks: 0,
+            is_finishing: false,
+            level: 0,
+            superseded: None,
+        }
+    }
+}
+
+impl UpgradeFrom {
+    /// The kind of its nodes, unless they are durable.
+    pub(super) fn kind(self) -> Option<ProcessKind> {
+        match self {
+            UpgradeFrom::Old => Some(ProcessKind::Old),
+            UpgradeFrom::PreviousMemory => Some(ProcessKind::Memory),
+            UpgradeFrom::PreviousDurable => None,
+        }
+    }
 }
 
 impl Operator {
@@ -43,25 +71,26 @@ impl Operator {
         {
             return Ok(());
         }
-        let of_kind = |kind| self.slots.iter().filter(|s| s.1.kind == kind).map(|s| *s.0).collect::<Vec<_>>();
-        let (old, new) = (of_kind(ProcessKind::Old), of_kind(ProcessKind::Memory));
-        let (old, new) = (self.draw.pick(&old), self.draw.pick(&new));
+        let old = self.pick_slot(|s| s.release == Release::Previous);
+        let new = self.pick_slot(|s| s.release == Release::Current);
+        let without_disk = self.pick_slot(|s| s.kind == ProcessKind::Memory);
         let Some(upgrade) = &mut self.upgrade else { return Ok(()) };
         upgrade.next_step = now + self.draw.millis(0, 1000);
         if let Some(id) = upgrade.superseded.take() {
             return self.request_leave(cluster, id, None);
         }
+        let from = upgrade.from;
         let may_roll_back = !upgrade.is_finishing && upgrade.rollbacks < ROLLBACKS_MAX;
         if let Some(id) = new.filter(|_| may_roll_back && self.draw.chance(150)) {
             upgrade.rollbacks += 1;
             self.count("node rolled back");
-            return self.replace(cluster, id, Some(ProcessKind::Old));
+            return self.reinstall(cluster, id, from.kind(), Release::Previous);
         }
         if let Some(id) = old {
             self.count("node upgraded");
-            return self.replace(cluster, id, Some(ProcessKind::Memory));
+            return self.reinstall(cluster, id, from.kind().and(Some(ProcessKind::Memory)), Release::Current);
         }
-        if !upgrade.is_finished {
+        if upgrade.level < self.settings.config.feature_level_max() {
             (upgrade.is_finishing, upgrade.next_step) = (true, now + FINISH_RETRY_DELAY);
             self.count("upgrade finish");
             if let Some(at) = self.draw.pick(&cluster.serving()) {
@@ -69,13 +98,48 @@ impl Operator {
             }
             return Ok(());
         }
-        let Some(id) = new else {
+        let Some(id) = without_disk else {
             self.count("upgrade completed");
             self.upgrade = None;
             return Ok(());
         };
         self.count("node given a disk");
-        self.replace(cluster, id, None)
+        self.replace(cluster, id, None, Release::Current)
+    }
+
+    /// Fails if a node has stopped because its ring is at a feature level that its release does not know.
+    pub(super) fn check_rollback<M: Machine>(cluster: &Cluster<M>) -> Result<(), Violation> {
+        match cluster.volumes().find(|(_, v)| v.exit == Some(Exit::FeatureLevel)) {
+            Some((id, _)) => violated("rollback", format!("the feature level of volume {id} is too new")),
+            None => Ok(()),
+        }
+    }
+
+    fn pick_slot(&mut self, is_meant: impl Fn(&Slot) -> bool) -> Option<VolumeId> {
+        let ids: Vec<VolumeId> = self.slots.iter().filter(|s| is_meant(s.1)).map(|s| *s.0).collect();
+        self.draw.pick(&ids)
+    }
+
+    /// Makes a node run another release. A durable one restarts from its volume, and any other is replaced by one
+    /// of `kind`.
+    fn reinstall<M: Machine>(
+        &mut self,
+        cluster: &mut Cluster<M>,
+        id: VolumeId,
+        kind: Option<ProcessKind>,
+        release: Release,
+    ) -> Result<(), Violation> {
+        if kind.is_some() {
+            return self.replace(cluster, id, kind, release);
+        }
+        let Some(slot) = self.slots.get_mut(&id) else { return Ok(()) };
+        slot.release = release;
+        let Some(node) = cluster.process_at(address(slot.host)).map(|p| p.me.id) else { return Ok(()) };
+        if self.draw.chance(700) {
+            return self.stop(cluster, &[(id, node)]);
+        }
+        self.restart(cluster, "restart of one node", vec![(id, node)]);
+        Ok(())
     }
 
     /// Replaces a node by one of this kind, or by a durable one. A lone node's replacement has to start first.
@@ -84,11 +148,13 @@ impl Operator {
         cluster: &mut Cluster<M>,
         id: VolumeId,
         kind: Option<ProcessKind>,
+        release: Release,
     ) -> Result<(), Violation> {
         if self.slots.len() > 1 && self.draw.chance(600) {
+            self.slots.entry(id).and_modify(|s| s.release = release);
             return self.request_leave(cluster, id, kind.or(Some(ProcessKind::Durable(id))));
         }
-        self.add_slot(kind, cluster.now());
+        self.add_slot(kind, cluster.now()).release = release;
         self.upgrade.iter_mut().for_each(|u| u.superseded = Some(id));
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! From the previous release to durable nodes. An *old* node speaks only peer protocol 2.
+//! Upgrades from earlier releases. An *old* node speaks only peer protocol 2, and one of the *previous* release 3.
 
 use crate::support::{ALL, assert_has_all, config, hosts, node_record, ring, stats, write_keys};
 use core::time::Duration;
@@ -8,6 +8,7 @@ use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, WalRecord, WriteBatch};
 use messages::{Event, Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
+use sim::process::Release;
 use sim::volume::{DATA_DIR, DiskSettings, Exit};
 use std::path::Path;
 use std::sync::Arc;
@@ -100,6 +101,41 @@ fn a_node_does_not_start_at_a_feature_level_that_it_does_not_know() {
     let before = contents(&mut h);
     assert_eq!(h.start_from(1, 1, &[]), Err(Exit::FeatureLevel));
     assert!(contents(&mut h) == before, "the directory was modified");
+}
+
+/// Restarts durable members one by one with another release.
+fn reinstall(h: &mut Hosts, hosts: &[u16], release: Release) {
+    for host in hosts {
+        let id = h.at(*host);
+        h.stop(*host);
+        h.install(&[*host], release);
+        assert_eq!(h.start_durable(*host, &[]), id);
+        h.until("the node is back", |h| h.is_fully_replicated(3));
+        h.advance_ms(1000);
+    }
+}
+
+#[test]
+fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_is_finished() {
+    let mut h = hosts();
+    h.install(&ALL, Release::Previous);
+    let mut h = ring(h, 3);
+    reinstall(&mut h, &ALL, Release::Current);
+    let mut keys = write_keys(&mut h, 1, "upgraded", 5);
+    assert_eq!(h.status(1).durability.feature_level, 1);
+
+    reinstall(&mut h, &[2], Release::Previous);
+    let report = h.finish_upgrade(1, false);
+    assert_eq!((report.level, report.old.len()), (1, 1));
+    keys.extend(write_keys(&mut h, 2, "rolled back", 5));
+
+    reinstall(&mut h, &[2], Release::Current);
+    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    h.until("the level is stored", Hosts::are_disks_idle);
+    h.stop(3);
+    h.install(&[3], Release::Previous);
+    assert_eq!(h.start_from(3, 3, &[]), Err(Exit::FeatureLevel));
+    assert_has_all(&mut h, 2, &keys);
 }
 
 /// etcd #19557 and #20793.

@@ -1,6 +1,7 @@
 //! Durable rings under restarts, disk faults and upgrades.
 
 use sim::coverage::Coverage;
+use sim::operator::UpgradeFrom;
 use sim::{Profile, Scenario, Settings, SimOutcome, Storage, operator, run_nodes};
 
 /// Runs one seed, and demands that it passes and that operations succeeded.
@@ -62,11 +63,21 @@ fn swarms_of_faults_lose_nothing() {
 }
 
 #[test]
-fn a_ring_of_the_previous_release_gets_disks_under_load() {
-    for seed in crate::sample(1..13) {
-        let settings = Settings::draw(seed, Profile::All, Scenario::Load, operator::nodes(seed), 200);
-        let outcome = passes(&settings.with_storage(Storage::Upgrade));
-        assert_eq!(outcome.faults.get("upgrade completed"), Some(&1), "seed {seed}");
+fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
+    for from in [UpgradeFrom::Old, UpgradeFrom::PreviousMemory, UpgradeFrom::PreviousDurable] {
+        let mut rollbacks = 0;
+        for seed in 1..=30 {
+            if rollbacks > 0 && !crate::sample(1..13).contains(&seed) {
+                break;
+            }
+            let settings = Settings::draw(seed, Profile::All, Scenario::Load, operator::nodes(seed), 200);
+            let mut settings = settings.with_storage(Storage::Upgrade);
+            settings.plan.iter_mut().for_each(|plan| plan.upgrade_from = Some(from));
+            let outcome = passes(&settings);
+            assert_eq!(outcome.faults.get("upgrade completed"), Some(&1), "seed {seed} from {from:?}");
+            rollbacks += outcome.faults.get("node rolled back").unwrap_or(&0);
+        }
+        assert!(rollbacks > 0, "{from:?}");
     }
 }
 
