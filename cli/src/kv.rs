@@ -3,7 +3,7 @@
 use super::client_error::{diagnose, not_found};
 use super::output::{Output, rows};
 use super::stale::StaleFlags;
-use super::{ClientOptions, collection, json};
+use super::{ClientOptions, collection, json, json_input};
 use clap::Args;
 use client::{Client, Condition, Data, Error, Stale, Value};
 use errors::Diagnostic;
@@ -16,11 +16,17 @@ use std::time::Duration;
 /// Reads a file, or stdin if the path is `-`.
 fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
     let mut bytes = Vec::new();
+    // The buffer grows by doubling, and its contents are copied once more.
+    let bytes_max = json_input::bytes_max() / 2;
     let read = match path.as_os_str().to_str() {
-        Some("-") => std::io::stdin().lock().read_to_end(&mut bytes),
-        _ => std::fs::File::open(path).and_then(|mut f| f.read_to_end(&mut bytes)),
+        Some("-") => std::io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes),
+        _ => std::fs::File::open(path).and_then(|f| f.take(bytes_max + 1).read_to_end(&mut bytes)),
     };
-    read.map(|_| bytes).map_err(|e| {
+    let read = read.and_then(|length| match u64::try_from(length).is_ok_and(|length| length <= bytes_max) {
+        true => Ok(()),
+        false => Err(std::io::Error::other(format!("it is longer than {}", errors::size_text(bytes_max)))),
+    });
+    read.map(|()| bytes).map_err(|e| {
         let message = format!("cannot read {}", path.display());
         Diagnostic::new(
             errors::FILE_UNREADABLE,
@@ -171,7 +177,7 @@ fn value(text: &str, is_json: bool) -> Result<Value, Diagnostic> {
     if !is_json {
         return Ok(Value::string(text));
     }
-    json::parse(text).map_err(|e| {
+    json_input::parse(text).map_err(|e| {
         Diagnostic::new(
             errors::VALUE_MALFORMED,
             "the value is not JSON",

@@ -17,6 +17,7 @@ mod flags;
 mod healthcheck;
 mod http_client;
 mod import;
+mod json_input;
 mod kv;
 mod local;
 mod local_node;

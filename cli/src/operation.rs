@@ -64,7 +64,7 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Di
     }
     let value = |v: &str| match is_json {
         false => Ok(Value::string(v)),
-        true => json::parse(v).map_err(|e| invalid_operation(text, &e)),
+        true => crate::json_input::parse(v).map_err(|e| invalid_operation(text, &e)),
     };
     let is_alone = rest.trim().is_empty();
     let operation = match verb {
@@ -112,7 +112,7 @@ fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
 
 /// `["put", KEY, VALUE]`, with values of any type.
 fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
-    let all = json::read(text).map_err(|e| invalid_operation(text, &e))?;
+    let all = crate::json_input::read(text).map_err(|e| invalid_operation(text, &e))?;
     let all = all.as_array().map(Vec::as_slice).unwrap_or_default();
     let value = |j: &Json| json::parse(&j.to_string()).map_err(|e| invalid_operation(text, &e));
     let (verb, key, values) = match all {

@@ -3,7 +3,7 @@
 use super::client_error::{diagnose, diagnose_new_call};
 use super::kv::{read_text, written};
 use super::output::Output;
-use super::{ClientOptions, json};
+use super::{ClientOptions, json_input};
 use clap::{Args, ValueEnum};
 use client::{Condition, Error, Patch as DocumentPatch};
 use core::fmt;
@@ -79,7 +79,7 @@ fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagn
         let fix = "pass an object such as '{\"a\": 1}' or a list of operations; see 'kvnode patch --help'";
         Diagnostic::new(errors::VALUE_MALFORMED, "the patch is not valid", cause, fix)
     };
-    let value = json::parse(text).map_err(invalid)?;
+    let value = json_input::parse(text).map_err(invalid)?;
     match (format, value.type_name()) {
         (Some(PatchFormat::Merge), _) | (None, "object") => Ok(DocumentPatch::Merge(value)),
         (Some(PatchFormat::Json), _) | (None, "list") => {
