@@ -1,8 +1,10 @@
 //! Integration tests of the `kvnode` program, its ports and its protocols, built as one test binary.
 
 mod allocation;
+mod availability;
 mod background;
 mod backup;
+mod buffering;
 mod certificates;
 mod cli;
 mod client_port;

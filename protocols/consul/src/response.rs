@@ -6,10 +6,12 @@ use errors::{Diagnostic, abbreviate};
 use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
+use runtime::request_budget;
 use serde::Serialize;
 use service::collections::CollectionError;
 use service::discovery::{CATALOG_BYTES_MAX, COLLECTION, View};
 use service::error::{ApiError, collection_error};
+use std::io;
 use store::Key;
 use tonic::body::Body;
 
@@ -87,13 +89,40 @@ impl Error {
     }
 }
 
+/// Renders a response, after it has reserved the memory for it: many blocking queries can end at once.
 pub(crate) fn json(value: &impl Serialize, params: &Params) -> Result<Response<Body>, Error> {
-    let encoded = if params.is_pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
-    let mut bytes = encoded.map_err(|e| {
-        Diagnostic::new(errors::INTERNAL, "cannot encode the response", e.to_string(), "please report this")
-    })?;
-    bytes.extend(params.is_pretty.then_some(b'\n'));
+    let mut size = ByteCount(0);
+    encode(&mut size, value, params)?;
+    request_budget::reserve_response(size.0)?;
+    let mut bytes = Vec::with_capacity(size.0);
+    encode(&mut bytes, value, params)?;
     Ok(with_body("application/json", bytes))
+}
+
+fn encode(mut to: impl io::Write, value: &impl Serialize, params: &Params) -> Result<(), Diagnostic> {
+    let encoded = match params.is_pretty {
+        true => {
+            serde_json::to_writer_pretty(&mut to, value).map_err(io::Error::from).and_then(|()| writeln!(to))
+        }
+        false => serde_json::to_writer(to, value).map_err(io::Error::from),
+    };
+    encoded.map_err(|e| {
+        Diagnostic::new(errors::INTERNAL, "cannot encode the response", e.to_string(), "please report this")
+    })
+}
+
+/// Measures what is written to it.
+struct ByteCount(usize);
+
+impl io::Write for ByteCount {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Adds the headers of a route that can block. Consul's Go client fails without them.

@@ -27,8 +27,9 @@ use bytes::Bytes;
 use errors::Diagnostic;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use http_server::BODY_TIME_MAX;
+use http_server::body::read_to_end;
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as CoreRequest};
 use proto::v1;
@@ -374,8 +375,8 @@ where
     B: hyper::body::Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, limit).collect()).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
+    match tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, limit)).await {
+        Ok(Ok(body)) => Ok(body),
         Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Diagnostic::new(
             errors::VALUE_TOO_LONG,
             "the request is too large; nothing was applied",

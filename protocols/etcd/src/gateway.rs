@@ -12,9 +12,9 @@ use crate::limits::{check_operations, request_check};
 use bytes::{Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use http_body_util::{Full, StreamBody};
 use http_server::BODY_TIME_MAX;
-use http_server::body::ClientBody;
+use http_server::body::{ClientBody, read_to_end};
 use hyper::body::Frame;
 use prost::Message;
 use prost_reflect::{
@@ -246,9 +246,9 @@ async fn call(etcd: &Etcd, method: &MethodDescriptor, messages: Bytes) -> Result
 
 /// Reads a body's JSON objects as consecutive gRPC messages. An empty body is one empty message.
 async fn read(body: &mut ClientBody, kind: &MessageDescriptor) -> Result<Bytes, Status> {
-    let body = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let body = tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, BODY_BYTES_MAX)).await;
     let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
-    let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?.to_bytes();
+    let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?;
     offload::charge(body.len()).await;
     encode(&body, kind)
 }

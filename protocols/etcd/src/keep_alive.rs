@@ -6,10 +6,12 @@ use super::errors::{TOO_LARGE, to_status};
 use super::responses::to_i64;
 use auth::Caller;
 use bytes::{Bytes, BytesMut};
+use h2::SendStream;
 use h2::server::SendResponse;
-use h2::{RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
+use http_server::call_slots::SharedSlot;
+use http_server::request_stream::RequestStream;
 use http_server::unary::wait_for_capacity;
 use messages::Request;
 use messages::collections::Query;
@@ -49,8 +51,9 @@ impl EtcdEndpoint {
         event_loop: EventLoop,
         caller: Caller,
         requires_leader: bool,
-        requests: RecvStream,
+        requests: RequestStream,
         mut respond: SendResponse<Bytes>,
+        slot: SharedSlot,
     ) {
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -58,7 +61,7 @@ impl EtcdEndpoint {
         let etcd = Etcd { requires_leader, ..self.etcd.on_behalf_of(caller.clone()) };
         let ended = tokio::select! {
             biased;
-            ended = self.renew_all(&event_loop, &caller, requests, &mut responses) => ended,
+            ended = self.renew_all(&event_loop, &caller, requests, &mut responses, &slot) => ended,
             status = task::poll_when_woken(etcd.interrupted()) => Err(status),
         };
         let status = ended.err().unwrap_or_else(|| Status::new(Code::Ok, ""));
@@ -71,8 +74,9 @@ impl EtcdEndpoint {
         &self,
         event_loop: &EventLoop,
         caller: &Caller,
-        mut requests: RecvStream,
+        mut requests: RequestStream,
         responses: &mut SendStream<Bytes>,
+        slot: &SharedSlot,
     ) -> Result<(), Status> {
         let mut buffer = BytesMut::new();
         loop {
@@ -80,11 +84,13 @@ impl EtcdEndpoint {
                 let answer = framed(&self.renew_one(event_loop, caller, id).await?);
                 let gone = |_| Status::cancelled("the client disconnected");
                 wait_for_capacity(responses, answer.len()).await.map_err(gone)?;
-                responses.send_data(answer, false).map_err(|e| gone(e.into()))?;
+                responses.send_data(slot.attach_to(answer), false).map_err(|e| gone(e.into()))?;
             }
-            let Some(Ok(data)) = requests.data().await else { return Ok(()) };
-            // This fails only if the call was canceled.
-            let _ = requests.flow_control().release_capacity(data.len());
+            // Only an incomplete request is left, so the memory of a burst can go.
+            buffer = BytesMut::from(&buffer[..]);
+            let Some(data) = requests.data().await else { return Ok(()) };
+            // clientv3 opens a new stream after UNAVAILABLE.
+            let data = data.map_err(|error| Status::unavailable(Status::from_error(error).message()))?;
             buffer.extend_from_slice(&data);
         }
     }

@@ -57,9 +57,9 @@ impl Protocol for EtcdProtocol {
         };
         let (endpoint, event_loop) = (Arc::clone(&self.0), call.event_loop.clone());
         let requires_leader = requires_leader(call.request.headers());
-        let StreamCall { body, respond, quota, .. } = call;
+        let StreamCall { body, slot, respond, quota, .. } = call;
         task::spawn_local(async move {
-            endpoint.serve_keep_alive(event_loop, caller, requires_leader, body, respond).await;
+            endpoint.serve_keep_alive(event_loop, caller, requires_leader, body, respond, slot).await;
             drop(quota);
         });
     }

@@ -171,10 +171,23 @@ fn start_inline(
     Box::pin(offload::run_inline_first(runtime, Box::pin(answer)))
 }
 
-/// The response to a caller that is not authorized.
+/// The response to a caller that is not authorized, or for whose response there is no memory.
 pub(crate) fn refused(report: &Diagnostic) -> Response<Body> {
+    full_response(refusal(report))
+}
+
+/// The same as the text of an HTTP/1.1 response that closes its connection.
+pub(crate) fn closing_refusal(report: &Diagnostic) -> String {
+    let (head, body) = refusal(report).into_parts();
+    let (status, length) = (head.status, body.len());
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+    )
+}
+
+fn refusal(report: &Diagnostic) -> Response<String> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN);
-    full_response(crate::server::refusal(code, diagnostic_to_rpc(report)))
+    crate::server::refusal(code, diagnostic_to_rpc(report))
 }
 
 fn full_response(answer: Response<String>) -> Response<Body> {

@@ -11,7 +11,7 @@
 mod head;
 mod shared_socket;
 
-use crate::endpoint::{CompletedCall, JsonRpc, JsonRpcDispatch};
+use crate::endpoint::{CompletedCall, JsonRpc, JsonRpcDispatch, closing_refusal};
 use crate::fast_path::FastPathCall;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
@@ -212,7 +212,13 @@ impl JsonRpcConnection<'_> {
             }
         };
         let Some(answer) = answer else { return Ok(false) };
-        let _kept = keep(answer.len())?;
+        let _kept = match self.http.quota.reserve(answer.len()) {
+            Ok(kept) => kept,
+            Err(report) => {
+                drop(answer);
+                return reader.socket.write(closing_refusal(&report).as_bytes()).await.map(|()| false);
+            }
+        };
         let is_last = head.is_last || self.http.closing.is_cancelled();
         reader.socket.answer(self.http.event_loop.now(), answer.as_bytes(), is_last).await?;
         used_at.set(self.http.event_loop.cached_now());

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
+use errors::Diagnostic;
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use runtime::memory_budget::{ConnectionQuota, Reservation};
@@ -11,21 +12,29 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// Wraps a response. `request` is the reservation that the call has held so far.
+///
+/// A response of known length is reserved before its status is sent, so that the client can get an error instead.
 pub(super) fn account_response(
     answer: Response<Body>,
     request: Reservation,
     quota: ConnectionQuota,
     is_grpc: bool,
-) -> Response<Body> {
-    answer.map(|inner| {
-        Body::new(AccountedBody { inner, request: Some(request), quota, is_grpc, has_failed: false })
-    })
+) -> Result<Response<Body>, Diagnostic> {
+    let (mut request, mut whole) = (Some(request), None);
+    if let Some(bytes) = answer.body().size_hint().exact().filter(|_| !is_grpc) {
+        request = None;
+        whole = quota.reserve(usize::try_from(bytes).unwrap_or(usize::MAX))?;
+    }
+    Ok(answer
+        .map(|inner| Body::new(AccountedBody { inner, request, whole, quota, is_grpc, has_failed: false })))
 }
 
 struct AccountedBody {
     inner: Body,
     /// Held until the first frame: gRPC keeps the response as a tree until it encodes it.
     request: Option<Reservation>,
+    /// Covers all frames, if their size was known.
+    whole: Option<Reservation>,
     quota: ConnectionQuota,
     is_grpc: bool,
     has_failed: bool,
@@ -52,6 +61,9 @@ impl HttpBody for AccountedBody {
             Ok(data) => data,
             Err(other) => return Poll::Ready(Some(Ok(other))),
         };
+        if let Some(whole) = &self.whole {
+            return Poll::Ready(Some(Ok(Frame::data(whole.clone().attach_to(data)))));
+        }
         Poll::Ready(Some(match self.quota.account(data) {
             Ok(data) => Ok(Frame::data(data)),
             Err(report) => {

@@ -4,12 +4,13 @@ mod discard;
 
 pub use discard::drain_request;
 
-use bytes::Bytes;
-use core::pin::Pin;
+use crate::request_stream::RequestStream;
+use bytes::{BufMut, Bytes, BytesMut};
+use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
-use h2::RecvStream;
 use http::Request;
 use http::header::CONTENT_LENGTH;
+use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use runtime::memory_budget::Reservation;
 use service::error::ApiError;
@@ -17,6 +18,20 @@ use std::error::Error;
 
 /// An error of a body.
 pub type BoxError = Box<dyn Error + Send + Sync>;
+
+/// Reads a whole body of at most `bytes_max`. Each frame is copied at once, since a list of tiny ones takes many times their size.
+pub async fn read_to_end<B>(body: B, bytes_max: usize) -> Result<Bytes, BoxError>
+where
+    B: HttpBody<Error: Into<BoxError>>,
+{
+    let (mut body, mut bytes) = (pin!(Limited::new(body, bytes_max)), BytesMut::new());
+    while let Some(frame) = body.frame().await {
+        if let Ok(data) = frame?.into_data() {
+            bytes.put(data);
+        }
+    }
+    Ok(bytes.freeze())
+}
 
 /// The body of a client's request.
 pub struct ClientBody {
@@ -61,30 +76,25 @@ impl ClientBody {
 /// An HTTP/2 body whose first bytes may already have been read.
 pub(crate) struct Http2Body {
     first: Bytes,
-    rest: RecvStream,
+    rest: RequestStream,
     /// The `Content-Length`, if any.
     announced: Option<u64>,
 }
 
 impl Http2Body {
-    pub(crate) fn new<T>(request: &Request<T>, first: Bytes, rest: RecvStream) -> Http2Body {
+    pub(crate) fn new<T>(request: &Request<T>, first: Bytes, rest: RequestStream) -> Http2Body {
         let announced = request.headers().get(CONTENT_LENGTH);
         let announced = announced.and_then(|n| n.to_str().ok()?.parse().ok());
         Http2Body { first, rest, announced }
     }
 
-    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if !self.first.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(core::mem::take(&mut self.first)))));
         }
-        if let Some(data) = ready!(self.rest.poll_data(context)) {
-            return Poll::Ready(Some(data.and_then(|data| {
-                self.rest.flow_control().release_capacity(data.len())?;
-                Ok(Frame::data(data))
-            })));
-        }
-        let trailers = ready!(self.rest.poll_trailers(context));
-        Poll::Ready(trailers.transpose().map(|t| t.map(Frame::trailers)))
+        let data = ready!(self.rest.poll_data(context));
+        self.rest.hand_over_chunk();
+        Poll::Ready(data.map(|data| data.map(Frame::data)))
     }
 }
 
@@ -100,7 +110,7 @@ impl HttpBody for ClientBody {
             Source::Http1(body) => {
                 Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from)))
             }
-            Source::Http2(body) => body.poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from))),
+            Source::Http2(body) => body.poll_frame(context),
         };
         if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
             && let Some(data) = frame.data_ref()

@@ -35,6 +35,43 @@ impl FrameHeader {
     }
 }
 
+/// Follows the frame boundaries in what a client sends, from its preface on.
+#[derive(Debug)]
+pub(super) struct FrameScanner {
+    header: [u8; HEADER_BYTES],
+    header_bytes: usize,
+    /// What is still to come of the current payload.
+    skip_bytes: usize,
+}
+
+impl FrameScanner {
+    pub(super) fn new() -> FrameScanner {
+        FrameScanner { header: [0; HEADER_BYTES], header_bytes: 0, skip_bytes: PREFACE.len() }
+    }
+
+    /// Consumes `bytes` up to the first frame that `admit` refuses, and returns how many that are. `admit` is told whether the frame is
+    /// known to be HEADERS.
+    pub(super) fn advance(&mut self, bytes: &[u8], mut admit: impl FnMut(bool) -> bool) -> usize {
+        let mut at = 0;
+        loop {
+            let skipped = self.skip_bytes.min(bytes.len() - at);
+            self.skip_bytes -= skipped;
+            at += skipped;
+            let rest = &bytes[at..];
+            if rest.is_empty() || self.header_bytes == 0 && !admit(rest.get(3) == Some(&HEADERS)) {
+                return at;
+            }
+            let copied = rest.len().min(HEADER_BYTES - self.header_bytes);
+            self.header[self.header_bytes..][..copied].copy_from_slice(&rest[..copied]);
+            self.header_bytes += copied;
+            at += copied;
+            if let Some(header) = FrameHeader::parse(&self.header[..self.header_bytes]) {
+                (self.header_bytes, self.skip_bytes) = (0, header.payload_bytes);
+            }
+        }
+    }
+}
+
 /// Whether the first bytes of a connection include the start of a request.
 pub(super) fn has_request(bytes: &[u8]) -> bool {
     let mut at = PREFACE.len();
@@ -45,4 +82,25 @@ pub(super) fn has_request(bytes: &[u8]) -> bool {
         at += header.frame_bytes();
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scanner_stops_before_a_refused_frame_wherever_the_input_is_split() {
+        let frame = |length: u8| [&[0, 0, length, 0, 0, 0, 0, 0, 1][..], &vec![1; length.into()]].concat();
+        let admitted = [PREFACE.to_vec(), frame(3), frame(0), frame(20)].concat();
+        let input = [admitted.clone(), frame(1)].concat();
+        for chunk_bytes in 1..=input.len() {
+            let (mut scanner, mut frames) = (FrameScanner::new(), 0);
+            let mut admit = |_| {
+                frames += 1;
+                frames <= 3
+            };
+            let consumed: usize = input.chunks(chunk_bytes).map(|c| scanner.advance(c, &mut admit)).sum();
+            assert_eq!(consumed, admitted.len(), "{chunk_bytes}");
+        }
+    }
 }

@@ -21,6 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+/// The most that is read ahead, which is also the longest head of a request.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+
 /// Serves a connection until it ends. `closing` ends it after the request in flight.
 pub(super) async fn serve(
     stream: ClientStream,
@@ -44,6 +47,7 @@ pub(super) async fn serve(
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD_TIMEOUT)
             .half_close(true)
+            .max_buf_size(BUFFER_BYTES_MAX)
             // The Scalaris server sends header names in title case.
             .title_case_headers(true)
             .serve_connection(TokioIo::new(Shared(&stream)), service)

@@ -3,12 +3,19 @@
 //! Fast path: a typical call's whole message arrives in one packet. It is read when the stream is accepted,
 //! submitted to the core directly, and answered when the core replies, without a task or a channel. Large or
 //! compressed messages, other services and anything irregular go to [`Router`] on another runtime.
+//!
+//! Invariants:
+//! 1. `h2` holds at most one batch of received frames (`inbound`). Calls are accepted, and bodies copied out (`request_stream`),
+//!    before it reads the next.
+//! 2. Every call counts against the memory budget until its response is sent (`call_slots`).
 
 use super::body::{ClientBody, Http2Body};
+use super::call_slots::{CallSlot, CallSlots};
 use super::client_identity::ClientIdentity;
 use super::inbound::Inbound;
 use super::liveness::Liveness;
-use super::router::Router;
+use super::request_stream::{RequestPump, RequestStream};
+use super::router::{Router, uncounted_head_bytes};
 use super::stream::ClientStream;
 use super::{ClientServer, deadline, relay};
 use crate::protocol::{Draining, FastPath, StreamCall, is_grpc};
@@ -17,21 +24,23 @@ use bytes::{Bytes, BytesMut};
 use core::cell::RefCell;
 use core::future::poll_fn;
 use core::pin::Pin;
-use core::task::{Context, Poll, ready};
+use core::task::{Context, Poll, Waker, ready};
 use errors::Diagnostic;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
-use http::Request;
+use http::{Request, Response, StatusCode, Uri};
 use proto::framing::{PREFIX_BYTES, Prefix};
 use runtime::event_loop::{AdmissionTicket, EventLoop};
 use runtime::memory_budget::Reservation;
 use runtime::task;
 use service::drain::DrainGuard;
+use service::error::ApiError;
 use std::rc::Rc;
 use telemetry::traces::parent_from_headers;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
 /// Streams that one connection may have open.
 const STREAMS_MAX: u32 = 4096;
@@ -42,9 +51,11 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// Streams that a client may reset before they are accepted: as many as it may open. With a lower limit, a
 /// client that cancels many calls at once would lose its connection, and the other calls on it.
 const PENDING_RESETS_MAX: usize = 4096;
-/// `h2` charges each buffered DATA frame up to 256 bytes, and closes the connection beyond this budget. Its default allows about 2,100
-/// frames. This allows a whole window of 12-byte frames, so that flow control slows a burst of lease renewals or watch requests first.
+/// `h2` charges each small DATA frame up to 256 bytes until it is read, and closes the connection beyond this budget. Frames of a call
+/// that has ended are never read, and take no memory. This allows a whole window of lease renewals or watch requests to be among them.
 const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
+/// A stream with this much unsent data gets no more. `h2` needs about 300 bytes for each frame, however small.
+const UNSENT_BYTES_MAX: usize = 512;
 /// Approximate memory used by a partly received call, whatever its content.
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 /// Larger messages take the slow path.
@@ -61,6 +72,9 @@ pub(super) struct Http2Connection {
     closing: CancellationToken,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
+    /// The request bodies that are still arriving.
+    pumps: RefCell<FuturesUnordered<RequestPump>>,
+    slots: CallSlots,
     /// Set once the connection carries a call that any node could answer, so that it is drained when this node leaves.
     /// Administration and health checks are meant for this node, and do not set it.
     drain_guard: RefCell<Option<DrainGuard>>,
@@ -69,6 +83,8 @@ pub(super) struct Http2Connection {
 /// Serves a connection until it ends.
 pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Result<(), h2::Error> {
     let calls = Rc::new(calls);
+    // Calls that wait for their message share `calls`. Dropping the pumps ends that wait.
+    let _pumps = ClearOnDrop(&calls.pumps);
     let (inbound, socket) = Inbound::new(stream);
     let mut connection = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
@@ -77,6 +93,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .data_frame_budget(DATA_FRAME_BUDGET_BYTES)
+        .max_send_buffer_size(UNSENT_BYTES_MAX)
         .handshake::<_, Bytes>(inbound)
         .await?;
     let mut ticket = AdmissionTicket::default();
@@ -87,6 +104,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
     let (mut is_closing, mut is_expired) = (false, false);
     poll_fn(|context| {
         loop {
+            while let Poll::Ready(Some(())) = calls.pumps.borrow_mut().poll_next_unpin(context) {}
             // Backpressure: under overload the socket is not read, so waiting clients cost nothing.
             if calls.event_loop.poll_admission(&mut ticket, context).is_pending() {
                 return Poll::Pending;
@@ -94,7 +112,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
             while let Poll::Ready(Some(())) = calls.streaming.borrow_mut().poll_next_unpin(context) {}
             match connection.poll_accept(context) {
                 Poll::Ready(Some(Ok((request, respond)))) => {
-                    accept_call(&calls, request, respond, context);
+                    accept_call(&calls, request, respond);
                     continue;
                 }
                 Poll::Ready(Some(Err(e))) => return Poll::Ready(Err(e)),
@@ -104,7 +122,9 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
             if !is_closing {
                 is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();
                 let is_drained = is_expired && (calls.drain_guard.borrow().is_some() || drain.is_exiting());
-                is_closing = is_drained || Pin::new(&mut closing).poll(context).is_ready();
+                is_closing = is_drained
+                    || calls.slots.is_wasteful()
+                    || Pin::new(&mut closing).poll(context).is_ready();
             }
             if is_closing && liveness.shut_down(&mut connection, &socket, context) {
                 continue;
@@ -115,6 +135,14 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
         }
     })
     .await
+}
+
+struct ClearOnDrop<'a>(&'a RefCell<FuturesUnordered<RequestPump>>);
+
+impl Drop for ClearOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.borrow_mut().clear();
+    }
 }
 
 /// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
@@ -131,41 +159,58 @@ fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize
     router.protocols.iter().enumerate().find_map(|(i, protocol)| Some((i, protocol.fast_path(path)?)))
 }
 
-fn accept_call(
-    calls: &Rc<Http2Connection>,
-    request: Request<RecvStream>,
+/// A call without its body.
+struct Call {
+    request: Request<()>,
     respond: SendResponse<Bytes>,
-    context: &mut Context<'_>,
-) {
+    slot: CallSlot,
+}
+
+fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let fast_path = fast_path_of(&calls.router, &request);
     let (head, mut body) = request.into_parts();
     let mut request = Request::from_parts(head, ());
-    calls.router.identity.attach_to(&mut request);
-    let Some((protocol, fast_path)) = fast_path else {
-        return calls.relay(request, Bytes::new(), body, respond);
+    let slot = match calls.slots.take() {
+        Ok(slot) => slot,
+        Err(report) => return calls.refuse(&request, respond, report),
     };
-    calls.note_draining(Draining::Move);
-    if fast_path == FastPath::Stream {
-        let (event_loop, runtime, quota) =
-            (&calls.event_loop, &calls.clients.runtime, calls.router.quota.for_call());
-        let call = StreamCall { event_loop, request: &request, body, respond, quota, runtime };
-        return calls.router.protocols[protocol].serve_stream(call);
-    }
+    calls.router.identity.attach_to(&mut request);
+    let mut call = Call { request, respond, slot };
     let mut reader = MessageReader::default();
-    if let Poll::Ready(outcome) = reader.poll(&mut body, context) {
-        return calls.answer(protocol, request, outcome, body, respond);
+    if let Some((protocol, fast_path)) = fast_path {
+        calls.note_draining(Draining::Move);
+        if fast_path == FastPath::Stream {
+            return calls.serve_stream(protocol, call, body);
+        }
+        if let Some(message) = reader.read_arrived(&mut body) {
+            return calls.serve_unary(protocol, call, message);
+        }
     }
-    // Only the headers have arrived. The message counts against the memory budget until it is complete.
-    let calls = Rc::clone(calls);
+    // The call has to wait, and counts against the memory budget meanwhile.
     let reservation = calls.router.quota.new_reservation();
     if let Err(report) = reservation.grow(CALL_OVERHEAD_BYTES) {
-        return calls.responder(respond).refuse(report);
+        return calls.refuse(&call.request, call.respond, report);
     }
-    reader.reservation = Some(reservation);
+    detach_uri(call.request.uri_mut());
+    let mut body = calls.buffer(body, reservation.clone());
+    let Some((protocol, _)) = fast_path.filter(|_| !reader.is_irregular()) else {
+        return calls.relay(call, reader.bytes.freeze(), body, reservation);
+    };
+    let calls = Rc::clone(calls);
     task::spawn_local(async move {
-        let outcome = poll_fn(|context| reader.poll(&mut body, context)).await;
-        calls.answer(protocol, request, outcome, body, respond);
+        match reader.read_rest(&mut body, &call.request, &reservation).await {
+            Ok(Some(message)) => calls.serve_unary(protocol, call, message),
+            Ok(None) => calls.relay(call, reader.bytes.freeze(), body, reservation),
+            Err(status) => calls.responder(call.respond, None).send_status(status),
+        }
     });
+}
+
+/// Copies a URI, which would otherwise keep the connection's whole read buffer in memory.
+fn detach_uri(uri: &mut Uri) {
+    if let Ok(copy) = Uri::try_from(uri.to_string()) {
+        *uri = copy;
+    }
 }
 
 impl Http2Connection {
@@ -176,6 +221,8 @@ impl Http2Connection {
         closing: CancellationToken,
     ) -> Http2Connection {
         Http2Connection {
+            slots: CallSlots::new(&clients.api.info().memory_budget),
+            pumps: RefCell::default(),
             clients,
             router,
             event_loop,
@@ -195,21 +242,14 @@ impl Http2Connection {
         }
     }
 
-    fn answer(
-        &self,
-        protocol: usize,
-        request: Request<()>,
-        outcome: ReadOutcome,
-        body: RecvStream,
-        respond: SendResponse<Bytes>,
-    ) {
-        let message = match outcome {
-            ReadOutcome::Message(message) => message,
-            ReadOutcome::SlowPath(first) => return self.relay(request, first, body, respond),
-            ReadOutcome::OverBudget(report) => {
-                return self.responder(respond).refuse(report);
-            }
-        };
+    /// Moves a body out of `h2`, now and as it arrives.
+    fn buffer(&self, body: RecvStream, reservation: Reservation) -> RequestStream {
+        let (body, pump) = RequestStream::new(body, reservation);
+        self.pumps.borrow_mut().extend(pump);
+        body
+    }
+
+    fn serve_unary(&self, protocol: usize, Call { request, respond, slot }: Call, message: Bytes) {
         let api = &self.clients.api;
         let parent = if api.info().is_tracing { parent_from_headers(request.headers()) } else { None };
         self.router.protocols[protocol].serve_unary(UnaryCall {
@@ -218,81 +258,130 @@ impl Http2Connection {
             message,
             parent,
             timeout: deadline::from_headers(request.headers()),
-            responder: self.responder(respond),
+            responder: self.responder(respond, Some(slot)),
         });
     }
 
-    fn responder(&self, respond: SendResponse<Bytes>) -> Responder {
-        Responder::new(respond, self.clients.runtime.clone(), self.router.quota.for_call())
+    fn serve_stream(&self, protocol: usize, Call { request, respond, slot }: Call, body: RecvStream) {
+        self.router.protocols[protocol].serve_stream(StreamCall {
+            event_loop: &self.event_loop,
+            request: &request,
+            body: self.buffer(body, self.router.quota.new_reservation()),
+            slot: slot.shared(),
+            respond,
+            quota: self.router.quota.for_call(),
+            runtime: &self.clients.runtime,
+        });
+    }
+
+    fn responder(&self, respond: SendResponse<Bytes>, slot: Option<CallSlot>) -> Responder {
+        Responder::new(respond, slot, self.clients.runtime.clone(), self.router.quota.for_call())
+    }
+
+    /// Refuses a call with headers alone, which do not wait for flow control.
+    fn refuse(&self, request: &Request<()>, mut respond: SendResponse<Bytes>, report: Diagnostic) {
+        if is_grpc(request) {
+            return self.responder(respond, None).refuse(report);
+        }
+        let mut response = Response::new(());
+        *response.status_mut() =
+            StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+        // This fails only if the client has disconnected.
+        let _ = respond.send_response(response, true);
     }
 
     /// Passes a call to the slow path.
-    fn relay(&self, request: Request<()>, first: Bytes, rest: RecvStream, respond: SendResponse<Bytes>) {
+    fn relay(&self, call: Call, first: Bytes, rest: RequestStream, reservation: Reservation) {
+        let Call { request, respond, slot } = call;
         let (_, route) = self.router.find(request.uri().path());
         self.note_draining(route.draining);
-        let reservation = self.router.quota.new_reservation();
-        if let Err(report) = reservation.grow(CALL_OVERHEAD_BYTES) {
-            return self.responder(respond).refuse(report);
-        }
         let body = ClientBody::http2(Http2Body::new(&request, first, rest), reservation);
-        let request = request.map(|()| body);
-        let runtime = &self.clients.runtime;
+        let (request, router, runtime) = (request.map(|()| body), self.router.clone(), &self.clients.runtime);
         if route.is_cheap_stream {
-            let answer = relay::answer_from(runtime.clone(), self.router.clone(), request, respond);
+            let answer = relay::answer_from(runtime.clone(), router, request, respond, slot.shared());
             self.streaming.borrow_mut().push(Box::pin(answer));
         } else {
-            task::spawn_on(runtime, relay::answer(self.router.clone(), request, respond));
+            task::spawn_on(runtime, relay::answer(router, request, respond, slot.shared()));
         }
     }
 }
 
-/// The result of reading a call's message.
-enum ReadOutcome {
-    /// The complete message.
-    Message(Bytes),
-    /// The fast path cannot handle it. Holds the bytes read so far.
-    SlowPath(Bytes),
-    /// The memory budget is exhausted.
-    OverBudget(Diagnostic),
-}
-
-/// Reassembles a message from DATA frames.
+/// Reassembles the message of a unary call from DATA frames.
 #[derive(Default)]
 struct MessageReader {
-    bytes: Bytes,
-    reservation: Option<Reservation>,
+    bytes: BytesMut,
+}
+
+/// How much of a fast-path message some bytes are.
+#[derive(PartialEq, Eq)]
+enum Progress {
+    Partial,
+    Complete,
+    /// The message is compressed or large, or another follows it.
+    Irregular,
+}
+
+fn progress(bytes: &[u8]) -> Progress {
+    let Some(Prefix { is_compressed, message_bytes }) = Prefix::peek(bytes) else { return Progress::Partial };
+    let arrived_bytes = bytes.len() - PREFIX_BYTES;
+    if is_compressed || message_bytes > MESSAGE_BYTES_MAX || arrived_bytes > message_bytes {
+        Progress::Irregular
+    } else if arrived_bytes == message_bytes {
+        Progress::Complete
+    } else {
+        Progress::Partial
+    }
 }
 
 impl MessageReader {
-    fn poll(&mut self, body: &mut RecvStream, context: &mut Context<'_>) -> Poll<ReadOutcome> {
-        loop {
-            let Some(Ok(data)) = ready!(body.poll_data(context)) else {
-                // The body ended early. The slow path reports the error.
-                return Poll::Ready(ReadOutcome::SlowPath(core::mem::take(&mut self.bytes)));
-            };
+    fn is_irregular(&self) -> bool {
+        progress(&self.bytes) == Progress::Irregular
+    }
+
+    /// Returns the message if `data` completes it.
+    fn push(&mut self, mut data: Bytes) -> Option<Bytes> {
+        if self.bytes.is_empty() && progress(&data) == Progress::Complete {
+            return Some(data.split_off(PREFIX_BYTES));
+        }
+        self.bytes.extend_from_slice(&data);
+        (progress(&self.bytes) == Progress::Complete).then(|| self.bytes.split_off(PREFIX_BYTES).freeze())
+    }
+
+    /// Reads the frames that arrived together with the headers.
+    fn read_arrived(&mut self, body: &mut RecvStream) -> Option<Bytes> {
+        while !self.is_irregular()
+            && let Poll::Ready(Some(Ok(data))) = body.poll_data(&mut Context::from_waker(Waker::noop()))
+        {
             // Fails only if the call was cancelled.
             let _ = body.flow_control().release_capacity(data.len());
-            if let Some(Err(report)) =
-                self.reservation.as_ref().map(|reservation| reservation.grow(data.len()))
-            {
-                return Poll::Ready(ReadOutcome::OverBudget(report));
-            }
-            if self.bytes.is_empty() {
-                self.bytes = data;
-            } else {
-                let mut joined = BytesMut::with_capacity(self.bytes.len() + data.len());
-                joined.extend_from_slice(&self.bytes);
-                joined.extend_from_slice(&data);
-                self.bytes = joined.freeze();
-            }
-            let Some(Prefix { is_compressed, message_bytes }) = Prefix::peek(&self.bytes) else { continue };
-            let arrived_bytes = self.bytes.len() - PREFIX_BYTES;
-            if is_compressed || message_bytes > MESSAGE_BYTES_MAX || arrived_bytes > message_bytes {
-                return Poll::Ready(ReadOutcome::SlowPath(core::mem::take(&mut self.bytes)));
-            }
-            if arrived_bytes == message_bytes {
-                return Poll::Ready(ReadOutcome::Message(self.bytes.split_off(PREFIX_BYTES)));
+            if let Some(message) = self.push(data) {
+                return Some(message);
             }
         }
+        None
+    }
+
+    /// Waits for the message. `None` if the call needs the slow path, which also reports a body that ends early.
+    async fn read_rest(
+        &mut self,
+        body: &mut RequestStream,
+        request: &Request<()>,
+        reservation: &Reservation,
+    ) -> Result<Option<Bytes>, Status> {
+        let (mut missing_bytes, mut reserved_bytes) = (uncounted_head_bytes(request) + self.bytes.len(), 0);
+        while !self.is_irregular() {
+            reservation.grow(missing_bytes).map_err(ApiError::from)?;
+            reserved_bytes += missing_bytes;
+            let Some(data) = body.data().await else { break };
+            let data = data.map_err(Status::from_error)?;
+            body.hand_over_chunk();
+            missing_bytes = data.len();
+            if let Some(message) = self.push(data) {
+                return Ok(Some(message));
+            }
+        }
+        // The slow path counts them again.
+        reservation.shrink(reserved_bytes);
+        Ok(None)
     }
 }

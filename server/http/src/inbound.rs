@@ -4,6 +4,7 @@
 //! connection's loop decides when it may read on, and when it sees the end. The loop can also send a frame of its own.
 
 use super::authority::AuthorityFilter;
+use super::frames::FrameScanner;
 use super::stream::ClientStream;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
@@ -16,6 +17,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Reading pauses after this many bytes until their requests have been accepted. `h2` closes a connection with too many cancelled
 /// requests that were not accepted yet, and a backlog after a pause of the node can hold any number of them.
 const BATCH_BYTES: usize = 32 << 10;
+/// Reading also pauses after this many frames. `h2` never frees the 300 bytes that it needs for each frame that it holds at once.
+const BATCH_FRAMES: usize = 64;
+/// A batch does not end between the frames of a typical call.
+const CALL_FRAMES: usize = 3;
 
 /// What the socket and the connection's loop share.
 #[derive(Debug, Default)]
@@ -29,12 +34,42 @@ pub(super) struct SocketState {
     /// A frame to send at the next flush, when `h2` is between frames. Empty once the socket has taken it.
     pub(super) extra_frame: Cell<&'static [u8]>,
     batch_bytes: Cell<usize>,
+    batch_frames: Cell<usize>,
+    /// A frame waits for the next batch.
+    is_batch_full: Cell<bool>,
+    /// The socket did not accept the last write.
+    is_write_blocked: Cell<bool>,
 }
 
 impl SocketState {
     /// Starts the next batch. Returns whether reading had paused: no waker is registered then, so the caller must poll again.
+    ///
+    /// A client that does not read gets no more frames in, because each could add a response. The blocked write wakes the caller.
     pub(super) fn next_batch(&self) -> bool {
-        self.batch_bytes.take() >= BATCH_BYTES
+        let has_paused = self.batch_bytes.take() >= BATCH_BYTES;
+        if self.is_write_blocked.get() {
+            return has_paused;
+        }
+        self.batch_frames.set(0);
+        self.is_batch_full.take() || has_paused
+    }
+
+    fn admit_frame(&self, is_headers: bool) -> bool {
+        let fits = self.batch_frames.get() + if is_headers { CALL_FRAMES } else { 1 } <= BATCH_FRAMES;
+        self.batch_frames.update(|frames| frames + usize::from(fits));
+        self.is_batch_full.set(!fits);
+        fits
+    }
+
+    fn note_write<T>(&self, written: Poll<T>) -> Poll<T> {
+        if self.is_write_blocked.replace(written.is_pending())
+            && written.is_ready()
+            && self.is_batch_full.get()
+        {
+            // The client reads, and its pong may be among the frames that wait.
+            self.has_read.set(true);
+        }
+        written
     }
 }
 
@@ -42,8 +77,9 @@ pub(super) struct Inbound {
     stream: ClientStream,
     state: Rc<SocketState>,
     filter: Option<AuthorityFilter>,
-    /// Output of the filter that `h2` has not read yet.
-    filtered: BytesMut,
+    scanner: FrameScanner,
+    /// Output of the filter, or frames of a later batch, that `h2` has not read yet.
+    unread: BytesMut,
     /// The extra frame is partly written, so `h2` must wait.
     is_writing_extra: bool,
 }
@@ -56,7 +92,8 @@ impl Inbound {
                 stream,
                 state: Rc::clone(&state),
                 filter,
-                filtered: BytesMut::new(),
+                scanner: FrameScanner::new(),
+                unread: BytesMut::new(),
                 is_writing_extra: false,
             },
             state,
@@ -66,7 +103,8 @@ impl Inbound {
     fn poll_write_extra(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.is_writing_extra {
             let frame = self.state.extra_frame.get();
-            let written = ready!(Pin::new(&mut self.stream).poll_write(context, frame))?;
+            let written = Pin::new(&mut self.stream).poll_write(context, frame);
+            let written = ready!(self.state.note_write(written))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -92,7 +130,10 @@ impl AsyncRead for Inbound {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        while this.filtered.is_empty() {
+        if this.state.is_batch_full.get() {
+            return Poll::Pending;
+        }
+        while this.unread.is_empty() {
             if this.state.is_at_eof.get() {
                 return this.poll_eof();
             }
@@ -108,19 +149,25 @@ impl AsyncRead for Inbound {
             }
             this.state.has_read.set(true);
             this.state.batch_bytes.update(|bytes| bytes + read.len());
-            let Some(filter) = &mut this.filter else { return Poll::Ready(Ok(())) };
-            if !filter.push(read, &mut this.filtered) {
+            let Some(filter) = &mut this.filter else {
+                let length = this.scanner.advance(read, |is_headers| this.state.admit_frame(is_headers));
+                this.unread.extend_from_slice(&read[length..]);
+                buffer.set_filled(start + length);
+                return if length == 0 { Poll::Pending } else { Poll::Ready(Ok(())) };
+            };
+            if !filter.push(read, &mut this.unread) {
                 this.filter = None;
             }
             buffer.set_filled(start);
         }
-        let length = this.filtered.len().min(buffer.remaining());
-        buffer.put_slice(&this.filtered[..length]);
-        this.filtered.advance(length);
-        if this.filtered.is_empty() {
-            this.filtered = BytesMut::new();
+        let offered = &this.unread[..this.unread.len().min(buffer.remaining())];
+        let length = this.scanner.advance(offered, |is_headers| this.state.admit_frame(is_headers));
+        buffer.put_slice(&offered[..length]);
+        this.unread.advance(length);
+        if this.unread.is_empty() {
+            this.unread = BytesMut::new();
         }
-        Poll::Ready(Ok(()))
+        if length == 0 { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 }
 
@@ -132,7 +179,8 @@ impl AsyncWrite for Inbound {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_extra(context))?;
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.state.note_write(written)
     }
 
     fn poll_write_vectored(
@@ -141,13 +189,15 @@ impl AsyncWrite for Inbound {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_extra(context))?;
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
+        self.state.note_write(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_writing_extra = !self.state.extra_frame.get().is_empty();
         ready!(self.poll_write_extra(context))?;
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        self.state.note_write(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -4,8 +4,10 @@
 //! that it needs. It may also serve its most frequent calls on the loop's thread, where nothing may block.
 
 use crate::body::ClientBody;
+use crate::call_slots::SharedSlot;
 use crate::client_identity::ClientIdentity;
 use crate::pages;
+use crate::request_stream::RequestStream;
 use crate::stream::ClientStream;
 use crate::unary::{Responder, UnaryCall};
 use auth::Caller;
@@ -13,7 +15,6 @@ use bytes::Bytes;
 use core::convert::Infallible;
 use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, Response};
 use runtime::event_loop::EventLoop;
@@ -135,7 +136,9 @@ pub struct StreamCall<'a> {
     /// The path, headers and client certificate.
     pub request: &'a Request<()>,
     /// The client's messages.
-    pub body: RecvStream,
+    pub body: RequestStream,
+    /// Counts the call against the memory budget. It must be attached to each frame of the response.
+    pub slot: SharedSlot,
     /// Sends the response.
     pub respond: SendResponse<Bytes>,
     /// Marks the connection as busy until it is dropped.
@@ -146,7 +149,7 @@ pub struct StreamCall<'a> {
 impl StreamCall<'_> {
     /// A responder with which to refuse the call.
     pub fn into_responder(self) -> Responder {
-        Responder::new(self.respond, self.runtime.clone(), self.quota)
+        Responder::new(self.respond, None, self.runtime.clone(), self.quota)
     }
 }
 

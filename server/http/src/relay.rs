@@ -2,6 +2,7 @@
 
 use super::router::Router;
 use crate::body::{BoxError, ClientBody};
+use crate::call_slots::SharedSlot;
 use crate::unary::wait_for_capacity;
 use bytes::Bytes;
 use core::convert::Infallible;
@@ -17,9 +18,14 @@ use tokio::runtime::Handle;
 use tonic::body::Body;
 
 /// Serves a request. Completes when the whole response is queued, or the client has reset the stream.
-pub(super) async fn answer(router: Router, request: Request<ClientBody>, respond: SendResponse<Bytes>) {
+pub(super) async fn answer(
+    router: Router,
+    request: Request<ClientBody>,
+    respond: SendResponse<Bytes>,
+    slot: SharedSlot,
+) {
     let is_head = request.method() == Method::HEAD;
-    deliver(router.answer(request), is_head, respond).await;
+    deliver(router.answer(request), is_head, respond, slot).await;
 }
 
 /// Like [`answer`], but only the handler runs on `runtime`. The response body must be cheap to poll.
@@ -28,15 +34,20 @@ pub(super) async fn answer_from(
     router: Router,
     request: Request<ClientBody>,
     respond: SendResponse<Bytes>,
+    slot: SharedSlot,
 ) {
     let answer = router.answer(request);
     // The stream may be long-lived, so keep nothing else in memory.
     drop(router);
-    deliver(Box::pin(async move { offload::run_on(&runtime, answer).await }), false, respond).await;
+    deliver(Box::pin(async move { offload::run_on(&runtime, answer).await }), false, respond, slot).await;
 }
 
-async fn deliver<F>(mut answer: Pin<Box<F>>, is_head: bool, mut respond: SendResponse<Bytes>)
-where
+async fn deliver<F>(
+    mut answer: Pin<Box<F>>,
+    is_head: bool,
+    mut respond: SendResponse<Bytes>,
+    slot: SharedSlot,
+) where
     F: Future<Output = Result<Response<Body>, Infallible>> + ?Sized,
 {
     let response = poll_fn(|context| {
@@ -48,13 +59,14 @@ where
     let Some(response) = response.await else { return };
     drop(answer);
     // The receiver may have been dropped.
-    let _ = send(response, is_head, respond).await;
+    let _ = send(response, is_head, respond, &slot).await;
 }
 
 async fn send(
     response: Response<Body>,
     is_head: bool,
     mut respond: SendResponse<Bytes>,
+    slot: &SharedSlot,
 ) -> Result<(), BoxError> {
     let (mut head, mut body) = response.into_parts();
     // HTTP/2 forbids both headers.
@@ -91,7 +103,7 @@ async fn send(
             Ok(data) => {
                 let is_last = body.is_end_stream();
                 wait_for_capacity(&mut stream, data.len()).await?;
-                stream.send_data(data, is_last)?;
+                stream.send_data(slot.attach_to(data), is_last)?;
                 if is_last {
                     return Ok(());
                 }

@@ -21,6 +21,11 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
+/// The memory for one entry of a header map, without its text.
+const HEADER_BYTES: usize = 128;
+/// This much of a request's head is part of what every call or connection takes.
+const TYPICAL_HEAD_BYTES: usize = 3 << 10;
+
 /// Routes requests. Each connection has a clone, and the clones share their protocols.
 #[derive(Clone)]
 pub(super) struct Router {
@@ -99,10 +104,21 @@ impl Router {
         let (quota, is_grpc) = (self.quota.clone(), is_grpc(&request));
         let reservation = request.body().reservation().unwrap_or_else(|| quota.new_reservation());
         let (protocol, route) = self.find(request.uri().path());
+        let head_bytes = uncounted_head_bytes(&request);
+        if head_bytes > 0
+            && let Err(report) = reservation.grow(head_bytes)
+        {
+            return Box::pin(ready(Ok(refuse(protocol, request, report))));
+        }
+        let (protocols, uri) = (Arc::clone(&self.protocols), request.uri().clone());
         let answer = self.dispatch(protocol, route, request);
         let answer = request_budget::scope(reservation.clone(), route.builds_value_trees, answer);
         Box::pin(async move {
-            answer.await.map(|response| account_response(response, reservation, quota, is_grpc))
+            let response = answer.await?;
+            Ok(account_response(response, reservation, quota, is_grpc).unwrap_or_else(|report| {
+                let protocol = protocols.iter().find(|protocol| protocol.route(uri.path()).is_some());
+                error_response(protocol.map(AsRef::as_ref), uri.path(), &report)
+            }))
         })
     }
 
@@ -153,10 +169,21 @@ fn refuse(
     request: Request<ClientBody>,
     report: Diagnostic,
 ) -> Response<Body> {
-    let answer = match protocol {
-        _ if is_grpc(&request) => Status::from(ApiError::from(report)).into_http(),
-        Some(protocol) => protocol.error_response(request.uri().path(), &report),
-        None => pages::error_response(&report),
+    let answer = match is_grpc(&request) {
+        true => Status::from(ApiError::from(report)).into_http(),
+        false => error_response(protocol, request.uri().path(), &report),
     };
     drain_request(answer, request.into_body())
+}
+
+fn error_response(protocol: Option<&dyn Protocol>, path: &str, report: &Diagnostic) -> Response<Body> {
+    protocol.map_or_else(|| pages::error_response(report), |protocol| protocol.error_response(path, report))
+}
+
+/// The memory that the path and headers of a request take beyond those of a typical one.
+pub(super) fn uncounted_head_bytes<B>(request: &Request<B>) -> usize {
+    let headers =
+        request.headers().iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
+    let path_bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    (path_bytes + headers.sum::<usize>()).saturating_sub(TYPICAL_HEAD_BYTES)
 }

@@ -1,6 +1,7 @@
 //! gRPC calls that are answered on the event loop's thread, directly on their HTTP/2 stream.
 
 use crate::body::BoxError;
+use crate::call_slots::CallSlot;
 use auth::Caller;
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -55,6 +56,8 @@ pub struct UnaryCall<'a> {
 /// Sends the response to one call.
 pub struct Responder {
     respond: SendResponse<Bytes>,
+    /// `None` for a call that is refused.
+    slot: Option<CallSlot>,
     /// The runtime on which large responses are built.
     runtime: Handle,
     /// The quota that responses are charged to until the client has read them.
@@ -66,8 +69,13 @@ pub struct Responder {
 }
 
 impl Responder {
-    pub(super) fn new(respond: SendResponse<Bytes>, runtime: Handle, quota: ConnectionQuota) -> Responder {
-        Responder { respond, runtime, quota, reservation: None, request: None }
+    pub(super) fn new(
+        respond: SendResponse<Bytes>,
+        slot: Option<CallSlot>,
+        runtime: Handle,
+        quota: ConnectionQuota,
+    ) -> Responder {
+        Responder { respond, slot, runtime, quota, reservation: None, request: None }
     }
 
     /// Counts the decoded request towards the node's memory until it is answered.
@@ -146,6 +154,9 @@ impl Responder {
                 Ok(bytes) => *longest = bytes,
                 Err(report) => return self.refuse(report),
             }
+        }
+        if let (Some(slot), Some(last)) = (self.slot.take(), parts.iter_mut().rfind(|p| !p.is_empty())) {
+            *last = slot.attach_to(core::mem::take(last));
         }
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, GRPC);

@@ -8,7 +8,8 @@ use crate::json::Json;
 use crate::node::Node;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Version, header};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::{BodyExt, LengthLimitError};
+use http_server::body::read_to_end;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
@@ -80,9 +81,9 @@ impl<N: Node> Server<N> {
         if is_chunked || announced > u64::try_from(limit).unwrap_or(u64::MAX) {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
-        let collected = Limited::new(body, limit).collect();
+        let collected = read_to_end(body, limit);
         match tokio::time::timeout(self.settings().body_time_max, collected).await {
-            Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body.to_bytes()).await),
+            Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body).await),
             Ok(Err(e)) if e.is::<LengthLimitError>() => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(Err(_)) => closing(StatusCode::BAD_REQUEST),
             Err(_) => closing(StatusCode::REQUEST_TIMEOUT),

@@ -1,0 +1,170 @@
+//! What connections buffer counts towards `--max-memory`, and a response that does not fit is refused with an error status.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::http1;
+use crate::common::http2::{self, DATA, END_STREAM, HEADERS, PING, SETTINGS, frame, literal};
+use crate::encryption::Folder;
+use crate::loopback::address;
+use crate::processes::{Node, wait};
+use proto::etcd::etcdserverpb::LeaseKeepAliveRequest;
+use proto::v1::DeleteRequest;
+use std::io::Write;
+use std::net::TcpStream;
+
+const LONG_POLL: &str = "/v1/health/service/web?index=99&wait=5m";
+
+fn node_with(last: u8, flags: &[&str]) -> Node {
+    let node = Node::spawn(last, address(last).to_string(), "", flags);
+    wait("the node is ready", || node.is_ready());
+    node
+}
+
+/// The opening of a connection whose streams may receive no data.
+fn closed_window() -> Vec<u8> {
+    [http2::preface(), frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]), frame(SETTINGS, 1, 0, &[])].concat()
+}
+
+/// The headers of a request that is not gRPC, and has a body.
+fn request(method: &str, path: &str) -> Vec<u8> {
+    let content_type = literal(&[0x0f, 0x10], "application/json");
+    let fields = [
+        literal(&[0x02], method),
+        vec![0x86],
+        literal(&[0x01], "localhost"),
+        literal(&[0x04], path),
+        content_type,
+    ];
+    frame(HEADERS, 4, 1, &fields.concat())
+}
+
+/// Sends `bytes`, and returns the frames that arrive until the node has read them all.
+fn exchange(socket: &mut TcpStream, bytes: &[u8]) -> Vec<http2::Frame> {
+    let mut sender = socket.try_clone().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || sender.write_all(&[bytes, &frame(PING, 0, 0, &[0; 8])].concat()).unwrap());
+        let next = || Some(http2::read_frame(socket).expect("the connection stays open"));
+        std::iter::from_fn(next).take_while(|frame| frame.kind != PING).collect()
+    })
+}
+
+#[test]
+fn tiny_frames_take_little_memory_on_every_kind_of_route() {
+    let node = node_with(130, &[]);
+    let renewal = http2::message(1, 0, &LeaseKeepAliveRequest { id: 1 });
+    let long_message = frame(DATA, 0, 1, &[0, 0, 0, 0xff, 0xff]);
+    let routes = [
+        ("a long poll", request("GET", LONG_POLL)),
+        ("a stream", [http2::call(1, "/etcdserverpb.Lease/LeaseKeepAlive"), renewal].concat()),
+        ("the fast path", [http2::call(1, "/kvnode.v1.Kv/Put"), long_message.clone()].concat()),
+        ("a watch", [http2::call(1, "/etcdserverpb.Watch/Watch"), long_message].concat()),
+        ("JSON-RPC", request("POST", "/api/tx.yaws")),
+        ("etcd's gateway", request("POST", "/v3/kv/put")),
+        ("the dashboard", request("POST", "/ui/api/put")),
+    ];
+    // A frame of an unknown type is ignored, but shares a read buffer with the byte before it.
+    let byte = frame(DATA, 0, 1, b"\0");
+    let body = [byte.repeat(10_000), [byte, frame(0xf0, 0, 0, &[0; 8000])].concat().repeat(2000)].concat();
+    // The first call of etcd's API enables its fast path.
+    http1::block_on(http1::post((node.ip, 8000).into(), "/v3/kv/range", &[], r#"{"key":"aw=="}"#));
+    let mut open = Vec::new();
+    for (route, head) in routes {
+        let before = node.resident_mib();
+        for _ in 0..2 {
+            let mut socket = http2::send(node.ip, &[closed_window(), head.clone()].concat());
+            exchange(&mut socket, &body);
+            open.push(socket);
+        }
+        let grown = node.resident_mib().saturating_sub(before);
+        assert!(grown < 16, "{route}: {grown} MiB for 24 KB of bodies");
+    }
+}
+
+#[test]
+fn bodies_that_nobody_reads_count_towards_the_memory_limit() {
+    let node = node_with(131, &["--max-memory", "16MiB"]);
+    let (before, window) = (node.resident_mib(), frame(DATA, 0, 1, &[7; 16_000]).repeat(60));
+    let open = |_| {
+        let mut socket = http2::send(node.ip, &[closed_window(), request("GET", LONG_POLL)].concat());
+        exchange(&mut socket, &window);
+        socket
+    };
+    let sockets: Vec<TcpStream> = (0..100).map(open).collect();
+    let grown = node.resident_mib().saturating_sub(before);
+    assert!(grown < 50, "{grown} MiB");
+    drop(sockets);
+    wait("the memory is free again", || node.run_cli(&["put", "k", &"v".repeat(100_000)]).0 == Some(0));
+}
+
+#[test]
+fn calls_are_refused_while_small_unread_responses_fill_the_quota() {
+    let node = node_with(132, &["--max-memory", "4MiB"]);
+    let mut socket = http2::send(node.ip, &closed_window());
+    let delete = DeleteRequest { key: "k".to_owned(), ..DeleteRequest::default() };
+    let call = |n: u32| {
+        [http2::call(2 * n + 1, "/kvnode.v1.Kv/Delete"), http2::message(2 * n + 1, END_STREAM, &delete)]
+            .concat()
+    };
+    let is_refusal = |frame: &http2::Frame| frame.kind == HEADERS && frame.flags & END_STREAM != 0;
+    let is_refused = |round: &u32| {
+        let calls: Vec<u8> = (round * 100..round * 100 + 100).flat_map(call).collect();
+        exchange(&mut socket, &calls).iter().any(is_refusal)
+    };
+    let round = (0..30).find(is_refused);
+    assert!(round.is_some_and(|round| round >= 5), "refused in round {round:?}");
+    assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0), "another client is served");
+}
+
+#[test]
+fn a_response_that_does_not_fit_is_refused_with_an_error_status() {
+    let (node, folder) = (node_with(133, &["--max-memory", "6MiB"]), Folder::new("responses"));
+    let file = folder.path("input").display().to_string();
+    let assert_refused = |method, path, headers: http1::Headers<'_>, body| {
+        let response = http1::block_on(http1::request((node.ip, 8000).into(), method, path, headers, body));
+        let response = response.unwrap_or_else(|e| panic!("{path}: {e}"));
+        assert!(
+            response.status == 507 && response.body.contains("KV-REQ-008"),
+            "{path}: {}",
+            response.status
+        );
+    };
+
+    // JSON takes six bytes for each of these characters.
+    std::fs::write(&file, format!("\"{}\"", "\\u0001".repeat(950_000))).unwrap();
+    assert_eq!(node.run_cli(&["put", "k", "--json", "--file", &file]).0, Some(0));
+    let read = r#"{"method":"read","params":["k"],"id":0}"#;
+    let json = ("content-type", "application/json");
+    assert_refused("POST", "/api/tx.yaws", &[json], read);
+    // The fast path takes no head of this length.
+    assert_refused("POST", "/api/tx.yaws", &[json, ("x-padding", &"x".repeat(10_000))], read);
+    assert_eq!(node.run_cli(&["del", "k"]).0, Some(0));
+
+    let instance =
+        |n| format!("{{\"collection\":\"services\",\"key\":\"web/10.0.0.1:{n}\",\"value\":\"\"}}\n");
+    std::fs::write(&file, (1..=7000).map(instance).collect::<String>()).unwrap();
+    assert_eq!(node.run_cli(&["import", &file, "--format", "jsonl"]).0, Some(0));
+    assert_refused("GET", "/v1/health/service/web?pretty", &[], "");
+}
+
+#[test]
+fn the_command_line_refuses_json_whose_tree_exceeds_its_memory() {
+    let folder = Folder::new("trees");
+    let (objects, operations) = (format!("[{}0]", r#"{"":0},"#.repeat(2_000_000)), folder.path("operations"));
+    std::fs::write(folder.path("objects"), &objects).unwrap();
+    std::fs::write(&operations, format!("[\"put\", \"k\", {objects}]")).unwrap();
+    for (command, cause) in [
+        ("patch k --file objects", "its lists and objects would take"),
+        ("put k --json --file objects", "its lists and objects would take"),
+        ("txn --file operations", "its lists and objects would take"),
+        ("put k --file /dev/zero", "it is longer than"),
+    ] {
+        let mut shell = std::process::Command::new("/bin/sh");
+        shell.args([
+            "-c",
+            &format!("ulimit -v 2097152; exec \"$0\" {command}"),
+            env!("CARGO_BIN_EXE_kvnode"),
+        ]);
+        shell.env_clear().env("KVNODE_ENDPOINT", address(134).to_string()).current_dir(folder.path(""));
+        let (code, printed) = crate::encryption::run(&mut shell);
+        assert!(code.is_some() && printed.contains(cause), "{command}: {code:?} {printed:.500}");
+    }
+}

@@ -1,0 +1,218 @@
+//! The body of an HTTP/2 request, buffered outside of `h2`.
+//!
+//! `h2` keeps about 300 bytes for each unread DATA frame, and the read buffer that the frame is part of. Flow control counts only the
+//! payload. So the connection's task copies every frame out as it arrives, whether or not the call reads its body.
+//!
+//! Invariants:
+//! 1. Unread bytes count against the memory budget. A body that does not fit ends with an error.
+//! 2. The flow-control window reopens only for bytes that the call has read.
+
+use crate::body::BoxError;
+use crate::frames::PAYLOAD_BYTES_MAX;
+use bytes::{Bytes, BytesMut};
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::task::{Context, Poll, Waker, ready};
+use h2::{FlowControl, RecvStream};
+use parking_lot::Mutex;
+use runtime::memory_budget::Reservation;
+use service::error::ApiError;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tonic::Status;
+
+/// This much is covered by the call's slot, so that leases are renewed even while the budget is exhausted.
+const UNCOUNTED_BYTES: usize = 256;
+
+/// The bytes that a client sends on one stream.
+pub struct RequestStream(Arc<Mutex<Buffer>>);
+
+/// Fills a [`RequestStream`]. The connection's task must poll it after each batch that `h2` reads.
+pub(crate) struct RequestPump {
+    source: RecvStream,
+    buffer: Arc<Mutex<Buffer>>,
+}
+
+struct Buffer {
+    chunks: VecDeque<BytesMut>,
+    unread_bytes: usize,
+    /// The size of the last chunk that was read. It counts until the reader returns for the next.
+    lent_bytes: usize,
+    reservation: Reservation,
+    reserved_bytes: usize,
+    window: FlowControl,
+    /// No more bytes will be added.
+    is_closed: bool,
+    error: Option<BoxError>,
+    reader: Option<Waker>,
+    pump: Option<Waker>,
+}
+
+impl Buffer {
+    fn counted_bytes(&self) -> usize {
+        (self.unread_bytes + self.lent_bytes).saturating_sub(UNCOUNTED_BYTES)
+    }
+
+    fn push(&mut self, data: &[u8]) -> Result<(), BoxError> {
+        self.unread_bytes += data.len();
+        let missing_bytes = self.counted_bytes() - self.reserved_bytes;
+        if missing_bytes > 0
+            && let Err(report) = self.reservation.grow(missing_bytes)
+        {
+            self.unread_bytes -= data.len();
+            self.reopen_window(data.len());
+            // tonic responds with the status that it finds in a body error.
+            return Err(Box::new(Status::from(ApiError::from(report))));
+        }
+        self.reserved_bytes += missing_bytes;
+        match self.chunks.back_mut() {
+            Some(last) if last.len() + data.len() <= PAYLOAD_BYTES_MAX => last.extend_from_slice(data),
+            _ if data.is_empty() => {}
+            _ => self.chunks.push_back(BytesMut::from(data)),
+        }
+        Ok(())
+    }
+
+    /// Moves the frames that have arrived out of `h2`. Ready when the body has ended.
+    fn poll_fill(
+        &mut self,
+        source: &mut RecvStream,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), BoxError>> {
+        while let Some(data) = ready!(source.poll_data(context)) {
+            self.push(&data?)?;
+        }
+        // No protocol uses the trailers of a request.
+        Poll::Ready(Ok(()))
+    }
+
+    fn close(&mut self, end: Result<(), BoxError>) {
+        if !core::mem::replace(&mut self.is_closed, true) {
+            self.error = end.err();
+        }
+    }
+
+    fn wake_reader(&mut self) {
+        if let Some(reader) = self.reader.take_if(|_| self.is_closed || !self.chunks.is_empty()) {
+            reader.wake();
+        }
+    }
+
+    fn release_surplus(&mut self) {
+        let counted_bytes = self.counted_bytes();
+        self.reservation.shrink(self.reserved_bytes - counted_bytes);
+        self.reserved_bytes = counted_bytes;
+    }
+
+    fn reopen_window(&mut self, bytes: usize) {
+        // Fails only if the call was cancelled.
+        let _ = self.window.release_capacity(bytes);
+    }
+}
+
+impl RequestStream {
+    /// Takes over a body, whose unread bytes are added to `reservation`. There is no pump if all of it has arrived.
+    pub(crate) fn new(
+        mut source: RecvStream,
+        reservation: Reservation,
+    ) -> (RequestStream, Option<RequestPump>) {
+        let mut buffer = Buffer {
+            chunks: VecDeque::new(),
+            unread_bytes: 0,
+            lent_bytes: 0,
+            reservation,
+            reserved_bytes: 0,
+            window: source.flow_control().clone(),
+            is_closed: false,
+            error: None,
+            reader: None,
+            pump: None,
+        };
+        if let Poll::Ready(end) = buffer.poll_fill(&mut source, &mut Context::from_waker(Waker::noop())) {
+            buffer.close(end);
+        }
+        let (is_complete, buffer) = (buffer.is_closed, Arc::new(Mutex::new(buffer)));
+        let pump = (!is_complete).then(|| RequestPump { source, buffer: Arc::clone(&buffer) });
+        (RequestStream(buffer), pump)
+    }
+
+    /// The next bytes; `None` at the end. An error is a [`Status`] if the memory budget is exhausted.
+    pub async fn data(&mut self) -> Option<Result<Bytes, BoxError>> {
+        poll_fn(|context| self.poll_data(context)).await
+    }
+
+    pub(crate) fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
+        let buffer = &mut *self.0.lock();
+        let chunk = buffer.chunks.pop_front();
+        buffer.lent_bytes = chunk.as_ref().map_or(0, BytesMut::len);
+        buffer.unread_bytes -= buffer.lent_bytes;
+        buffer.release_surplus();
+        match chunk {
+            Some(chunk) => {
+                buffer.reopen_window(chunk.len());
+                Poll::Ready(Some(Ok(chunk.freeze())))
+            }
+            None if buffer.is_closed => Poll::Ready(buffer.error.take().map(Err)),
+            None => {
+                buffer.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Stops counting the chunk that was read last, because the reader counts it from now on.
+    pub(crate) fn hand_over_chunk(&mut self) {
+        let buffer = &mut *self.0.lock();
+        buffer.lent_bytes = 0;
+        buffer.release_surplus();
+    }
+
+    pub(crate) fn is_end_stream(&self) -> bool {
+        let buffer = self.0.lock();
+        buffer.is_closed && buffer.chunks.is_empty() && buffer.error.is_none()
+    }
+}
+
+impl Drop for RequestStream {
+    fn drop(&mut self) {
+        let buffer = &mut *self.0.lock();
+        buffer.close(Ok(()));
+        let unread_bytes = core::mem::take(&mut buffer.unread_bytes);
+        (buffer.chunks, buffer.lent_bytes) = (VecDeque::new(), 0);
+        buffer.release_surplus();
+        if unread_bytes > 0 {
+            buffer.reopen_window(unread_bytes);
+        }
+        if let Some(pump) = buffer.pump.take() {
+            pump.wake();
+        }
+    }
+}
+
+impl Future for RequestPump {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let RequestPump { source, buffer } = &mut *self;
+        let buffer = &mut *buffer.lock();
+        if !buffer.is_closed {
+            match buffer.poll_fill(source, context) {
+                Poll::Ready(end) => buffer.close(end),
+                Poll::Pending => buffer.pump = Some(context.waker().clone()),
+            }
+        }
+        buffer.wake_reader();
+        if buffer.is_closed { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
+
+impl Drop for RequestPump {
+    fn drop(&mut self) {
+        let buffer = &mut *self.buffer.lock();
+        buffer.pump = None;
+        if !buffer.is_closed {
+            buffer.close(Err(Box::new(h2::Error::from(h2::Reason::CANCEL))));
+            buffer.wake_reader();
+        }
+    }
+}
