@@ -6,8 +6,10 @@
 //! Invariants:
 //! 1. The event loop never waits for the disk.
 //! 2. After a failed write or sync, no batch is reported as synced.
+//! 3. Neither is one after a file of the log has vanished. The process then goes on, because its memory may hold the only copy.
 
 mod diagnosis;
+mod presence;
 mod space;
 
 pub use diagnosis::diagnose;
@@ -16,6 +18,7 @@ pub use space::WalSizes;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use messages::storage::WriteBatch;
+use presence::{Presence, Vanished};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -30,6 +33,8 @@ use tracing::{error, info, warn};
 const SPACE_INTERVAL_BUSY: Duration = Duration::from_millis(50);
 /// How often it is read on an idle node. Other programs may use or free space.
 const SPACE_INTERVAL_IDLE: Duration = Duration::from_secs(1);
+/// How often every file of the log is checked, even if the directory has not changed.
+const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The WAL's peak size is estimated again when the data has changed by this much.
 const ESTIMATE_STEP_BYTES: usize = 64 << 10;
 
@@ -42,6 +47,8 @@ pub(crate) enum WalInput {
     DiskFull(bool),
     /// Only the preallocated space is left, or there is more again.
     SpaceExhausted(bool),
+    /// Files of the log have vanished. Nothing follows this.
+    DiskGone,
 }
 
 /// The event loop's connection to the writer, which ends when this is dropped.
@@ -96,10 +103,14 @@ pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(Wa
     let (to_loop, inputs) = mpsc::unbounded_channel();
     let (failed, failures) = mpsc::unbounded_channel();
     let (wake_maintenance, wakeups) = sync_channel(1);
+    let (maintenance_failed, maintenance_failures) = channel();
     let (maintenance, peak_bytes) = (wal.maintenance(), Arc::new(AtomicU64::new(0)));
     let writer = Writer {
         position: wal.end_position(),
         maintenance: maintenance.clone(),
+        presence: Presence::new(stats.path.clone()),
+        checked_all_at: Instant::now(),
+        maintenance_failures,
         wal,
         sizes,
         stats,
@@ -109,7 +120,10 @@ pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(Wa
         is_space_exhausted: None,
     };
     spawn("kvnode-wal", failed.clone(), move || writer.run(&queue))?;
-    spawn("kvnode-wal-gc", failed, move || maintain(&maintenance, &wakeups))?;
+    spawn("kvnode-wal-gc", failed, move || {
+        // The writer decides whether an error is fatal, unless it has ended.
+        maintain(&maintenance, &wakeups).or_else(|e| maintenance_failed.send(e).map_err(|unsent| unsent.0))
+    })?;
     let sender = BatchSender { batches, peak_bytes, estimated_at: None };
     Ok((WalPort { sender, inputs }, WalThreads { failures }))
 }
@@ -137,8 +151,20 @@ fn maintain(maintenance: &Maintenance, wakeups: &Receiver<()>) -> Result<(), Err
     Ok(())
 }
 
+/// Why the writer cannot go on.
+#[derive(Debug, thiserror::Error)]
+enum WriterFailure {
+    #[error(transparent)]
+    Storage(#[from] Error),
+    #[error(transparent)]
+    Vanished(#[from] Vanished),
+}
+
 struct Writer {
     wal: Wal,
+    presence: Presence,
+    checked_all_at: Instant,
+    maintenance_failures: Receiver<Error>,
     maintenance: Maintenance,
     sizes: WalSizes,
     stats: Arc<DiskStats>,
@@ -151,13 +177,46 @@ struct Writer {
 
 impl Writer {
     fn run(mut self, queue: &Receiver<WriteBatch>) -> Result<(), Error> {
+        let vanished = match self.write_all(queue) {
+            Ok(()) => return Ok(()),
+            Err(WriterFailure::Vanished(vanished)) => vanished,
+            // Operations in a deleted directory fail too.
+            Err(WriterFailure::Storage(error)) => match self.presence.check_all(self.wal.needed_files()) {
+                Ok(()) => return Err(self.root_cause(error)),
+                Err(vanished) => vanished,
+            },
+        };
+        let fix = "if the other nodes have no quorum without this one, first save its data with 'kvnode backup' or 'kvnode export'; then \
+                   stop it, start it with an empty data directory, and run 'kvnode remove' for its old id";
+        let dir = self.stats.path.display();
+        error!(%dir, cause = %vanished, fix, "the data directory is gone: this node acknowledges no more writes");
+        self.notify(WalInput::DiskGone);
+        drop(self);
+        queue.iter().for_each(drop);
+        Ok(())
+    }
+
+    /// Replaces the error of a poisoned log by the one with which maintenance poisoned it.
+    fn root_cause(&self, error: Error) -> Error {
+        let is_poisoned = matches!(error, Error::Poisoned);
+        is_poisoned
+            .then(|| self.maintenance_failures.recv_timeout(SPACE_INTERVAL_IDLE).ok())
+            .flatten()
+            .unwrap_or(error)
+    }
+
+    fn write_all(&mut self, queue: &Receiver<WriteBatch>) -> Result<(), WriterFailure> {
+        self.check_files()?;
         self.check_space(false)?;
         let mut checked = (Instant::now(), self.position);
         loop {
             match queue.recv_timeout(SPACE_INTERVAL_IDLE) {
                 Ok(batch) => self.append(&batch)?,
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => self.check_files()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            if let Ok(error) = self.maintenance_failures.try_recv() {
+                return Err(error.into());
             }
             self.start_maintenance();
             let has_grown = self.position - checked.1 >= self.sizes.segment_bytes / 4;
@@ -169,7 +228,7 @@ impl Writer {
     }
 
     /// Makes a batch durable. Without space for it, this waits until there is some, and the node does not vote meanwhile.
-    fn append(&mut self, batch: &WriteBatch) -> Result<(), Error> {
+    fn append(&mut self, batch: &WriteBatch) -> Result<(), WriterFailure> {
         let began = Instant::now();
         let mut is_reported = false;
         let position = loop {
@@ -182,6 +241,7 @@ impl Writer {
                             "{e}; this node acknowledges nothing until there is space"
                         );
                     }
+                    self.check_files()?;
                     self.check_space(true)?;
                     self.start_maintenance();
                     sleep(SPACE_INTERVAL_BUSY);
@@ -189,10 +249,19 @@ impl Writer {
                 result => break result?,
             }
         };
+        self.check_files()?;
         self.notify(WalInput::Synced(position));
         self.stats.record_batch(position - self.position, began.elapsed());
         self.position = position;
         Ok(())
+    }
+
+    fn check_files(&mut self) -> Result<(), Vanished> {
+        if self.checked_all_at.elapsed() < PRESENCE_INTERVAL {
+            return self.presence.check_changed(self.wal.active_file(), || self.wal.needed_files());
+        }
+        self.checked_all_at = Instant::now();
+        self.presence.check_all(self.wal.needed_files())
     }
 
     fn start_maintenance(&self) {
@@ -229,5 +298,119 @@ impl Writer {
     fn notify(&self, input: WalInput) {
         // The event loop may have stopped.
         let _ = self.to_loop.send(input);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::NodeId;
+    use std::fs;
+    use std::path::{Path, PathBuf};
+    use storage::{DataDir, OsDisk};
+
+    /// Segments of two batches each.
+    const SIZES: WalSizes = WalSizes { segment_bytes: 2048 };
+
+    struct Log {
+        dir: PathBuf,
+        port: WalPort,
+        threads: WalThreads,
+        batches: u64,
+    }
+
+    impl Log {
+        /// A log with five synced batches in three segments.
+        fn new(name: &str) -> Log {
+            let dir =
+                std::env::temp_dir().join(format!("kvnode-wal-{}-{name}", std::process::id())).join("data");
+            let wal = DataDir::open(Arc::new(OsDisk), &dir)
+                .unwrap()
+                .create(NodeId(1), SIZES.segment_bytes)
+                .unwrap();
+            let (port, threads) =
+                start(wal, SIZES, Arc::new(DiskStats::new(dir.clone(), Duration::ZERO))).unwrap();
+            let mut log = Log { dir, port, threads, batches: 0 };
+            assert!((0..5).all(|_| log.append(1)));
+            while !log.dir.join("spare.tmp").exists() {
+                sleep(Duration::from_millis(5));
+            }
+            // The directory's time of change may be as coarse as the kernel's tick.
+            sleep(Duration::from_millis(20));
+            log
+        }
+
+        /// Whether the next batch is reported as synced, and not the disk as gone.
+        fn append(&mut self, retain_from: u64) -> bool {
+            self.batches += 1;
+            self.port.sender.send(WriteBatch { number: self.batches, retain_from, records: Vec::new() });
+            self.is_synced_next()
+        }
+
+        fn is_synced_next(&mut self) -> bool {
+            loop {
+                match self.port.inputs.blocking_recv().expect("the writer reports something") {
+                    WalInput::Synced(_) => return true,
+                    WalInput::DiskGone => return false,
+                    WalInput::DiskFull(_) | WalInput::SpaceExhausted(_) => {}
+                }
+            }
+        }
+
+        /// Checks that the threads run for as long as the event loop, and end without an error.
+        fn finish(mut self) {
+            assert!(matches!(self.threads.failures.try_recv(), Err(mpsc::error::TryRecvError::Empty)));
+            drop(self.port);
+            assert!(self.threads.failures.blocking_recv().is_none());
+            fs::remove_dir_all(self.dir.parent().unwrap()).unwrap();
+        }
+    }
+
+    fn segment(dir: &Path, number: u64) -> PathBuf {
+        dir.join(format!("{number:016x}.wal"))
+    }
+
+    #[test]
+    fn no_batch_is_reported_as_synced_after_a_needed_file_has_vanished() {
+        type Fault = fn(&Path) -> io::Result<()>;
+        let faults: [(&str, Fault); 7] = [
+            ("deleted", |dir| fs::remove_dir_all(dir)),
+            ("moved", |dir| fs::rename(dir, dir.with_file_name("moved"))),
+            ("identity", |dir| fs::remove_file(dir.join("identity"))),
+            ("oldest", |dir| fs::remove_file(segment(dir, 1))),
+            ("active", |dir| fs::remove_file(segment(dir, 3))),
+            ("truncated", |dir| fs::write(segment(dir, 3), [])),
+            ("replaced", |dir| {
+                fs::copy(segment(dir, 3), dir.join("copy"))?;
+                fs::rename(dir.join("copy"), segment(dir, 3))
+            }),
+        ];
+        for (name, fault) in faults {
+            let mut log = Log::new(name);
+            fault(&log.dir).unwrap();
+            assert!(!log.append(1), "{name}");
+            assert!(log.port.inputs.blocking_recv().is_none(), "{name}");
+            log.finish();
+        }
+    }
+
+    #[test]
+    fn an_idle_writer_notices_a_truncated_segment() {
+        let mut log = Log::new("idle");
+        fs::write(segment(&log.dir, 1), []).unwrap();
+        assert!(!log.is_synced_next());
+        log.finish();
+    }
+
+    #[test]
+    fn files_that_a_restart_does_not_need_may_vanish() {
+        let mut log = Log::new("obsolete");
+        fs::remove_file(log.dir.join("spare.tmp")).unwrap();
+        assert!((6..40).all(|batch| log.append(batch)));
+        while segment(&log.dir, 1).exists() {
+            sleep(Duration::from_millis(5));
+        }
+        assert!(log.append(40));
+        log.finish();
     }
 }

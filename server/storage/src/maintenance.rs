@@ -100,6 +100,12 @@ impl Maintenance {
         self.0.state.lock().sealed.push_back(segment);
     }
 
+    /// The numbers of the sealed segments that are not obsolete.
+    pub(crate) fn needed_segments(&self) -> Vec<u64> {
+        let state = self.0.state.lock();
+        state.sealed.iter().filter(|s| s.last_batch >= state.retain_from).map(|s| s.number).collect()
+    }
+
     pub(crate) fn has_spare(&self) -> bool {
         self.0.state.lock().has_spare
     }

@@ -11,12 +11,14 @@ use crate::error::Error;
 use crate::file::{OpenFile, SECTOR};
 use crate::frame::{self, BatchHeader};
 use crate::header::FileHeader;
-use crate::layout::{Folder, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
+use crate::layout::{Folder, IDENTITY, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
 use crate::maintenance::Maintenance;
 use crate::scan::{LogState, Segment};
 use crate::to_u64;
 use messages::storage::WriteBatch;
 use ring::NodeId;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The size of a segment outside tests.
@@ -136,6 +138,21 @@ impl Wal {
         self.maintenance.clone()
     }
 
+    /// The segment that is being written.
+    pub fn active_file(&self) -> &Path {
+        &self.file.path
+    }
+
+    /// The files without which the log cannot be replayed. Maintenance deletes none of them, and their sizes do not change.
+    pub fn needed_files(&self) -> Vec<PathBuf> {
+        let segments = self.maintenance.needed_segments().into_iter().chain([self.active.number]);
+        segments
+            .map(segment_name)
+            .chain([IDENTITY.to_owned()])
+            .map(|name| self.folder.path.join(name))
+            .collect()
+    }
+
     /// The size of the segments, including preallocated space.
     pub fn used_bytes(&self) -> u64 {
         self.active.bytes + self.maintenance.used_bytes()
@@ -180,14 +197,28 @@ impl Wal {
         Ok(())
     }
 
+    /// The preallocated segment, if there is one. It holds nothing, so a job that deletes temporary files does no harm.
+    fn open_spare(&self) -> Result<Option<OpenFile>, Error> {
+        if !self.maintenance.has_spare() {
+            return Ok(None);
+        }
+        match self.folder.open(SPARE_SEGMENT, Access::Write) {
+            Err(error) if error.io_kind() == Some(ErrorKind::NotFound) => {
+                self.maintenance.forget_spare();
+                Ok(None)
+            }
+            opened => opened.map(Some),
+        }
+    }
+
     /// Seals the active segment, and continues in a new one of at least `bytes_min`.
     fn start_segment(&mut self, bytes_min: u64) -> Result<(), Error> {
         let folder = &self.folder;
         let bytes = bytes_min.max(self.maintenance.segment_bytes());
         let number = self.active.number.saturating_add(1);
-        let has_spare = self.maintenance.has_spare();
-        let mut file = if has_spare {
-            let spare = folder.open(SPARE_SEGMENT, Access::Write)?;
+        let spare = self.open_spare()?;
+        let has_spare = spare.is_some();
+        let mut file = if let Some(spare) = spare {
             if let Err(error) = spare.allocate(bytes) {
                 // A failed allocation may have extended the file in part.
                 folder.remove(SPARE_SEGMENT)?;

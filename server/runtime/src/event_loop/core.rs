@@ -39,6 +39,9 @@ pub trait Core {
     /// Sets whether only the WAL's preallocated space is left.
     fn set_space_exhausted(&mut self, _is_exhausted: bool) {}
 
+    /// Files of the WAL have vanished, so no further batch becomes durable.
+    fn set_disk_gone(&mut self) {}
+
     /// How long the WAL can get with the current data.
     fn wal_peak_bytes(&self) -> u64 {
         0
@@ -115,6 +118,10 @@ impl Core for DhtNode {
 
     fn set_space_exhausted(&mut self, is_exhausted: bool) {
         DhtNode::set_space_exhausted(self, is_exhausted);
+    }
+
+    fn set_disk_gone(&mut self) {
+        DhtNode::set_disk_gone(self);
     }
 
     fn wal_peak_bytes(&self) -> u64 {
