@@ -116,9 +116,10 @@ impl KeyScanner {
         let mut given = BTreeMap::new();
         for endpoint in &self.given {
             if let Ok(client) = self.connect(endpoint).await
-                && let Ok(status) = client.status().await
+                && let Ok(members) = client.members().await
+                && let Some(node) = members.into_iter().find(|m| m.is_self).and_then(|m| m.node)
             {
-                given.insert(status.node.map(|n| n.id).unwrap_or_default(), client);
+                given.insert(node.id, client);
             }
         }
         let is_in_ring = |m: &&Member| matches!(m.state(), State::Alive | State::Leaving | State::Suspected);

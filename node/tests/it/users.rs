@@ -220,3 +220,39 @@ fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
     wait("anonymous clients may read", || ring.client("", &["get", "x"]).0 == Some(3));
     assert_eq!(ring.client("", &["put", "x", "v"]).0, Some(7));
 }
+
+#[test]
+fn statistics_name_only_the_keys_that_the_caller_may_read() {
+    let ring = NodeWithUsers::start(64);
+    let watcher = ring.user(&["add", "watcher", "--read", "public/", "--watch"]).1;
+    for keys in [["put public/1 v", "put public/2 v"], ["put public/1 v", "put hidden v"]] {
+        assert_eq!(ring.client(&ring.root, &[&["txn"], &keys[..]].concat()).0, Some(0));
+    }
+    wait("the user is known", || ring.client(&watcher, &["status"]).0 == Some(0));
+    for (token, sees_all) in [(&ring.root, true), (&watcher, false)] {
+        let shown = http1::block_on(async {
+            let (at, bearer) = ((ring.node.ip, 8000).into(), format!("Bearer {token}"));
+            let page =
+                http1::request(at, "GET", "/ui/api/transactions", &[("authorization", &bearer)], "").await;
+            let client = client::Client::builder([at.to_string()]).token(token).connect().await.unwrap();
+            [page.unwrap().body, format!("{:?}", client.history(0).await.unwrap())]
+        });
+        for text in shown {
+            assert!(text.contains("public/2") && text.contains("hidden") == sees_all, "{text}");
+        }
+    }
+}
+
+#[test]
+fn permission_to_read_all_keys_is_enough_for_an_export() {
+    let ring = NodeWithUsers::start(65);
+    let reader = ring.user(&["add", "reader", "--read", ""]).1;
+    assert_eq!(ring.client(&ring.root, &["put", "plain", "v"]).0, Some(0));
+    assert_eq!(ring.client(&ring.root, &["put", "job", "v", "--collection", "jobs"]).0, Some(0));
+    wait("the user is known", || ring.client(&reader, &["get", "plain"]).0 == Some(0));
+    let (code, printed) = ring.client(&reader, &["export"]);
+    assert!(code == Some(0) && printed.contains("exported 2: 1 plain, 1 in collections"), "{printed}");
+    for (token, command) in [(&reader, "status"), (&ring.shop, "members"), (&ring.shop, "ring")] {
+        assert_eq!(ring.client(token, &[command]).0, Some(7), "{command}");
+    }
+}

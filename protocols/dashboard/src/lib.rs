@@ -265,7 +265,8 @@ impl Dashboard {
                     return error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
-                (200, self.api.info().recent.json(&me))
+                let caller = self.api.handle().caller();
+                (200, self.api.info().recent.json(&me, &|key| caller.may_see_key(key)))
             }
             "log" => {
                 let after = query.and_then(|q| q.strip_prefix("after=")).and_then(|n| n.parse().ok());

@@ -5,6 +5,7 @@
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
 
 use super::users::User;
+use super::users_file::{NODES, UserEntry};
 use core::fmt;
 use errors::{Diagnostic, key_text};
 use messages::Request;
@@ -93,6 +94,13 @@ impl Caller {
         Ok(())
     }
 
+    /// Whether statistics may show the caller the name of this key. Nodes collect each other's statistics, and filter them when they
+    /// show them.
+    pub fn may_see_key(&self, key: &[u8]) -> bool {
+        let Principal::User { user, .. } = &self.0 else { return true };
+        user.entry().as_deref().is_some_and(|entry| user.name == NODES || may_read(entry, key))
+    }
+
     /// Checks that the caller may submit this request to the core.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
         if matches!(self.0, Principal::Node) {
@@ -165,6 +173,14 @@ impl Caller {
     }
 }
 
+fn has_prefix(prefixes: &[String], key: &[u8]) -> bool {
+    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+fn may_read(entry: &UserEntry, key: &[u8]) -> bool {
+    has_prefix(&entry.read, key) || has_prefix(&entry.write, key)
+}
+
 fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     let name = &user.name;
     let entry = user.entry();
@@ -177,10 +193,9 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
             "log in again",
         ));
     };
-    let has = |prefixes: &[String], key: &[u8]| prefixes.iter().any(|p| key.starts_with(p.as_bytes()));
     let (is_granted, flag) = match permission {
-        Permission::Read(key) => (has(&entry.read, key) || has(&entry.write, key), "--read PREFIX"),
-        Permission::Write(key) => (has(&entry.write, key), "--write PREFIX"),
+        Permission::Read(key) => (may_read(entry, key), "--read PREFIX"),
+        Permission::Write(key) => (has_prefix(&entry.write, key), "--write PREFIX"),
         Permission::Watch => (entry.watch || entry.administer, "--watch"),
         Permission::Administer(_) => (entry.administer, "--administer"),
     };
@@ -200,7 +215,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
 mod tests {
     use super::*;
     use crate::users::Users;
-    use crate::users_file::{UserEntry, UsersFile, hash_of};
+    use crate::users_file::{UsersFile, hash_of};
     use messages::api::TxRequest;
     use messages::tx::{Step, TxLog, TxLogEntry};
     use std::collections::BTreeMap;

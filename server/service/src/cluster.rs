@@ -3,9 +3,10 @@
 use super::Api;
 use super::error::{ApiError, closed, failure, phase_text, unexpected};
 use crate::convert::{kind, node, to_u32};
-use crate::durability;
 use crate::slot_ranges::{self, SlotRange};
 use crate::status::{contents, node_list};
+use crate::{availability, durability};
+use auth::{Caller, Permission};
 use errors::Diagnostic;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase, ZoneStatus};
 use messages::{Reply, Request};
@@ -267,10 +268,17 @@ impl Api {
         })
     }
 
+    /// The API with which to look up where keys are. Listing all keys needs that, so permission to read them all is enough.
+    fn for_placement(&self) -> Api {
+        let reads_all = self.handle.caller().authorize(Permission::Read(&[])).is_ok();
+        if reads_all { self.on_behalf_of(Caller::default()) } else { self.clone() }
+    }
+
     /// The members of the ring, by ID.
     pub async fn members(&self) -> Result<Vec<v1::Member>, ApiError> {
-        let me = self.node_status().await?.node;
-        let reply = self.call_core(Request::Members).await?;
+        let api = self.for_placement();
+        let me = api.node_status().await?.node;
+        let reply = api.call_core(Request::Members).await?;
         let Reply::Members(mut views) = reply else { return Err(unexpected(&reply)) };
         views.sort_by_key(|v| v.info.node.id);
         let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, me)).collect();
@@ -286,8 +294,9 @@ impl Api {
 
     /// The ranges of the ring and their owners.
     pub async fn ring(&self) -> Result<v1::RingResponse, ApiError> {
-        let replication_factor = u32::from(self.node_status().await?.replication_factor);
-        let reply = self.call_core(Request::Ring).await?;
+        let api = self.for_placement();
+        let replication_factor = u32::from(api.node_status().await?.replication_factor);
+        let reply = api.call_core(Request::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
         let pieces = slot_ranges::merge(&partitions).iter().map(piece).collect();
         Ok(v1::RingResponse { replication_factor, pieces })
@@ -312,7 +321,8 @@ impl Api {
         let me = node(self.node_status().await?.node);
         let samples = self.info.history.samples_after(&me.id, after_ms);
         let recent = &self.info.recent;
-        let (transactions, hot_keys) = (recent.after(after_ms), recent.hot_keys());
+        let may_see = |key: &[u8]| self.handle.caller().may_see_key(key);
+        let (transactions, hot_keys) = (recent.after(after_ms, &may_see), recent.hot_keys(&may_see));
         Ok(HistoryResponse { node: Some(me), samples, transactions, hot_keys })
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! 1. The numbers of retained local and remote transactions are bounded, whatever clients do.
+//! 2. A reader gets no key, and no transaction that names a key, for which its `may_see` is false.
 
 use super::hot_keys::HotKeys;
 use crate::moment::Moment;
@@ -27,6 +28,12 @@ const KEY_SHOWN_BYTES_MAX: usize = 96;
 const HOT_KEYS_TTL_MS: u64 = 60_000;
 /// The length of a sample interval, to convert counts to rates.
 const SAMPLE_INTERVAL_SECONDS: f64 = 5.0;
+
+/// What surrounds the key in the reason of a failed transaction. Other nodes report only the text.
+const FAILED_REASON: (&str, &str) = ("the operation on ", " failed");
+
+/// Whether a reader may learn the name of a key.
+pub type KeyFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
 
 /// The hot keys that another node reported.
 #[derive(Debug)]
@@ -78,7 +85,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
     match &r.end {
         TxEnd::Committed => (TransactionEnd::Committed, String::new()),
         TxEnd::Failed(key) => {
-            (TransactionEnd::Failed, format!("the operation on {} failed", display_key(key)))
+            (TransactionEnd::Failed, [FAILED_REASON.0, &display_key(key), FAILED_REASON.1].concat())
         }
         TxEnd::Conflict if r.conflict_keys.is_empty() => {
             (TransactionEnd::Conflict, "other nodes considered this node dead and aborted it".to_owned())
@@ -101,6 +108,12 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             }
         },
     }
+}
+
+fn is_visible(t: &RecentTransaction, may_see: KeyFilter<'_>) -> bool {
+    let failed = t.reason.strip_prefix(FAILED_REASON.0).and_then(|rest| rest.strip_suffix(FAILED_REASON.1));
+    let keys = t.keys.iter().map(|k| &k.key).chain(&t.conflict_keys).map(String::as_str);
+    keys.chain(failed).all(|key| may_see(key.as_bytes()))
 }
 
 fn from_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransaction {
@@ -141,23 +154,24 @@ impl RecentActivity {
     }
 
     /// This node's latest transactions after a timestamp of its clock, with their ages filled in.
-    pub fn after(&self, milliseconds: u64) -> Vec<RecentTransaction> {
+    pub fn after(&self, milliseconds: u64, may_see: KeyFilter<'_>) -> Vec<RecentTransaction> {
         let inner = self.inner.lock();
         let skipped = inner.own.len().saturating_sub(SHARED_TRANSACTIONS_MAX);
         let latest = inner.own.iter().skip(skipped).filter(|(_, t)| t.at_milliseconds > milliseconds);
         latest
+            .filter(|(_, t)| is_visible(t, may_see))
             .map(|(ended, t)| RecentTransaction { age_milliseconds: Some(ended.age()), ..t.clone() })
             .collect()
     }
 
     /// The hot keys of this node.
-    pub fn hot_keys(&self) -> Vec<HotKey> {
+    pub fn hot_keys(&self, may_see: KeyFilter<'_>) -> Vec<HotKey> {
         let to_proto = |h: super::hot_keys::KeyActivity| HotKey {
             key: display_key(&h.key),
             operations_per_second: h.operations / SAMPLE_INTERVAL_SECONDS,
             conflicts: h.conflicts,
         };
-        self.hot.top().into_iter().map(to_proto).collect()
+        self.hot.top().into_iter().filter(|h| may_see(h.key.as_bytes())).map(to_proto).collect()
     }
 
     /// Merges the transactions and hot keys that another node reported.
@@ -184,18 +198,19 @@ impl RecentActivity {
     }
 
     /// All transactions, newest first, and the hot keys. `me` is this node.
-    pub fn json(&self, me: &Node) -> Json {
-        let own_keys = self.hot_keys();
+    pub fn json(&self, me: &Node, may_see: KeyFilter<'_>) -> Json {
+        let own_keys = self.hot_keys(may_see);
         let inner = self.inner.lock();
         let own = inner.own.iter().map(|(ended, t)| (*ended, me.id.as_str(), me.overlay_address.as_str(), t));
         let others = inner.others.iter();
         let others = others.map(|((id, _), (ended, address, t))| (*ended, id.as_str(), address.as_str(), t));
-        let mut all: Vec<_> = own.chain(others).collect();
+        let mut all: Vec<_> = own.chain(others).filter(|(_, _, _, t)| is_visible(t, may_see)).collect();
         all.sort_by_key(|(ended, id, _, t)| (std::cmp::Reverse(*ended), *id, std::cmp::Reverse(t.number)));
         all.truncate(TRANSACTIONS_MAX);
         let transactions: Vec<Json> = all.into_iter().map(transaction).collect();
         let own = own_keys.iter().map(|k| (me.overlay_address.as_str(), k));
         let others = inner.hot.values().flat_map(|o| o.keys.iter().map(|k| (o.address.as_str(), k)));
+        let others = others.filter(|(_, k)| may_see(k.key.as_bytes()));
         json!({ "transactions": transactions, "hot_keys": hottest(own.chain(others)) })
     }
 }
@@ -259,9 +274,9 @@ mod tests {
         let other = RecentActivity::default();
         other.record(&report(TxEnd::Committed));
         for _ in 0..2 {
-            recent.add(&node("b"), other.after(0), other.hot_keys());
+            recent.add(&node("b"), other.after(0, &|_| true), other.hot_keys(&|_| true));
         }
-        let all = recent.json(&node("a"));
+        let all = recent.json(&node("a"), &|_| true);
         let transactions = all["transactions"].as_array().expect("a list");
         assert_eq!(transactions.len(), 2, "{all}");
         let own = transactions.iter().find(|t| t["node"] == "a").expect("the local transaction");
@@ -276,6 +291,31 @@ mod tests {
             (&hot["key"], &hot["conflicts"], &hot["nodes"]),
             (&json!("k"), &json!(2.0), &json!(["a:1", "b:1"]))
         );
+    }
+
+    #[test]
+    fn a_hidden_key_is_named_nowhere_at_this_node_or_another() {
+        let (shown, hidden) = (Key::new(b"shown"), Key::new(b"hidden"));
+        let visible = || TxReport {
+            conflict_keys: Vec::new(),
+            keys: vec![(shown.clone(), true)],
+            ..report(TxEnd::Committed)
+        };
+        let (recent, other) = (RecentActivity::default(), RecentActivity::default());
+        for at in [&recent, &other] {
+            at.record(&visible());
+            at.record(&TxReport { keys: vec![(shown.clone(), true), (hidden.clone(), false)], ..visible() });
+            at.record(&TxReport { conflict_keys: vec![hidden.clone()], ..visible() });
+            at.record(&TxReport { end: TxEnd::Failed(hidden.clone()), ..visible() });
+            at.hot.record_access(&shown);
+        }
+        recent.add(&node("b"), other.after(0, &|_| true), other.hot_keys(&|_| true));
+        let may_see = |key: &[u8]| key == b"shown";
+        let all = recent.json(&node("a"), &may_see);
+        assert!(!all.to_string().contains("hidden"), "{all}");
+        let count = |name: &str| all[name].as_array().map(Vec::len);
+        assert_eq!((count("transactions"), count("hot_keys")), (Some(2), Some(1)));
+        assert_eq!((recent.after(0, &may_see).len(), recent.hot_keys(&may_see).len()), (1, 1));
     }
 
     #[test]
