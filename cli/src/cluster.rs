@@ -41,7 +41,7 @@ pub(super) struct Leave {
     /// Wait this long first, so that load balancers can drain the node
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = config::duration)]
     after: Duration,
-    /// Let a durable node leave even if data would then be only in memory
+    /// Try even if data would then be only in memory, or seems not to fit
     #[arg(long)]
     force: bool,
 }
@@ -87,6 +87,19 @@ fn zone_text(zone: &str) -> String {
 fn zone_fields(z: &v1::Zones) -> [(&'static str, String); 3] {
     let tolerated = z.tolerated_failures.map_or_else(|| "-".to_owned(), |n| n.to_string());
     [("zone", zone_text(&z.zone)), ("zones", z.count.to_string()), ("tolerated_zone_failures", tolerated)]
+}
+
+fn availability_fields(a: &v1::Availability) -> [(&'static str, String); 8] {
+    [
+        ("partitions_under_replicated", a.partitions_under_replicated.to_string()),
+        ("partitions_without_quorum", a.partitions_without_quorum.to_string()),
+        ("partitions_unserved", a.partitions_unserved.to_string()),
+        ("partitions_stuck", a.stuck.len().to_string()),
+        ("members_impaired", a.impaired.len().to_string()),
+        ("links_relayed", a.relayed_links.len().to_string()),
+        ("replicas_refused", a.replicas_refused.iter().map(|r| u64::from(r.count)).sum::<u64>().to_string()),
+        ("replicas_stopped", a.stopped.len().to_string()),
+    ]
 }
 
 /// A member's release for a table: `old` if it predates the reporting of versions, `-` if it is not known.
@@ -152,6 +165,7 @@ impl Status {
         table.extend(status::durability_summary(&s).map(|summary| vec!["durability".to_owned(), summary]));
         table.extend(s.durability.iter().flat_map(durability_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.zones.iter().flat_map(zone_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        table.extend(s.availability.iter().flat_map(availability_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(notes.into_iter().map(|n| vec!["note".to_owned(), n]));
         let mut output = Output::new(plain, json, rows(&["WHAT", "VALUE"], table));
@@ -170,6 +184,7 @@ impl Members {
             let (id, overlay) = (id_of(m.node.as_ref()), address_of(m.node.as_ref()));
             let trip = m.round_trip_microseconds.map_or_else(|| "-".to_owned(), |us| format!("{us} us"));
             let client = if m.client_address.is_empty() { "-" } else { &m.client_address };
+            let problems = status::problems(m);
             table.push(vec![
                 if m.is_self { format!("{id} *") } else { id.clone() },
                 overlay.clone(),
@@ -184,6 +199,7 @@ impl Members {
                 version_text(m).to_owned(),
                 zone_text(&m.zone),
                 m.bytes_max.to_string(),
+                if problems.is_empty() { "-".to_owned() } else { problems.join(",") },
             ]);
         }
         let head = &[
@@ -200,6 +216,7 @@ impl Members {
             "VERSION",
             "ZONE",
             "BYTES_MAX",
+            "PROBLEMS",
         ];
         let table = rows(head, table);
         Ok(Output::new(columns(&table), status::members(&members), table))

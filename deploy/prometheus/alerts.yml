@@ -36,7 +36,42 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Some partitions remain under-replicated'
-          description: 'kvnode ring lists the ranges without an owner; kvnode members lists the nodes that do not respond.'
+          description: 'kvnode status gives the reason: members that do not respond, are impaired, or have no room.'
+      - alert: KvnodePartitionStuck
+        expr: 'max by (job) (kvnode_partitions_stuck) > 0'
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'A partition has pending entries and decides nothing'
+          description: 'kvnode status names it and its leader. Read the log of the leader, and restart it if this lasts.'
+      - alert: KvnodeReplicaStopped
+        expr: 'max by (job) (kvnode_replicas_failed) > 0'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A replica has stopped because an invariant was violated'
+          description: 'kvnode status names its node. Report this with the log of that node, and restart it.'
+      - alert: KvnodeMemberImpaired
+        expr: 'max by (job, reason) (kvnode_members_impaired{reason!="disk_full"}) > 0'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A member cannot store what it is sent: {{ $labels.reason }}'
+          description: 'kvnode status names it and says what to do. It does not count towards the failures that the ring tolerates.'
+      - alert: KvnodeLinkRelayed
+        expr: 'max by (job) (kvnode_links_relayed) > 0'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The link between two members is broken, and a third relays their messages'
+          description: 'kvnode status names both ends. Check the network and the firewalls between them.'
+      - alert: KvnodeReplicasDoNotFit
+        expr: 'max by (job) (kvnode_replicas_refused) > 0'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Members have no room for replicas that they should hold'
+          description: 'Add a node, raise --max-memory, free disk space or delete keys.'
       - alert: KvnodeReplacementStuck
         expr: 'max by (job) (kvnode_pieces{state="incomplete"}) > 0'
         for: 10m
@@ -70,7 +105,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Split brain: another ring with data responds at an address of this ring'
+          summary: 'Split brain: another ring responds at an address of this ring'
           description: 'Decide which ring to keep; see kvnode dissolve --help.'
       - alert: KvnodeViewsDisagree
         expr: 'max by (job) (kvnode_ring_view_disagreements) > 0'
@@ -98,8 +133,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} refuses writes because its disk is nearly full'
-          description: 'Free space on the volume of its data directory, or enlarge it.'
+          summary: '{{ $labels.instance }} has a nearly full disk'
+          description: 'Free space on the volume of its data directory, or enlarge it. Writes are refused unless the members with space are a quorum.'
       - alert: KvnodeDiskNearlyFull
         expr: 'kvnode_disk_free_bytes < kvnode_disk_used_bytes and kvnode_durable == 1'
         for: 5m

@@ -63,7 +63,32 @@ tests:
         values: '3x40'
       - series: 'kvnode_partitions_damaged{instance="a",job="kvnode"}'
         values: '0x40'
+      - series: 'kvnode_partitions_stuck{instance="a",job="kvnode"}'
+        values: '0x40'
+      - series: 'kvnode_replicas_failed{instance="a",job="kvnode"}'
+        values: '0x40'
+      - series: 'kvnode_members_impaired{instance="a",job="kvnode",reason="disk_gone"}'
+        values: '0x40'
+      - series: 'kvnode_links_relayed{instance="a",job="kvnode"}'
+        values: '0x40'
+      - series: 'kvnode_replicas_refused{instance="a",job="kvnode"}'
+        values: '0x40'
     alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodePartitionStuck
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeReplicaStopped
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeMemberImpaired
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeLinkRelayed
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeReplicasDoNotFit
+        exp_alerts: []
       - eval_time: 30m
         alertname: KvnodeReplicasDamaged
         exp_alerts: []
@@ -186,7 +211,7 @@ tests:
               severity: critical
             exp_annotations:
               summary: 'Some partitions remain under-replicated'
-              description: 'kvnode ring lists the ranges without an owner; kvnode members lists the nodes that do not respond.'
+              description: 'kvnode status gives the reason: members that do not respond, are impaired, or have no room.'
   - name: KvnodeReplacementStuck fires
     interval: 1m
     input_series:
@@ -269,7 +294,7 @@ tests:
               job: kvnode
               severity: critical
             exp_annotations:
-              summary: 'Split brain: another ring with data responds at an address of this ring'
+              summary: 'Split brain: another ring responds at an address of this ring'
               description: 'Decide which ring to keep; see kvnode dissolve --help.'
   - name: KvnodeViewsDisagree fires
     interval: 1m
@@ -345,8 +370,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kvnode, instance: a}
             exp_annotations:
-              summary: 'a refuses writes because its disk is nearly full'
-              description: 'Free space on the volume of its data directory, or enlarge it.'
+              summary: 'a has a nearly full disk'
+              description: 'Free space on the volume of its data directory, or enlarge it. Writes are refused unless the members with space are a quorum.'
   - name: KvnodeDiskNearlyFull fires
     interval: 1m
     input_series:
@@ -440,3 +465,80 @@ tests:
             exp_annotations:
               summary: 'The last successful backup is more than 26 hours old'
               description: 'Read the log of the backup job, or run kvnode backup to see why it fails.'
+  - name: KvnodePartitionStuck fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_partitions_stuck{instance="a",job="kvnode"}'
+        values: '1x15'
+      - series: 'kvnode_partitions_stuck{instance="b",job="kvnode"}'
+        values: '0x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodePartitionStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvnode}
+            exp_annotations:
+              summary: 'A partition has pending entries and decides nothing'
+              description: 'kvnode status names it and its leader. Read the log of the leader, and restart it if this lasts.'
+  - name: KvnodeReplicaStopped fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_replicas_failed{instance="a",job="kvnode"}'
+        values: '1x15'
+      - series: 'kvnode_replicas_failed{instance="b",job="kvnode"}'
+        values: '0x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodeReplicaStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvnode}
+            exp_annotations:
+              summary: 'A replica has stopped because an invariant was violated'
+              description: 'kvnode status names its node. Report this with the log of that node, and restart it.'
+  - name: KvnodeMemberImpaired fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_members_impaired{instance="a",job="kvnode",reason="disk_gone"}'
+        values: '1x15'
+      - series: 'kvnode_members_impaired{instance="b",job="kvnode",reason="disk_gone"}'
+        values: '0x15'
+      - series: 'kvnode_members_impaired{instance="a",job="kvnode",reason="disk_full"}'
+        values: '1x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodeMemberImpaired
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvnode, reason: disk_gone}
+            exp_annotations:
+              summary: 'A member cannot store what it is sent: disk_gone'
+              description: 'kvnode status names it and says what to do. It does not count towards the failures that the ring tolerates.'
+  - name: KvnodeLinkRelayed fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_links_relayed{instance="a",job="kvnode"}'
+        values: '1x15'
+      - series: 'kvnode_links_relayed{instance="b",job="kvnode"}'
+        values: '0x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodeLinkRelayed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'The link between two members is broken, and a third relays their messages'
+              description: 'kvnode status names both ends. Check the network and the firewalls between them.'
+  - name: KvnodeReplicasDoNotFit fires
+    interval: 1m
+    input_series:
+      - series: 'kvnode_replicas_refused{instance="a",job="kvnode"}'
+        values: '1x15'
+      - series: 'kvnode_replicas_refused{instance="b",job="kvnode"}'
+        values: '0x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodeReplicasDoNotFit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'Members have no room for replicas that they should hold'
+              description: 'Add a node, raise --max-memory, free disk space or delete keys.'

@@ -853,8 +853,8 @@ pub struct StatusResponse {
     /// Client operations in progress on this node.
     #[prost(uint32, tag = "13")]
     pub operations_open: u32,
-    /// The ID of another ring with data that responds at an address of this ring,
-    /// which indicates a split brain. Empty if there is none.
+    /// The ID of another ring that responds at an address of this ring, which
+    /// indicates a split brain. Empty if there is none.
     #[prost(string, tag = "14")]
     pub foreign_ring: ::prost::alloc::string::String,
     /// Program version.
@@ -881,6 +881,77 @@ pub struct StatusResponse {
     /// The ring's failure domains. Unset if the node is too old to say.
     #[prost(message, optional, tag = "22")]
     pub zones: ::core::option::Option<Zones>,
+    /// The ring's lasting faults. Unset if the node is too old to say.
+    #[prost(message, optional, tag = "23")]
+    pub availability: ::core::option::Option<Availability>,
+}
+/// The lasting faults of a ring, as one node sees them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Availability {
+    /// Running members that cannot store what they are sent. They do not count
+    /// towards `tolerated_failures`.
+    #[prost(message, repeated, tag = "1")]
+    pub impaired: ::prost::alloc::vec::Vec<ImpairedMember>,
+    /// Broken links whose messages travel through a third member.
+    #[prost(message, repeated, tag = "2")]
+    pub relayed_links: ::prost::alloc::vec::Vec<RelayedLink>,
+    /// Members that have no room for replicas that they should hold.
+    #[prost(message, repeated, tag = "3")]
+    pub replicas_refused: ::prost::alloc::vec::Vec<RefusedReplicas>,
+    /// Partitions that have pending entries and decide nothing, each with its
+    /// leader. Only the first few of each leader are listed.
+    #[prost(message, repeated, tag = "4")]
+    pub stuck: ::prost::alloc::vec::Vec<PartitionReplica>,
+    /// Replicas that have stopped because an invariant was violated. Only the first
+    /// few of each node are listed.
+    #[prost(message, repeated, tag = "5")]
+    pub stopped: ::prost::alloc::vec::Vec<PartitionReplica>,
+    /// Partitions with fewer live and unimpaired members than they should have.
+    #[prost(uint32, tag = "6")]
+    pub partitions_under_replicated: u32,
+    /// Partitions that can be neither read nor written, for lack of a quorum.
+    #[prost(uint32, tag = "7")]
+    pub partitions_without_quorum: u32,
+    /// Partitions that have a quorum, and that the responding node cannot serve.
+    #[prost(uint32, tag = "8")]
+    pub partitions_unserved: u32,
+}
+/// A running member that cannot store what it is sent.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImpairedMember {
+    /// The member.
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    /// The reason.
+    #[prost(enumeration = "Impairment", tag = "2")]
+    pub impairment: i32,
+}
+/// A broken link between two members.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RelayedLink {
+    /// The two members.
+    #[prost(message, repeated, tag = "1")]
+    pub ends: ::prost::alloc::vec::Vec<Node>,
+}
+/// The replicas that a member should hold and has no room for.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefusedReplicas {
+    /// The member.
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    /// Their number.
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+}
+/// One member's replica of a partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionReplica {
+    /// The partition's number, from 0.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The member.
+    #[prost(message, optional, tag = "2")]
+    pub node: ::core::option::Option<Node>,
 }
 /// The zones of a ring, as one node sees them. Only live nodes that hold
 /// replicas count.
@@ -920,6 +991,7 @@ pub struct Durability {
     #[prost(message, repeated, tag = "5")]
     pub absent: ::prost::alloc::vec::Vec<Node>,
     /// Whether every acknowledged write survives a restart of all nodes at once.
+    /// False while the data directory of a running member is gone.
     #[prost(bool, tag = "6")]
     pub survives_restart: bool,
     /// The number of partitions of the ring.
@@ -938,6 +1010,9 @@ pub struct Durability {
     /// This node's data directory; unset if it has none.
     #[prost(message, optional, tag = "11")]
     pub disk: ::core::option::Option<Disk>,
+    /// Members whose removal at this node is pending.
+    #[prost(message, repeated, tag = "12")]
+    pub pending_removals: ::prost::alloc::vec::Vec<Node>,
 }
 /// A node's data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -951,7 +1026,8 @@ pub struct Disk {
     /// The space left on its file system.
     #[prost(uint64, tag = "3")]
     pub free_bytes: u64,
-    /// Whether the disk is nearly full, so that writes that add data are refused.
+    /// Whether the disk is nearly full. Writes that add data are then refused,
+    /// unless the members with space are a quorum.
     #[prost(bool, tag = "4")]
     pub full: bool,
     /// Whether the disk has stalled recently, so that the node leads no partitions.
@@ -960,6 +1036,9 @@ pub struct Disk {
     /// How long the latest group commit took to write and sync.
     #[prost(uint64, tag = "6")]
     pub last_sync_microseconds: u64,
+    /// Whether its files were deleted or replaced, so that the node no longer votes.
+    #[prost(bool, tag = "7")]
+    pub gone: bool,
 }
 /// The request for Members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1020,6 +1099,21 @@ pub struct Member {
     /// if it is unknown.
     #[prost(uint64, tag = "15")]
     pub bytes_max: u64,
+    /// What is wrong with its disk.
+    #[prost(enumeration = "Impairment", tag = "16")]
+    pub impairment: i32,
+    /// The number of replicas that it should hold and has no room for.
+    #[prost(uint32, tag = "17")]
+    pub replicas_refused: u32,
+    /// The IDs of the first few members that it reaches only through another one.
+    #[prost(string, repeated, tag = "18")]
+    pub relayed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The first few partitions that it leads, and that decide nothing.
+    #[prost(uint32, repeated, tag = "19")]
+    pub stuck: ::prost::alloc::vec::Vec<u32>,
+    /// The first few of its replicas that have stopped.
+    #[prost(uint32, repeated, tag = "20")]
+    pub stopped: ::prost::alloc::vec::Vec<u32>,
 }
 /// Nested message and enum types in `Member`.
 pub mod member {
@@ -1222,6 +1316,11 @@ pub struct RemoveResponse {
     /// Whether it had left or been removed before.
     #[prost(bool, tag = "3")]
     pub already_gone: bool,
+    /// Whether the removal is only pending: the unreachable members are a quorum of
+    /// some partition. Contact with the member cancels it, and Salvage at the same
+    /// node makes it final.
+    #[prost(bool, tag = "4")]
+    pub pending: bool,
 }
 /// The request to finish an upgrade.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1571,6 +1670,43 @@ impl NodeKind {
         }
     }
 }
+/// Why a running member cannot store what it is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Impairment {
+    /// The member reports no impairment.
+    Unspecified = 0,
+    /// A sync is overdue, or recently was.
+    DiskStalled = 1,
+    /// Its disk is nearly full. It votes while its reserve lasts.
+    DiskFull = 2,
+    /// Its files were deleted or replaced. It does not vote again.
+    DiskGone = 3,
+}
+impl Impairment {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "IMPAIRMENT_UNSPECIFIED",
+            Self::DiskStalled => "IMPAIRMENT_DISK_STALLED",
+            Self::DiskFull => "IMPAIRMENT_DISK_FULL",
+            Self::DiskGone => "IMPAIRMENT_DISK_GONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMPAIRMENT_UNSPECIFIED" => Some(Self::Unspecified),
+            "IMPAIRMENT_DISK_STALLED" => Some(Self::DiskStalled),
+            "IMPAIRMENT_DISK_FULL" => Some(Self::DiskFull),
+            "IMPAIRMENT_DISK_GONE" => Some(Self::DiskGone),
+            _ => None,
+        }
+    }
+}
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1809,7 +1945,8 @@ pub mod cluster_client {
         }
         /// Moves this node's replicas to other nodes and leaves the ring. Returns once
         /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
-        /// is the last node, because its data would be lost, or if it needs `force`.
+        /// is the last node, because its data would be lost, if its replicas do not fit
+        /// on the other nodes, or if it needs `force`.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
@@ -1928,7 +2065,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "FinishUpgrade"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// The node's statistics for the last hour.
+        /// The node's statistics for the last hour. Keys that the caller may not read,
+        /// and transactions that name one, are left out.
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
@@ -2016,7 +2154,8 @@ pub mod cluster_server {
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status>;
         /// Moves this node's replicas to other nodes and leaves the ring. Returns once
         /// the node has left. UNAVAILABLE if it cannot leave; FAILED_PRECONDITION if it
-        /// is the last node, because its data would be lost, or if it needs `force`.
+        /// is the last node, because its data would be lost, if its replicas do not fit
+        /// on the other nodes, or if it needs `force`.
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
@@ -2054,7 +2193,8 @@ pub mod cluster_server {
             tonic::Response<super::FinishUpgradeResponse>,
             tonic::Status,
         >;
-        /// The node's statistics for the last hour.
+        /// The node's statistics for the last hour. Keys that the caller may not read,
+        /// and transactions that name one, are left out.
         async fn history(
             &self,
             request: tonic::Request<super::HistoryRequest>,

@@ -143,7 +143,14 @@ export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 /** Whether nobody is there any more. */
 export const isGone = (m) => m.state === "dead" || m.state === "left";
 
-export const TONES = { alive: "good", leaving: "note", left: "", suspected: "bad", dead: "bad" };
+const TONES = { alive: "good", leaving: "note", left: "", suspected: "bad", dead: "bad" };
+
+/** The table cell with a member's state, or with the first problem of a member that is alive. */
+export function stateCell(m) {
+  if (m.state !== "alive" || !m.problems.length) return { text: m.is_absent ? "absent" : m.state, badge: TONES[m.state] || "x" };
+  const words = m.problems.map((problem) => problem.replace("_", " "));
+  return { text: words[0], title: words.join(", "), badge: "bad" };
+}
 
 /** Does one thing of a form at a time, and says so where it takes long. */
 export async function during(form, out, words, work) {

@@ -1,6 +1,6 @@
 // Node: what this node holds and does, its peers, its settings, and the way out.
 
-import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, scroll, span, table, text, TONES } from "./dom.js";
+import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, scroll, span, stateCell, table, text } from "./dom.js";
 import { colour, live, watch } from "./live.js";
 import { log } from "./log.js";
 import { arcsOf } from "./picture.js";
@@ -97,7 +97,7 @@ export function node() {
       cells: [
         { text: m.overlay_address + (m.is_self ? " (this node)" : ""), dot: colour(m.node) },
         m.client_address ? { text: m.client_address, href: `http:${"//"}${m.client_address}/#node`, cls: "wide" } : "–",
-        { text: m.state, badge: TONES[m.state] || "x" },
+        stateCell(m),
         { text: m.is_self || isGone(m) ? "–" : micros(m.round_trip_microseconds), cls: "num" },
         { text: m.is_self ? "–" : `${(m.heard_ago_milliseconds / 1000).toFixed(1)} s ago`, cls: "num" },
         { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },

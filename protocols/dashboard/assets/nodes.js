@@ -1,6 +1,6 @@
 // The table of the ring's nodes: to be sorted, and gone through with the arrow keys.
 
-import { bytes, count, h, isGone, patchCell, patchedRows, scroll, table, TONES } from "./dom.js";
+import { bytes, count, h, isGone, patchCell, patchedRows, scroll, stateCell, table } from "./dom.js";
 import { colour } from "./live.js";
 import { COLOURED_MAX, percent } from "./picture.js";
 
@@ -9,7 +9,7 @@ const inOrder = (address) => address.replace(/\d+/g, (digits) => digits.padStart
 // The port that all have unless told otherwise says nothing.
 const brief = (address) => address.replace(/:14195$/, "");
 const COLUMNS = [
-  ["Node", (m) => inOrder(m.overlay_address), "", "minmax(0, 1fr)"], ["State", (m) => m.state, "", "6.3rem"],
+  ["Node", (m) => inOrder(m.overlay_address), "", "minmax(0, 1fr)"], ["State", (m) => m.state, "", "8rem"],
   ["Share", (m) => m.share, "num", "4.2rem"], ["Keys", (m) => m.keys, "num", "4.2rem"], ["Data", (m) => m.bytes, "num", "5.2rem"],
   ["Round trip", (m) => m.round_trip_microseconds ?? -1, "num", "5.6rem"],
 ];
@@ -40,7 +40,7 @@ export function nodeTable(look, choose) {
     made: (tr) => { tr.tabIndex = -1; },
     cells: [
       nameOf(m),
-      { text: m.is_absent ? "absent" : m.state, badge: TONES[m.state] || "x" }, { text: percent(m.share), cls: "num" },
+      stateCell(m), { text: percent(m.share), cls: "num" },
       { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
       { text: isGone(m) || m.is_self || m.round_trip_microseconds === null ? "–" : `${(m.round_trip_microseconds / 1000).toFixed(2)} ms`, cls: "num" },
     ],

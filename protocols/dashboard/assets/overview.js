@@ -22,7 +22,9 @@ const capitalized = (s) => s && `${s[0].toUpperCase()}${s.slice(1)}.`;
 function health(state) {
   const s = state.status;
   const isSilent = state.members.some((m) => m.state === "suspected");
-  if (s.phase !== "member" || !s.fully_replicated || isSilent) return ["bad", s.findings];
+  const a = s.availability;
+  const isFailing = a.partitions_unserved + a.stuck.length + a.stopped.length + a.impaired.length > 0;
+  if (s.phase !== "member" || !s.fully_replicated || isSilent || isFailing) return ["bad", s.findings];
   if (s.findings.length) return ["note", s.findings];
   if (s.tolerated_failures > 0) return ["good", ["Every key is fully replicated on live nodes.", ...s.notes]];
   const missing = s.replication_factor === 1 ? "keys have only one replica" : "the ring needs a third node to survive one";

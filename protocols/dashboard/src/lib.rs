@@ -220,6 +220,7 @@ impl Dashboard {
         let status = self.api.status().await.ok()?;
         let members = self.api.members().await.ok()?;
         let stats = self.stats().await?;
+        let under_replicated = status.availability.as_ref().map_or(0, |a| a.partitions_under_replicated);
         let checks = self.readiness.checks().await;
         let checks: Vec<Json> =
             checks.iter().map(|c| json!({ "name": c.name, "ok": c.is_ok, "reason": c.reason })).collect();
@@ -227,7 +228,7 @@ impl Dashboard {
         Some(json!({
             "status": status::status(&status),
             "members": status::members(&members)["members"],
-            "inside": internals_json(&stats, info.queued_messages()),
+            "inside": internals_json(&stats, under_replicated, info.queued_messages()),
             "ready": checks,
             "rates": info.history.rates().json(),
         }))
@@ -410,13 +411,13 @@ fn wrong_method(method: &Method, path: &str) -> Diagnostic {
     )
 }
 
-fn internals_json(i: &NodeStats, messages_waiting: usize) -> Json {
+fn internals_json(i: &NodeStats, under_replicated: u32, messages_waiting: usize) -> Json {
     let ReplicaCounts { members, receiving_snapshot: receiving, former } = i.replicas;
     let rounds: serde_json::Map<String, Json> =
         i.rounds.iter().map(|(kind, n)| (kind.name().to_owned(), json!(n))).collect();
     json!({
         "pieces": { "active": members, "incomplete": receiving, "frozen": 0, "stopped": former },
-        "intervals": i.partitions, "intervals_under_replicated": i.partitions_under_replicated,
+        "intervals": i.partitions, "intervals_under_replicated": under_replicated,
         "reigns": i.partitions_led, "rounds": rounds, "operations_open": i.operations_open,
         "operations_waiting": i.operations_waiting, "records_in_flight": i.log_entries,
         "messages_waiting": messages_waiting, "handovers_running": i.snapshots_outgoing,

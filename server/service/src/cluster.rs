@@ -70,7 +70,7 @@ fn salvage_blocked(absent: &[NodeRef]) -> Diagnostic {
             "these durable members could return with their data and form a quorum: {}",
             node_list(&absent)
         ),
-        "start them; if their disks are lost for good, run 'kvnode remove ID' for each, then salvage again",
+        "start them; if their disks are lost for good, run 'kvnode remove ID' for each, then salvage again, all at this node",
     )
 }
 
@@ -85,17 +85,22 @@ fn findings(s: &NodeStatus) -> Vec<String> {
         let verb = if s.members_lost == 1 { "does" } else { "do" };
         // Suspected members are counted both as alive and as lost.
         let all = s.members_lost + s.members_alive - s.members_suspected;
-        out.push(format!("{} of {all} members {verb} not respond", s.members_lost));
+        out.push(format!("{} of {all} members {verb} not respond: 'kvnode members' shows which; check their processes and the network", s.members_lost));
     }
     if s.phase == Phase::Member && !s.is_fully_replicated {
-        out.push(format!("some keys have fewer than {} replicas", s.replication_factor));
+        out.push(format!(
+            "some keys have fewer than {} replicas, in {} of {} partitions: bring the missing members back, or add nodes to replace them",
+            s.replication_factor, s.availability.partitions_under_replicated, s.partitions
+        ));
     }
     if s.phase == Phase::Member && s.partitions_without_quorum > 0 {
         out.push(format!(
-            "{} of {} partitions have no quorum: their keys cannot be read or written",
+            "{} of {} partitions have no quorum: their keys cannot be read or written; bring their members back, or see \
+             'kvnode salvage --help'",
             s.partitions_without_quorum, s.partitions
         ));
     }
+    out.extend(availability::findings(s));
     for (n, why) in &s.degraded {
         out.push(match why {
             Degradation::Slow => format!(
@@ -109,10 +114,13 @@ fn findings(s: &NodeStatus) -> Vec<String> {
         });
     }
     if let Some(ring) = s.foreign_ring {
-        out.push(format!("split brain: another ring with data, {ring}, answers at an address of this ring"));
+        out.push(format!("split brain: another ring, {ring}, answers at an address of this ring: the log names it; see 'kvnode dissolve --help'"));
     }
     if s.bytes > s.bytes_max {
-        out.push(format!("memory is full: {} of {} bytes; writes are refused", s.bytes, s.bytes_max));
+        out.push(format!(
+            "memory is full: {} of {} bytes; writes are refused: {MEMORY_FIX}",
+            s.bytes, s.bytes_max
+        ));
     } else if s.writes_refused > 0 {
         let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
         let (lack, fix) = match s.durability.members_durable {
@@ -131,7 +139,8 @@ fn findings(s: &NodeStatus) -> Vec<String> {
 /// Names the other members that are out of memory or disk space: writes to their partitions are refused at every node.
 fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
     let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && can_take_data(m));
-    // Gossip does not say which of the two a durable member lacks.
+    // An impaired member has a finding of its own. Older releases do not say which of the two a durable member lacks.
+    let full = full.filter(|m| m.info.impairment().is_none());
     let (what, fix) = match full.clone().any(|m| m.info.node.id.is_durable()) {
         true => ("memory or disk", MEMORY_OR_DISK_FIX),
         false => ("memory", MEMORY_FIX),
@@ -153,6 +162,7 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         (MemberState::Left, _) => State::Left,
         (MemberState::Dead, _) => State::Dead,
     };
+    let health = m.info.health.as_deref().cloned().unwrap_or_default();
     v1::Member {
         node: Some(node(m.info.node)),
         client_address: m.info.client_addr.map(|a| a.to_string()).unwrap_or_default(),
@@ -169,6 +179,11 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         is_absent: m.info.state == MemberState::Dead && m.info.node.id.is_durable(),
         zone: m.info.profile.as_ref().and_then(|p| p.zone.as_ref()).map(Zone::to_string).unwrap_or_default(),
         bytes_max: m.info.profile.as_ref().map_or(0, |p| p.memory_bytes_max),
+        impairment: i32::from(availability::impairment(health.impairment)),
+        replicas_refused: health.replicas_refused,
+        relayed: health.relayed.iter().map(ToString::to_string).collect(),
+        stuck: health.stuck.iter().map(|partition| partition.0).collect(),
+        stopped: health.stopped.iter().map(|partition| partition.0).collect(),
     }
 }
 
@@ -207,16 +222,21 @@ impl Api {
 
     /// Hands over all data and leaves the ring. Returns whether the handover was complete. The last node of a
     /// ring refuses, since its process would keep running without the data. A signal ends the process, and is
-    /// not refused. Unless `is_forced`, a durable node also refuses to leave its data to memory-only nodes.
+    /// not refused. Unless `is_forced`, a durable node also refuses to leave its data to memory-only nodes, and
+    /// no node starts a handover for which the others lack the memory. One that they refuse fails.
     pub async fn leave_ring(&self, is_forced: bool) -> Result<bool, ApiError> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
             let reply = self.call_core(Request::Members).await?;
             let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
-            if !members.iter().any(|m| m.info.node != own.node && can_take_data(m)) {
+            let others: Vec<_> =
+                members.iter().filter(|m| m.info.node != own.node && can_take_data(m)).collect();
+            if others.is_empty() {
                 return Err(last_member_error(&own).into());
             }
-            if let Some(refusal) = durability::leave_refusal(&own, &members).filter(|_| !is_forced) {
+            let refusal = durability::leave_refusal(&own, &members)
+                .or_else(|| availability::hopeless_handover(&own, &others));
+            if let Some(refusal) = refusal.filter(|_| !is_forced) {
                 return Err(refusal.into());
             }
         }
@@ -224,6 +244,9 @@ impl Api {
         let Reply::Left { is_clean } = reply else {
             return Err(internal_error("the node did not leave", &reply).into());
         };
+        if !is_clean && let Some(refusal) = availability::refused_handover(&self.node_status().await?) {
+            return Err(refusal.into());
+        }
         Ok(is_clean)
     }
 
@@ -265,6 +288,7 @@ impl Api {
             access: self.info.access.exposure(self.info.client_bound).sentence,
             durability: Some(durability::to_proto(&s, self.info.disk.as_deref())),
             zones: Some(zones(&s.zones)),
+            availability: Some(availability::to_proto(&s)),
         })
     }
 
@@ -464,6 +488,15 @@ mod tests {
     }
 
     #[test]
+    fn a_node_without_a_quorum_is_not_told_to_remove_the_others() {
+        let mut s = status(1, 0, true);
+        s.durability.absent.push(s.node);
+        s.partitions_without_quorum = 1;
+        let findings = findings(&s).join("\n");
+        assert!(findings.contains("cut off") && !findings.contains("kvnode remove"), "{findings}");
+    }
+
+    #[test]
     fn volatile_partitions_are_a_finding_only_in_a_ring_with_durable_members() {
         let mut s = status(0, 0, true);
         (s.ring, s.durability.partitions_volatile) = (Some(RingId(1)), 1);
@@ -474,9 +507,15 @@ mod tests {
 
     #[test]
     fn a_lost_member_is_a_finding_until_its_replicas_are_replaced() {
-        assert_eq!(findings(&status(1, 1, true)), ["1 of 4 members does not respond"]);
-        let of_loss = ["1 of 5 members does not respond", "some keys have fewer than 3 replicas"];
-        assert_eq!(findings(&status(1, 0, false)), of_loss);
+        let problems = |s| {
+            findings(&s).iter().filter_map(|f| Some(f.split_once(": ")?.0.to_owned())).collect::<Vec<_>>()
+        };
+        assert_eq!(problems(status(1, 1, true)), ["1 of 4 members does not respond"]);
+        let mut lost = status(1, 0, false);
+        lost.availability.partitions_under_replicated = 1;
+        let of_loss =
+            ["1 of 5 members does not respond", "some keys have fewer than 3 replicas, in 1 of 1 partitions"];
+        assert_eq!(problems(lost), of_loss);
         assert!(findings(&status(1, 0, true)).is_empty());
     }
 }

@@ -6,13 +6,15 @@
 //! Invariants:
 //! 1. The listener stays open until the process exits, for probes, `kvnode status` and clients that have no other endpoint.
 //! 2. A node that has started draining also starts leaving, even if the client that asked for it disconnects.
+//! 3. Draining ends only if the core has given up leaving, and the process is not about to exit.
 
 use auth::Caller;
 use core::time::Duration;
+use messages::api::Phase;
 use messages::{Reply, Request};
 use runtime::handle::{HandleError, NodeHandle};
-use std::sync::{Arc, OnceLock};
-use tokio::sync::watch;
+use std::sync::Arc;
+use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -28,8 +30,9 @@ pub struct Drain(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    started_at: OnceLock<Instant>,
-    started: CancellationToken,
+    started_at: watch::Sender<Option<Instant>>,
+    /// Read-locked by each request to leave. Before the core gets one, it is still a member.
+    requests: RwLock<()>,
     exiting: CancellationToken,
     /// Has one receiver per [`DrainGuard`].
     connections: watch::Sender<()>,
@@ -49,6 +52,7 @@ impl Drain {
             .map_err(|report| HandleError::Refused(Box::new(report)))?;
         let (drain, node) = (self.clone(), node.on_behalf_of(Caller::default()));
         let leaving = tokio::spawn(async move {
+            let _request = drain.0.requests.read().await;
             drain.run().await;
             node.request(Request::Leave).await
         });
@@ -63,19 +67,28 @@ impl Drain {
     }
 
     async fn run(&self) {
-        let started_at = *self.0.started_at.get_or_init(Instant::now);
-        self.0.started.cancel();
+        let mut started_at = Instant::now();
+        self.0.started_at.send_modify(|at| started_at = *at.get_or_insert(started_at));
         // A connection that outlasts the grace period has had its GOAWAY.
         let _ = timeout_at(started_at + GRACE, self.0.connections.closed()).await;
     }
 
+    /// Keeps clients again if the core has given up leaving.
+    pub(crate) async fn end_if_staying(&self, node: &NodeHandle) {
+        let Ok(_no_request) = self.0.requests.try_write() else { return };
+        if matches!(node.request(Request::Status).await, Ok(Reply::Status(s)) if s.phase == Phase::Member) {
+            self.0.started_at.send_if_modified(|at| at.take_if(|_| !self.is_exiting()).is_some());
+        }
+    }
+
     pub(crate) fn has_started(&self) -> bool {
-        self.0.started_at.get().is_some()
+        self.0.started_at.borrow().is_some()
     }
 
     /// Completes when draining has started.
     pub async fn started(&self) {
-        self.0.started.cancelled().await;
+        // It cannot fail: `self` holds the sender.
+        let _ = self.0.started_at.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Whether the process is about to exit.
@@ -95,7 +108,7 @@ impl Drain {
 
     /// When the client of a connection is told to reconnect; none before draining has started.
     fn expiry(&self, opened_at: Instant) -> Option<Instant> {
-        let started_at = *self.0.started_at.get()?;
+        let started_at = (*self.0.started_at.borrow())?;
         Some(if opened_at <= started_at { started_at } else { opened_at + CONNECTION_AGE_MAX })
     }
 

@@ -1,8 +1,9 @@
 //! What `status` reports about disks, and about what the ring survives.
 
+use crate::availability::own_impairment;
 use crate::convert::{kind, node, to_u32};
 use errors::Diagnostic;
-use messages::api::{MemberView, NodeStatus};
+use messages::api::{Impairment, MemberView, NodeStatus};
 use messages::storage::FEATURE_LEVEL_MAX;
 use proto::v1;
 use ring::NodeKind;
@@ -15,13 +16,18 @@ fn has_durable_members(s: &NodeStatus) -> bool {
 
 pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durability {
     let d = &s.durability;
+    let is_any_gone = s.availability.impaired.iter().any(|(_, why)| *why == Impairment::DiskGone);
     v1::Durability {
+        pending_removals: Vec::new(),
         kind: i32::from(kind(s.node.id)),
         feature_level: d.feature_level,
         feature_level_max: FEATURE_LEVEL_MAX,
         members_durable: to_u32(d.members_durable),
         absent: d.absent.iter().copied().map(node).collect(),
-        survives_restart: s.ring.is_some() && has_durable_members(s) && d.partitions_volatile == 0,
+        survives_restart: s.ring.is_some()
+            && has_durable_members(s)
+            && d.partitions_volatile == 0
+            && !is_any_gone,
         partitions: to_u32(s.partitions),
         partitions_volatile: to_u32(d.partitions_volatile),
         partitions_recovering: to_u32(d.partitions_recovering),
@@ -32,6 +38,7 @@ pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durabili
             free_bytes: disk.free_bytes(),
             full: d.is_disk_full,
             stalled: d.is_disk_stalled,
+            gone: own_impairment(s) == Some(Impairment::DiskGone),
             last_sync_microseconds: u64::try_from(disk.last_sync().as_micros()).unwrap_or(u64::MAX),
         }),
     }
@@ -63,11 +70,15 @@ pub(crate) fn leave_refusal(own: &NodeStatus, members: &[MemberView]) -> Option<
     ))
 }
 
-/// Problems with durable members and this node's disk, one sentence each.
+/// Problems with durable members and this node's replicas, one sentence each.
 pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
     let d = &s.durability;
     let absent = d.absent.iter().map(|n| {
-        format!("durable member {0} at {1} is absent: start it, or run 'kvnode remove {0}' if it is gone for good", n.id, n.addr)
+        let fix = match s.partitions_without_quorum {
+            0 => format!("start it, or run 'kvnode remove {}' if it is gone for good", n.id),
+            _ => "this node may be the one that is cut off, so check 'kvnode status' at that member; start it if it is down".to_owned(),
+        };
+        format!("durable member {} at {} is absent: {fix}", n.id, n.addr)
     });
     let mut out: Vec<String> = absent.collect();
     if s.ring.is_some() && has_durable_members(s) && d.partitions_volatile > 0 {
@@ -85,16 +96,6 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
     if d.partitions_recovering > d.partitions_damaged {
         let behind = d.partitions_recovering - d.partitions_damaged;
         out.push(format!("replicas on this node that have not caught up since its restart: {behind}"));
-    }
-    if d.is_disk_full {
-        out.push(
-            "the disk is nearly full, so writes are refused: free space or enlarge the volume".to_owned(),
-        );
-    }
-    if d.is_disk_stalled {
-        out.push(
-            "the disk has stalled, so this node leads no partitions: check the disk and its load".to_owned(),
-        );
     }
     out
 }

@@ -5,6 +5,7 @@
 //!
 //! [`json`], [`load`], [`status`] and the data model in [`discovery`] need no running node. The command line uses them too.
 
+mod availability;
 pub mod backup;
 pub mod cluster;
 pub mod collections;
@@ -19,6 +20,7 @@ mod leaders;
 pub mod limits;
 pub mod load;
 mod local_keys;
+mod probe_key;
 pub mod readiness;
 mod removal;
 pub mod sampler;

@@ -2,14 +2,18 @@
 //!
 //! Invariants:
 //! 1. Ready implies that the last self-probe succeeded and is at most a few probe intervals old.
-//! 2. A node is not ready until it has received its replicas, so a rolling replacement can wait on readiness.
-//!    After that, it stays ready while it receives more. A restarted durable node must have caught up in all of them.
-//! 3. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
+//! 2. A member is ready exactly if it serves every partition that has a quorum, and there is one. Its own disk and memory do not
+//!    matter, because it can serve through other members.
+//! 3. The exception is a node that has just started, so that a rolling restart can wait on readiness: it must first have received
+//!    its replicas, or caught up in them. It does not wait for those that a lasting fault keeps from it.
+//! 4. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 
+use crate::availability::own_impairment;
 use crate::error::phase_text;
 use crate::info::ServerInfo;
-use messages::api::{NodeStatus, Phase};
+use crate::probe_key;
+use messages::api::{AvailabilityStatus, NodeStatus, Phase};
 use messages::{Reply, Request};
 use runtime::event_loop::PROBE_KEY;
 use runtime::handle::NodeHandle;
@@ -23,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The time between probes of a node that is not ready.
 const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
-/// Probe intervals between two probes while no member is suspected and every partition has a quorum.
+/// Probe intervals between two probes while no member is suspected and the ring has no lasting fault.
 const HEALTHY_INTERVALS: u32 = 5;
 /// How long the event loop may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,6 +41,32 @@ pub struct Check {
     pub is_ok: bool,
     /// Why, or why not.
     pub reason: String,
+}
+
+/// Whether lasting faults can explain why the node still lacks this many replicas.
+fn cannot_get(status: &NodeStatus, replicas: usize) -> bool {
+    let refused =
+        status.availability.replicas_refused.iter().filter(|(member, _)| member.id == status.node.id);
+    own_impairment(status).is_some()
+        || replicas <= status.partitions_without_quorum + refused.map(|(_, count)| count).sum::<usize>()
+}
+
+fn serving_check(status: &NodeStatus) -> Check {
+    let with_quorum = status.partitions.saturating_sub(status.partitions_without_quorum);
+    let (is_ok, reason) = match status.availability.partitions_unserved {
+        _ if with_quorum == 0 => (false, "no partition has a quorum".to_owned()),
+        0 => (
+            true,
+            format!(
+                "{with_quorum} of {} partitions have a quorum, and the node serves them",
+                status.partitions
+            ),
+        ),
+        unserved => {
+            (false, format!("{unserved} partitions have a quorum, but are stuck or have no leader here"))
+        }
+    };
+    Check { name: "serving", is_ok, reason }
 }
 
 /// The result of the last self-probe.
@@ -132,8 +162,13 @@ impl Readiness {
         let mut checks = vec![
             Check { name: "joined", is_ok: phase == Phase::Member, reason: joined },
             Check { name: "members", is_ok: s.members_alive > 0, reason: members },
-            Check { name: "filled", is_ok: has_replicas, reason: filled },
+            Check {
+                name: "filled",
+                is_ok: has_replicas || cannot_get(s, s.partitions_awaited),
+                reason: filled,
+            },
             Check { name: "quorum", is_ok: probe_ok, reason: probe },
+            serving_check(s),
         ];
         checks.extend(self.storage_check(s));
         checks
@@ -150,7 +185,7 @@ impl Readiness {
             0 => "every replica has caught up since the start".to_owned(),
             _ => format!("{behind} of {} replicas have not caught up since the start", replicas.max(behind)),
         };
-        Some(Check { name: "recovered", is_ok: behind == 0, reason })
+        Some(Check { name: "recovered", is_ok: behind == 0 || cannot_get(status, behind), reason })
     }
 
     /// Waits until a probe has succeeded.
@@ -160,8 +195,18 @@ impl Readiness {
         let _ = last.wait_for(|probe| probe.as_ref().is_some_and(|p| p.is_ok)).await;
     }
 
-    async fn probe(&self) -> bool {
-        let key = Key::new(PROBE_KEY);
+    async fn probe_key(&self, status: &NodeStatus) -> Key {
+        if status.partitions_without_quorum > 0
+            && let Ok(Ok(Reply::Ring(views))) =
+                tokio::time::timeout(STATUS_TIMEOUT, self.handle.request(Request::Ring)).await
+            && let Some(key) = probe_key::with_quorum(status, &views)
+        {
+            return key;
+        }
+        Key::new(PROBE_KEY)
+    }
+
+    async fn probe(&self, key: Key) -> bool {
         let reply =
             tokio::time::timeout(3 * self.info.probe_interval, self.handle.request(Request::Get { key }));
         let (is_ok, reason) = match reply.await {
@@ -183,10 +228,13 @@ impl Readiness {
         let mut events = self.info.journal.watch();
         loop {
             let status = self.status().await;
-            if status.as_ref().is_some_and(|s| s.phase == Phase::Member) {
-                self.probe().await;
+            if let Some(status) = status.as_ref().filter(|s| s.phase == Phase::Member) {
+                self.probe(self.probe_key(status).await).await;
             }
             let drain = &self.info.drain;
+            if drain.has_started() && status.as_ref().is_some_and(|s| s.phase == Phase::Member) {
+                drain.end_if_staying(&self.handle).await;
+            }
             let is_draining = drain.has_started();
             if is_draining && status.as_ref().is_some_and(|s| s.phase == Phase::Left) {
                 // Streams would get no more events here, so their clients must resume elsewhere.
@@ -195,7 +243,11 @@ impl Readiness {
             let is_ready = self.checks_of(status.as_ref()).iter().all(|c| c.is_ok);
             let now = Health { is_ready, is_live: status.is_some() };
             self.health.send_if_modified(|health| core::mem::replace(health, now) != now);
-            let is_healthy = |s: &NodeStatus| s.members_suspected == 0 && s.partitions_without_quorum == 0;
+            let is_healthy = |s: &NodeStatus| {
+                s.members_suspected == 0
+                    && s.partitions_without_quorum == 0
+                    && s.availability == AvailabilityStatus::default()
+            };
             let pause = match is_ready {
                 false => NOT_READY_INTERVAL,
                 true if status.as_ref().is_some_and(is_healthy) => {

@@ -75,6 +75,7 @@ impl Api {
                     .map_or_else(|| v1::Node { id: id.to_string(), ..v1::Node::default() }, |m| node(m.node)),
             ),
             already_gone,
+            pending: false,
         };
         if is_dry_run {
             let member = known.ok_or_else(|| unknown(name))?;

@@ -34,6 +34,28 @@ pub fn kind_name(kind: v1::NodeKind) -> &'static str {
     }
 }
 
+/// The lowercase name of an impairment; `None` if there is none.
+pub fn impairment_name(impairment: v1::Impairment) -> Option<&'static str> {
+    match impairment {
+        v1::Impairment::Unspecified => None,
+        v1::Impairment::DiskStalled => Some("disk_stalled"),
+        v1::Impairment::DiskFull => Some("disk_full"),
+        v1::Impairment::DiskGone => Some("disk_gone"),
+    }
+}
+
+/// One word for each kind of problem that a member reports.
+pub fn problems(m: &v1::Member) -> Vec<&'static str> {
+    let others = [
+        (m.replicas_refused > 0, "no_room"),
+        (!m.relayed.is_empty(), "relayed_link"),
+        (!m.stuck.is_empty(), "stuck_partition"),
+        (!m.stopped.is_empty(), "stopped_replica"),
+    ];
+    let others = others.into_iter().filter_map(|(applies, word)| applies.then_some(word));
+    impairment_name(m.impairment()).into_iter().chain(others).collect()
+}
+
 /// Nodes for a sentence: "n-… at 10.2.1.3:14195, n-… at …".
 pub fn node_list(nodes: &[v1::Node]) -> String {
     nodes.iter().map(|n| format!("{} at {}", n.id, n.overlay_address)).collect::<Vec<_>>().join(", ")
@@ -48,8 +70,12 @@ pub fn nodes(nodes: &[v1::Node]) -> Json {
 pub fn durability_summary(s: &v1::StatusResponse) -> Option<String> {
     let d = s.durability.as_ref().filter(|_| !s.ring.is_empty())?;
     let durable = plural(d.members_durable, "durable node");
+    let impaired = s.availability.iter().flat_map(|a| &a.impaired);
+    let gone = impaired.filter(|m| m.impairment() == v1::Impairment::DiskGone).count();
     Some(if d.survives_restart {
         format!("{durable}: the data survives a restart of all nodes")
+    } else if gone > 0 {
+        format!("{durable}, {gone} of them without its files: a restart of all nodes can lose data")
     } else if d.members_durable == 0 && d.absent.is_empty() {
         "memory only: the data does not survive a restart of all nodes".to_owned()
     } else {
@@ -114,7 +140,7 @@ fn durability(s: &v1::StatusResponse) -> Option<Json> {
     let disk = d.disk.as_ref().map(|disk| {
         json!({
             "path": disk.path, "used_bytes": disk.used_bytes, "free_bytes": disk.free_bytes, "full": disk.full,
-            "stalled": disk.stalled, "last_sync_microseconds": disk.last_sync_microseconds,
+            "stalled": disk.stalled, "gone": disk.gone, "last_sync_microseconds": disk.last_sync_microseconds,
         })
     });
     Some(json!({
@@ -123,8 +149,25 @@ fn durability(s: &v1::StatusResponse) -> Option<Json> {
         "members_durable": d.members_durable, "absent": nodes(&d.absent),
         "partitions": d.partitions, "partitions_volatile": d.partitions_volatile,
         "partitions_recovering": d.partitions_recovering, "partitions_damaged": d.partitions_damaged,
-        "disk": disk,
+        "pending_removals": nodes(&d.pending_removals), "disk": disk,
     }))
+}
+
+fn availability(a: &v1::Availability) -> Json {
+    let about = |node: &Option<v1::Node>, name: &str, value: Json| json!({ "node": id_of(node.as_ref()), "overlay_address": address_of(node.as_ref()), name: value });
+    let impaired =
+        a.impaired.iter().map(|m| about(&m.node, "impairment", json!(impairment_name(m.impairment()))));
+    let refused = a.replicas_refused.iter().map(|r| about(&r.node, "count", json!(r.count)));
+    let replicas = |all: &[v1::PartitionReplica]| {
+        all.iter().map(|r| about(&r.node, "partition", json!(r.partition))).collect::<Json>()
+    };
+    json!({
+        "impaired": impaired.collect::<Json>(), "replicas_refused": refused.collect::<Json>(),
+        "relayed_links": a.relayed_links.iter().map(|link| nodes(&link.ends)).collect::<Json>(),
+        "stuck": replicas(&a.stuck), "stopped": replicas(&a.stopped),
+        "partitions_under_replicated": a.partitions_under_replicated,
+        "partitions_without_quorum": a.partitions_without_quorum, "partitions_unserved": a.partitions_unserved,
+    })
 }
 
 fn zones(z: &v1::Zones) -> Json {
@@ -146,7 +189,7 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "pieces": s.pieces, "operations_open": s.operations_open, "foreign_ring": s.foreign_ring,
         "leases": s.leases, "lineage": s.lineage, "access": s.access,
         "findings": s.findings, "notes": notes(s), "durability": durability(s),
-        "zones": s.zones.as_ref().map(zones),
+        "zones": s.zones.as_ref().map(zones), "availability": s.availability.as_ref().map(availability),
     })
 }
 
@@ -159,7 +202,7 @@ pub fn members(members: &[v1::Member]) -> Json {
             "heard_ago_milliseconds": m.heard_ago_milliseconds,
             "round_trip_microseconds": m.round_trip_microseconds, "end": m.end, "is_self": m.is_self,
             "kind": kind_name(m.kind()), "version": m.version, "is_old": m.is_old, "is_absent": m.is_absent,
-            "zone": m.zone, "bytes_max": m.bytes_max,
+            "zone": m.zone, "bytes_max": m.bytes_max, "problems": problems(m),
         })
     };
     json!({ "members": members.iter().map(one).collect::<Vec<_>>() })

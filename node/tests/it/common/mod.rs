@@ -44,9 +44,13 @@ pub(crate) const SILENT_KEY: &str = "silent";
 /// Operations on this key find no quorum the first two times.
 pub(crate) const FLAKY_KEY: &str = "flaky";
 
+type Fault = Arc<Mutex<fn(&mut NodeStatus)>>;
+
 pub(crate) struct FakeNode {
     pub(crate) addr: SocketAddr,
     pub(crate) phase: Arc<Mutex<Phase>>,
+    /// Changes the status that the node reports.
+    pub(crate) fault: Fault,
     pub(crate) changes: Arc<AtomicU64>,
     pub(crate) stop: CancellationToken,
     pub(crate) busy: Busy,
@@ -62,6 +66,7 @@ struct Map {
     n: u64,
     flaky_failures_left: u32,
     phase: Arc<Mutex<Phase>>,
+    fault: Fault,
     changes: Arc<AtomicU64>,
     effects: VecDeque<Effect>,
     busy: Option<Busy>,
@@ -195,7 +200,9 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
     let me = NodeRef { id: NodeId(u64::from(addr.port())), addr: "127.0.0.1:14195".parse().unwrap() };
     let phase = Arc::new(Mutex::new(Phase::Member));
     let changes = Arc::new(AtomicU64::new(0));
+    let fault: Fault = Arc::new(Mutex::new(|_| ()));
     let map = Map {
+        fault: Arc::clone(&fault),
         me,
         client: addr,
         records: BTreeMap::new(),
@@ -228,7 +235,10 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         overlay: None,
         clients: Some(clients.listen_on(listener).unwrap()),
     };
-    (FakeNode { addr, phase, changes, stop, busy, _handle: handle, _running: None, _here: None }, begin)
+    (
+        FakeNode { addr, phase, fault, changes, stop, busy, _handle: handle, _running: None, _here: None },
+        begin,
+    )
 }
 
 impl Map {
@@ -291,7 +301,7 @@ impl Map {
                 Reply::Failed(Failure::Busy)
             }
             Request::Status => Reply::Status(Box::new(self.status())),
-            Request::Members => Reply::Members(vec![self.member()]),
+            Request::Members => Reply::Members(self.members()),
             Request::Ring => Reply::Ring(self.partitions()),
             Request::Locate { key } => Reply::Located(Box::new(self.locate(&key))),
             Request::Transact(t) => Reply::Transacted(Box::new(self.transact(*t))),
@@ -301,6 +311,9 @@ impl Map {
             | Request::Remove { .. }
             | Request::Backup(_)
             | Request::FinishUpgrade { .. } => Reply::Ok,
+            Request::Leave if !self.status().availability.replicas_refused.is_empty() => {
+                Reply::Left { is_clean: false }
+            }
             Request::Leave => {
                 *self.phase.lock().unwrap() = Phase::Left;
                 Reply::Left { is_clean: true }
@@ -319,7 +332,7 @@ impl Map {
     }
 
     fn status(&self) -> NodeStatus {
-        NodeStatus {
+        let mut status = NodeStatus {
             node: self.me,
             phase: *self.phase.lock().unwrap(),
             ring: Some(RingId(7)),
@@ -345,7 +358,9 @@ impl Map {
             durability: Default::default(),
             zones: Default::default(),
             availability: Default::default(),
-        }
+        };
+        self.fault.lock().unwrap()(&mut status);
+        status
     }
 
     fn stats(&self) -> NodeStats {
@@ -366,12 +381,18 @@ impl Map {
         }
     }
 
-    fn member(&self) -> MemberView {
+    /// This node, and the others that refuse replicas.
+    fn members(&self) -> Vec<MemberView> {
+        let refusing = self.status().availability.replicas_refused.into_iter().map(|(node, _)| node);
+        refusing.filter(|node| *node != self.me).chain([self.me]).map(|node| self.member(node)).collect()
+    }
+
+    fn member(&self, node: NodeRef) -> MemberView {
         MemberView {
             version: None,
             is_old: false,
             info: MemberInfo {
-                node: self.me,
+                node,
                 client_addr: Some(self.client),
                 incarnation: 1,
                 state: MemberState::Alive,

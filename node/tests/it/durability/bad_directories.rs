@@ -1,7 +1,7 @@
 //! Data directories that are locked, foreign, read-only, newer, damaged or outdated.
 
 use super::process::Process;
-use crate::encryption::Folder;
+use crate::encryption::{Folder, run};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -120,4 +120,23 @@ fn an_old_copy_never_votes_and_does_not_displace_its_original() {
     restored.wait_fully_replicated();
     assert!(restored.has_set_aside() && restored.id() != old_id);
     assert_eq!(restored.ok(&["get", "k"]), "new\n");
+}
+
+#[test]
+fn a_node_whose_directory_is_deleted_acknowledges_no_write_says_so_and_stops_promptly() {
+    let folder = Folder::new("vanishing");
+    let node = Process::spawn(&folder, "a", 239, &[], &[]);
+    node.ok(&["put", "k", "v"]);
+    fs::remove_dir_all(folder.path("a")).unwrap();
+    node.wait_log("the data directory is gone");
+    let mut put = folder.kvnode();
+    assert_ne!(run(put.args(["--endpoint", &node.ip, "--timeout", "1s", "put", "lost", "v"])).0, Some(0));
+    let status = node.wait_status("it reports the loss", |s| s["durability"]["disk"]["gone"] == true);
+    assert_eq!(status["durability"]["survives_restart"], false);
+    assert_eq!(node.cli(&["status"]).0, Some(8));
+    assert!(node.cli(&["members"]).1.contains("disk_gone"));
+    assert!(node.page("/readyz", &[]).ends_with("not ready\n"));
+    assert!(node.ok(&["get", "k", "--stale"]).starts_with('v'));
+    node.terminate();
+    assert!(!node.exits_with(0).contains("handover timed out"));
 }

@@ -6,7 +6,7 @@ use ring::Time;
 use telemetry::metrics::OperationKind;
 use telemetry::traces::OpenSpan;
 
-/// The key that the readiness probe reads. It is never written.
+/// The key that the readiness probe reads, or the prefix of another while its partition has no quorum. They are never written.
 pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 
 /// The request's deadline passed before the core replied.
@@ -35,7 +35,7 @@ pub(super) struct ReplyWaiter {
 /// The operation kind under which metrics count a request, if any.
 pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
     match request {
-        Request::Get { key } if key.as_bytes() == PROBE_KEY => Some(OperationKind::Probe),
+        Request::Get { key } if key.as_bytes().starts_with(PROBE_KEY) => Some(OperationKind::Probe),
         Request::Get { .. } => Some(OperationKind::Get),
         Request::Change { .. } => Some(OperationKind::Change),
         Request::Transact(_) => Some(OperationKind::Transaction),

@@ -77,7 +77,7 @@ pub const METRICS: &[Metric] = &[
         Gauge,
         "kvnode_partitions_under_replicated",
         &[],
-        "Partitions with fewer live members than they should have",
+        "Partitions of the ring with fewer live and unimpaired members than they should have",
     ),
     metric(
         Gauge,
@@ -87,9 +87,45 @@ pub const METRICS: &[Metric] = &[
     ),
     metric(
         Gauge,
+        "kvnode_partitions_stuck",
+        &[],
+        "Partitions that have pending entries and decide nothing; each leader reports only its first few",
+    ),
+    metric(
+        Gauge,
+        "kvnode_partitions_unserved",
+        &[],
+        "Partitions that have a quorum, and that this node cannot serve",
+    ),
+    metric(
+        Gauge,
+        "kvnode_members_impaired",
+        &["reason"],
+        "Running members that cannot store what they are sent: disk_stalled, disk_full or disk_gone",
+    ),
+    metric(
+        Gauge,
+        "kvnode_links_relayed",
+        &[],
+        "Broken links between members whose messages travel through a third",
+    ),
+    metric(
+        Gauge,
+        "kvnode_replicas_refused",
+        &[],
+        "Replicas that members of the ring should hold and have no room for",
+    ),
+    metric(
+        Gauge,
+        "kvnode_replicas_failed",
+        &[],
+        "Replicas in the ring that have stopped because an invariant was violated; each node reports only its first few",
+    ),
+    metric(
+        Gauge,
         "kvnode_foreign_ring",
         &[],
-        "1 if another ring with data responds at an address of this ring (split brain)",
+        "1 if another ring responds at an address of this ring (split brain)",
     ),
     metric(
         Gauge,
@@ -149,7 +185,7 @@ pub const METRICS: &[Metric] = &[
         Gauge,
         "kvnode_disk_full",
         &[],
-        "1 if the disk is nearly full, so that writes that add data are refused",
+        "1 if the disk is nearly full; writes that add data are refused unless the members with space are a quorum",
     ),
     metric(
         Gauge,

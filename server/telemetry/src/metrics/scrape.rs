@@ -6,7 +6,7 @@ use super::traffic::{
     OutcomeKind, Traffic,
 };
 use crate::disk::DiskStats;
-use messages::api::{MemberView, NodeStats, NodeStatus, Phase};
+use messages::api::{AvailabilityStatus, Impairment, MemberView, NodeStats, NodeStatus, Phase};
 use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::MemberState;
 use std::sync::atomic::Ordering;
@@ -43,6 +43,7 @@ pub fn scrape(
     if let Some(core_state) = core_state {
         status(&mut e, &core_state.status);
         durability(&mut e, &core_state.status);
+        availability(&mut e, &core_state.status.availability);
         node_stats(&mut e, &core_state.stats);
         for m in core_state.members.iter().filter(|m| m.info.state == MemberState::Alive) {
             let trip = m.round_trip.unwrap_or_default().as_secs_f64();
@@ -97,6 +98,25 @@ fn durability(e: &mut Exposition, s: &NodeStatus) {
     e.count("kvnode_disk_stalled", &[], u64::from(d.is_disk_stalled));
 }
 
+fn availability(e: &mut Exposition, a: &AvailabilityStatus) {
+    for name in ["kvnode_partitions_under_replicated", "kvnode_intervals_under_replicated"] {
+        e.count(name, &[], to_u64(a.partitions_under_replicated));
+    }
+    e.count("kvnode_partitions_stuck", &[], to_u64(a.stuck.len()));
+    e.count("kvnode_partitions_unserved", &[], to_u64(a.partitions_unserved));
+    for (reason, impairment) in [
+        ("disk_stalled", Impairment::DiskStalled),
+        ("disk_full", Impairment::DiskFull),
+        ("disk_gone", Impairment::DiskGone),
+    ] {
+        let members = a.impaired.iter().filter(|(_, why)| *why == impairment).count();
+        e.count("kvnode_members_impaired", &[reason], to_u64(members));
+    }
+    e.count("kvnode_links_relayed", &[], to_u64(a.relayed_links.len()));
+    e.count("kvnode_replicas_refused", &[], to_u64(a.replicas_refused.iter().map(|(_, count)| count).sum()));
+    e.count("kvnode_replicas_failed", &[], to_u64(a.stopped.len()));
+}
+
 fn disk(e: &mut Exposition, disk: &DiskStats) {
     e.count("kvnode_disk_used_bytes", &[], disk.used_bytes());
     e.count("kvnode_disk_free_bytes", &[], disk.free_bytes());
@@ -110,9 +130,6 @@ fn disk(e: &mut Exposition, disk: &DiskStats) {
 fn node_stats(e: &mut Exposition, i: &NodeStats) {
     for name in ["kvnode_partitions", "kvnode_intervals"] {
         e.count(name, &[], to_u64(i.partitions));
-    }
-    for name in ["kvnode_partitions_under_replicated", "kvnode_intervals_under_replicated"] {
-        e.count(name, &[], to_u64(i.partitions_under_replicated));
     }
     e.count("kvnode_ring_view_disagreements", &[], to_u64(i.partitions_misplaced));
     for name in ["kvnode_replicas", "kvnode_pieces"] {

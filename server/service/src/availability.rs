@@ -1,0 +1,138 @@
+//! What `status` reports about lasting faults, and whether the other members have room for a leaving node's replicas.
+
+use crate::convert::{node, to_u32};
+use errors::{Diagnostic, size_text};
+use messages::api::{Impairment, MemberView, NodeStatus, Phase};
+use proto::v1;
+use ring::{NodeRef, PartitionId};
+
+const ROOM_FIX: &str = "add a node, raise --max-memory, free disk space or delete keys";
+/// A finding names at most this many links or partitions.
+const NAMED_MAX: usize = 8;
+
+pub(crate) fn impairment(impairment: Option<Impairment>) -> v1::Impairment {
+    match impairment {
+        None => v1::Impairment::Unspecified,
+        Some(Impairment::DiskStalled) => v1::Impairment::DiskStalled,
+        Some(Impairment::DiskFull) => v1::Impairment::DiskFull,
+        Some(Impairment::DiskGone) => v1::Impairment::DiskGone,
+    }
+}
+
+/// What is wrong with the disk of the reporting node.
+pub(crate) fn own_impairment(s: &NodeStatus) -> Option<Impairment> {
+    s.availability.impaired.iter().find(|(member, _)| member.id == s.node.id).map(|(_, why)| *why)
+}
+
+pub(crate) fn to_proto(s: &NodeStatus) -> v1::Availability {
+    let a = &s.availability;
+    let impaired = |(member, why): &(NodeRef, Impairment)| v1::ImpairedMember {
+        node: Some(node(*member)),
+        impairment: i32::from(impairment(Some(*why))),
+    };
+    let link = |(a, b): &(NodeRef, NodeRef)| v1::RelayedLink { ends: vec![node(*a), node(*b)] };
+    let refused = |(member, count): &(NodeRef, usize)| v1::RefusedReplicas {
+        node: Some(node(*member)),
+        count: to_u32(*count),
+    };
+    let replica = |(partition, member): &(PartitionId, NodeRef)| v1::PartitionReplica {
+        partition: partition.0,
+        node: Some(node(*member)),
+    };
+    v1::Availability {
+        impaired: a.impaired.iter().map(impaired).collect(),
+        relayed_links: a.relayed_links.iter().map(link).collect(),
+        replicas_refused: a.replicas_refused.iter().map(refused).collect(),
+        stuck: a.stuck.iter().map(replica).collect(),
+        stopped: a.stopped.iter().map(replica).collect(),
+        partitions_under_replicated: to_u32(a.partitions_under_replicated),
+        partitions_without_quorum: to_u32(s.partitions_without_quorum),
+        partitions_unserved: to_u32(a.partitions_unserved),
+    }
+}
+
+/// The first few items, separated by commas; `None` if there are none.
+fn named<T>(items: &[T], name: impl Fn(&T) -> String) -> Option<String> {
+    let mut names: Vec<String> = items.iter().take(NAMED_MAX).map(name).collect();
+    names.extend((items.len() > NAMED_MAX).then(|| format!("and {} more", items.len() - NAMED_MAX)));
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn impaired_finding(&(NodeRef { id, addr }, why): &(NodeRef, Impairment)) -> String {
+    match why {
+        Impairment::DiskStalled => format!(
+            "the disk has stalled at {addr}, so that member does not count as a replica: check the disk and its load"
+        ),
+        Impairment::DiskFull => format!(
+            "the disk is nearly full at {addr}, and writes are refused unless the members with space are a quorum: free space, \
+             enlarge the volume or delete keys"
+        ),
+        Impairment::DiskGone => format!(
+            "the data directory of {id} at {addr} was deleted or replaced, so that member acknowledges no writes: if the others have no \
+             quorum, first save its data with 'kvnode backup'; then restart it with an empty directory, and run 'kvnode remove {id}'"
+        ),
+    }
+}
+
+/// The lasting faults, one sentence each.
+pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
+    let a = &s.availability;
+    let stuck = named(&a.stuck, |(partition, leader)| format!("{partition} (led by {})", leader.addr)).map(|named| {
+        format!("partitions with pending entries decide nothing: {named}; read the leader's log, and restart it if this lasts")
+    });
+    let unserved = (a.partitions_unserved > 0).then(|| {
+        format!(
+            "this node cannot serve {} of {} partitions, although they have a quorum: check its links with 'kvnode members'",
+            a.partitions_unserved, s.partitions
+        )
+    });
+    let stopped = named(&a.stopped, |(partition, at)| format!("{partition} at {}", at.addr)).map(|named| {
+        format!("replicas have stopped because an invariant was violated: {named}; report this with the node's log, and restart it")
+    });
+    let relayed = named(&a.relayed_links, |(a, b)| format!("between {} and {}", a.addr, b.addr)).map(|named| {
+        format!("the direct link is broken {named}, so another member relays the messages: check the network and its firewalls")
+    });
+    let refused =
+        refusals(&a.replicas_refused).map(|named| format!("replicas do not fit: {named}; {ROOM_FIX}"));
+    let impaired = a.impaired.iter().map(impaired_finding);
+    [stuck, unserved, stopped, relayed, refused].into_iter().flatten().chain(impaired).collect()
+}
+
+fn refusals(refused: &[(NodeRef, usize)]) -> Option<String> {
+    named(refused, |(member, count)| format!("{} has no room for {count}", member.addr))
+}
+
+fn no_room(cause: String) -> Diagnostic {
+    let message = "the node did not leave: its replicas do not fit on the other members";
+    Diagnostic::new(
+        errors::LEAVE_REFUSED,
+        message,
+        cause,
+        format!("{ROOM_FIX}; then run 'kvnode leave' again"),
+    )
+}
+
+/// Why an unfinished handover cannot complete: other members refuse replicas, or the core has given up because they did.
+pub(crate) fn refused_handover(own: &NodeStatus) -> Option<Diagnostic> {
+    let mut refused = own.availability.replicas_refused.clone();
+    refused.retain(|(member, _)| member.id != own.node.id);
+    let given_up = || (own.phase == Phase::Member).then(|| "they have no room for them".to_owned());
+    refusals(&refused).or_else(given_up).map(no_room)
+}
+
+/// Why a handover to the `others` need not be tried: together they have less free memory than this node has data.
+pub(crate) fn hopeless_handover(own: &NodeStatus, others: &[&MemberView]) -> Option<Diagnostic> {
+    // In a smaller ring, each of them holds every partition already.
+    if others.len() < usize::from(own.replication_factor) {
+        return None;
+    }
+    let free = |m: &&MemberView| Some(m.info.profile.as_ref()?.memory_bytes_max.saturating_sub(m.info.bytes));
+    let free_bytes = others.iter().map(free).try_fold(0, |sum: u64, free| Some(sum.saturating_add(free?)))?;
+    (free_bytes < own.bytes).then(|| {
+        no_room(format!(
+            "it holds {}, and they have {} of memory free",
+            size_text(own.bytes),
+            size_text(free_bytes)
+        ))
+    })
+}
