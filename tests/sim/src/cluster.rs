@@ -8,6 +8,7 @@
 //! 4. Every request gets exactly one reply, unless its process dies.
 
 mod connections;
+mod cpu;
 mod disks;
 mod faults;
 mod inspect;
@@ -25,6 +26,7 @@ use crate::network::Network;
 use crate::process::{Clock, Input, Process, ProcessKind, Release};
 use crate::queue::Queue;
 use crate::relay;
+use crate::resources::ResourceChecker;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
 use crate::stale::StaleChecker;
@@ -35,7 +37,7 @@ use core::time::Duration;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, Time};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A timer that the driver of the run has scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub enum SimTimer {
     Operator,
     /// Evaluate the condition that the driver is waiting for.
     Poll,
+    /// The time that the driver is sleeping until.
+    Wake,
 }
 
 /// Input queue limit of a slow process. Further messages are dropped, as on a connection that is not read.
@@ -69,6 +73,11 @@ enum Queued {
     },
     /// A slow process handles its next queued input.
     SlowInput(NodeId),
+    /// A busy process has done its work.
+    Idle {
+        node: NodeId,
+        serial: u64,
+    },
     /// The disk of this process writes or syncs its batch.
     Disk {
         node: NodeId,
@@ -111,6 +120,7 @@ pub struct Cluster<M> {
     disk_draw: SimRng,
     sync_rules: SyncChecker,
     stale_checker: StaleChecker,
+    resources: Option<ResourceChecker>,
     serial_last: u64,
     /// The release on each host that does not simply have the current one.
     releases: BTreeMap<SocketAddr, Release>,
@@ -146,6 +156,13 @@ pub fn address(host: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, high, low], 14195))
 }
 
+/// The number of the host with this address.
+pub fn host(addr: SocketAddr) -> u16 {
+    let IpAddr::V4(ip) = addr.ip() else { return 0 };
+    let [_, _, high, low] = ip.octets();
+    u16::from_be_bytes([high, low])
+}
+
 impl<M: Machine> Cluster<M> {
     /// Creates an empty cluster.
     pub fn new(settings: &Settings, is_printed: bool) -> Cluster<M> {
@@ -171,6 +188,7 @@ impl<M: Machine> Cluster<M> {
             disk_draw: SimRng::new(seed, RngStream::Disks),
             sync_rules: SyncChecker::default(),
             stale_checker: StaleChecker::new(settings.clock_drift_per_mille),
+            resources: settings.has_resources.then(|| ResourceChecker::new(&settings.config)),
             serial_last: 0,
             releases: BTreeMap::new(),
             emitted_events: None,
@@ -187,6 +205,11 @@ impl<M: Machine> Cluster<M> {
     pub fn timestamp(&mut self) -> (u64, Time) {
         self.order += 1;
         (self.order, self.now)
+    }
+
+    /// Sets after how many inputs a node's replica state is checked again.
+    pub fn set_records_check_interval(&mut self, inputs: u64) {
+        self.settings.records_check_interval = inputs;
     }
 
     /// The network.
@@ -309,6 +332,7 @@ impl<M: Machine> Cluster<M> {
                 is_paused: false,
                 slowness: None,
                 waiting: VecDeque::new(),
+                backlog: None,
                 wake: None,
                 handled: 0,
             },
@@ -351,6 +375,10 @@ impl<M: Machine> Cluster<M> {
             Queued::Note(note) => Ok(Some(note)),
             Queued::SlowInput(node) => {
                 self.handle_slow_input(node)?;
+                Ok(None)
+            }
+            Queued::Idle { node, serial } => {
+                self.end_work(node, serial)?;
                 Ok(None)
             }
             Queued::Disk { node, serial } => {
@@ -431,17 +459,26 @@ impl<M: Machine> Cluster<M> {
     }
 
     fn handle(&mut self, to: NodeRef, input: Input) -> Result<(), Violation> {
-        let Some(p) = self.processes.get_mut(&to.id) else { return Ok(()) };
-        let is_timeout = matches!(input, Input::Timeout);
-        let local = p.clock.local(self.now);
-        if is_timeout && p.machine.next_timeout().is_none_or(|t| t > local) {
-            return self.drain_effects(to.id);
+        if let Some(backlog) = self.processes.get_mut(&to.id).and_then(|p| p.backlog.as_mut()) {
+            // The work ends with a timeout anyway.
+            backlog.extend((!matches!(input, Input::Timeout)).then_some(input));
+            return Ok(());
         }
+        self.feed(to, input);
+        self.drain_effects(to.id)
+    }
+
+    /// Passes an input to a node.
+    fn feed(&mut self, to: NodeRef, input: Input) {
+        let Some(p) = self.processes.get_mut(&to.id) else { return };
+        let local = p.clock.local(self.now);
         match input {
+            Input::Timeout if p.machine.next_timeout().is_none_or(|t| t > local) => {}
             Input::Message { from, ring, message, .. } => {
                 if !p.machine.accepts(ring, &message) {
-                    return Ok(());
+                    return;
                 }
+                self.resources.iter_mut().for_each(|r| r.on_received(to.id, &message));
                 let (number, _) = names::message(&message);
                 self.transcript.note(self.now, number, &[from.id.0, to.id.0]);
                 self.transcript.line(self.now, format_args!("{} > {} {message:?}", from.addr, to.addr));
@@ -469,7 +506,6 @@ impl<M: Machine> Cluster<M> {
                 p.machine.handle_timeout(local);
             }
         }
-        self.drain_effects(to.id)
     }
 
     /// Drains a node's effects, checks its invariants and schedules its next timeout.
@@ -512,8 +548,9 @@ impl<M: Machine> Cluster<M> {
             return self.react(node, reaction);
         }
         if let ProcessKind::Durable(volume) = p.kind {
-            self.begin_write(node, volume);
+            self.begin_write(node, volume)?;
         }
+        self.begin_work(node)?;
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         if let Some(next) = p.machine.next_timeout() {
             let at = p.clock.global(next).max(self.now + Duration::from_micros(1));
@@ -561,8 +598,12 @@ impl<M: Machine> Cluster<M> {
         if matches!(message, Message::Relay { .. }) {
             self.coverage.message(&message);
         }
+        self.resources.iter_mut().try_for_each(|r| r.on_sent(me.id, &message))?;
         let mut arrivals = core::mem::take(&mut self.arrivals);
         self.network.arrivals(self.now, me.addr, to.addr, &message, &mut arrivals);
+        if let Some(at) = self.network.rejection(self.now, me.addr, to.addr) {
+            self.queue_at(at, Queued::Input { to: me, input: Input::Lost { peer: to } });
+        }
         if self.transcript.is_printed() && arrivals.is_empty() {
             self.transcript.line(
                 self.now,
@@ -638,6 +679,7 @@ impl<M: Machine> Cluster<M> {
         }
         self.at_address.remove(&p.me.addr);
         self.invariants.forget(node);
+        self.resources.iter_mut().for_each(|r| r.forget(node));
         self.uptime += p.age(self.now);
         let open: Vec<RequestId> = self.requests.iter().filter(|r| r.1.0 == node).map(|r| *r.0).collect();
         for id in open {

@@ -117,6 +117,11 @@ impl Coverage {
         }
     }
 
+    /// How often a point other than a message was reached.
+    pub fn get(&self, point: &str) -> u64 {
+        self.others.get(point).copied().unwrap_or(0)
+    }
+
     /// Counts a message and the coverage points that it implies.
     pub fn message(&mut self, message: &Message) {
         if let Some(n) = self.messages.get_mut(names::message(message).0) {

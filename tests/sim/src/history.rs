@@ -200,6 +200,11 @@ impl History {
         }
     }
 
+    /// The operation with this id.
+    pub fn get(&self, id: usize) -> Option<&Op> {
+        self.ops.get(id).map(|(_, op)| op)
+    }
+
     /// All operations in the order of invocation.
     pub fn iter(&self) -> impl Iterator<Item = &(Key, Op)> {
         self.ops.iter()

@@ -1,12 +1,13 @@
 //! The zones and memory limits of the hosts.
 
+use crate::cluster::host;
 use crate::rng::{RngStream, SimRng};
 use dht::Config;
 use ring::Zone;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// A memory limit that no workload reaches.
-const AMPLE_BYTES: usize = 256 << 10;
+pub const AMPLE_BYTES: usize = 256 << 10;
 
 /// How the hosts differ. Host n has element n of each list, which repeats. By default they are all alike.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +52,5 @@ impl Layout {
 }
 
 fn nth<T: Copy>(list: &[T], addr: SocketAddr) -> Option<T> {
-    let IpAddr::V4(ip) = addr.ip() else { return None };
-    let [_, _, high, low] = ip.octets();
-    list.get(usize::from(u16::from_be_bytes([high, low])).checked_rem(list.len())?).copied()
+    list.get(usize::from(host(addr)).checked_rem(list.len())?).copied()
 }

@@ -2,6 +2,7 @@
 //!
 //! One seed determines a run's configuration, faults and workload. The run checks the invariants of
 //! `docs/protocol.md` as it goes, then heals all faults, requires progress, and checks the client histories.
+//! It may also hold lasting faults ([`liveness`]) and overload the ring ([`resources`]) before it heals.
 //! The same seed gives the same run on every machine.
 //!
 //! Source: the safety and liveness phases of TigerBeetle's simulator; the method of FoundationDB's
@@ -16,6 +17,7 @@ pub mod hosts;
 pub mod invariants;
 pub mod layout;
 pub mod linearizability;
+pub mod liveness;
 pub mod machine;
 pub mod mutation;
 pub mod names;
@@ -27,6 +29,7 @@ pub mod process;
 pub mod queue;
 pub mod relay;
 pub mod report;
+pub mod resources;
 pub mod rng;
 pub mod run;
 pub mod settings;

@@ -38,6 +38,8 @@ pub trait Machine: Sized {
     fn handle_synced(&mut self, _now: Time, _end_position: u64) {}
     /// Whether the disk is nearly full.
     fn set_disk_full(&mut self, _is_full: bool) {}
+    /// The files of its data directory were deleted.
+    fn set_disk_gone(&mut self) {}
 
     /// Sets whether only the WAL's preallocated space is left.
     fn set_space_exhausted(&mut self, _is_exhausted: bool) {}
@@ -99,6 +101,9 @@ impl Machine for DhtNode {
     }
     fn set_disk_full(&mut self, is_full: bool) {
         DhtNode::set_disk_full(self, is_full);
+    }
+    fn set_disk_gone(&mut self) {
+        DhtNode::set_disk_gone(self);
     }
 
     fn set_space_exhausted(&mut self, is_exhausted: bool) {

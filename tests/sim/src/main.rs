@@ -1,7 +1,7 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::{Profile, Scenario, Settings, SimOutcome, Storage, mutation, run_nodes, swarm};
+use sim::{Profile, Scenario, Settings, SimOutcome, Storage, liveness, mutation, run_nodes, swarm};
 use std::cell::RefCell;
 use std::io::Write;
 use std::process::ExitCode;
@@ -24,6 +24,9 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --ops N            client operations per run (400)
   --scenario NAME    load, hot, grow-shrink, transactions, collections or salvage (load)
   --storage NAME     memory, durable or upgrade (memory); not with grow-shrink and salvage
+  --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
+  --rounds N         rounds of lasting faults; implies --liveness (4)
+  --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
   --break NAME       mutation testing: violate a rule, by default in runs that detect it; see --break list
   --harsh            more frequent faults and shorter failure detection timeouts
   --replicas N       replication factor (random)
@@ -41,6 +44,8 @@ struct Options {
     scenario: Scenario,
     storage: Storage,
     is_harsh: bool,
+    liveness_rounds: u32,
+    has_resources: bool,
     broken: Option<&'static mutation::Mutation>,
     replicas: Option<u8>,
     threads: usize,
@@ -59,6 +64,8 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         scenario: Scenario::Load,
         storage: Storage::Memory,
         is_harsh: false,
+        liveness_rounds: 0,
+        has_resources: false,
         broken: None,
         replicas: None,
         threads: 2,
@@ -69,16 +76,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         if flag == "--help" || flag == "-h" {
             return Err(USAGE.to_owned());
         }
-        if flag == "--trace" {
-            o.is_traced = true;
-            continue;
-        }
-        if flag == "--digests" {
-            o.prints_digests = true;
-            continue;
-        }
-        if flag == "--harsh" {
-            o.is_harsh = true;
+        if set_switch(&mut o, &flag) {
             continue;
         }
         let value = args.next().ok_or_else(|| format!("{flag} needs a value, or is unknown\n\n{USAGE}"))?;
@@ -96,6 +94,10 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                 let rule = mutation::find(&value)
                     .ok_or_else(|| format!("no rule {value}; the rules are:\n{}", rules()))?;
                 o.broken = Some(rule);
+            }
+            "--rounds" => {
+                let rounds = u32::try_from(number()?).ok().filter(|r| (1..=20).contains(r));
+                o.liveness_rounds = rounds.ok_or("--rounds: 1 to 20")?;
             }
             "--ops" => o.ops = size()?,
             "--threads" => o.threads = size()?.clamp(1, 64),
@@ -129,12 +131,30 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
     complete(o)
 }
 
+/// Applies a flag that takes no value. Returns false if it is another.
+fn set_switch(o: &mut Options, flag: &str) -> bool {
+    match flag {
+        "--trace" => o.is_traced = true,
+        "--digests" => o.prints_digests = true,
+        "--harsh" => o.is_harsh = true,
+        "--resources" => o.has_resources = true,
+        "--liveness" if o.liveness_rounds == 0 => o.liveness_rounds = liveness::ROUNDS_DEFAULT,
+        "--liveness" => {}
+        _ => return false,
+    }
+    true
+}
+
 /// Fills in what a mutation implies, and rejects options that exclude each other.
 fn complete(mut o: Options) -> Result<Options, String> {
     if let Some(rule) = o.broken {
         o.profile = o.profile.or(Some(rule.profile));
         o.replicas = o.replicas.or(rule.replicas);
         o.is_harsh |= rule.is_harsh;
+        o.has_resources |= rule.mode == mutation::Mode::Resources;
+        if rule.mode == mutation::Mode::Liveness {
+            set_switch(&mut o, "--liveness");
+        }
         if o.scenario == Scenario::Load {
             o.scenario = rule.scenario;
         }
@@ -144,6 +164,11 @@ fn complete(mut o: Options) -> Result<Options, String> {
     }
     if o.storage != Storage::Memory && matches!(o.scenario, Scenario::GrowShrink | Scenario::Salvage) {
         return Err("the scenarios grow-shrink and salvage need --storage memory".to_owned());
+    }
+    if o.is_harsh && (o.liveness_rounds > 0 || o.has_resources) {
+        return Err(
+            "--harsh makes nodes suspect healthy ones, so it excludes --liveness and --resources".to_owned()
+        );
     }
     Ok(o)
 }
@@ -219,6 +244,7 @@ fn main() -> ExitCode {
         let s = Settings::draw(seed, profile, options.scenario, nodes, options.ops);
         let s =
             s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(options.storage);
+        let s = s.with_resources(options.has_resources).with_liveness(options.liveness_rounds);
         Settings { mutation: options.broken, ..s }
     };
     let default_hook = std::panic::take_hook();

@@ -1,23 +1,26 @@
 //! Mutation testing: deliberately violates one protocol rule, to check that the simulator detects it.
 //!
-//! The core is unchanged. A wrapper alters, drops or injects the messages that a node sends and receives.
+//! The core is unchanged. A wrapper alters, drops or injects the messages that a node sends and receives,
+//! or lifts one of its limits.
 //!
 //! Invariants:
 //! 1. Every node in a run violates the same rule, and no other.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a rule concerns few of the messages")]
 
+mod availability;
 mod durable;
 mod lazy_disk;
 mod rules;
 
 pub(crate) use durable::stored_batch;
 pub(crate) use lazy_disk::{Lazy, delete_segments_early};
-pub use rules::{Mutation, RULES, Rule, find};
+pub use rules::{Mode, Mutation, RULES, Rule, find};
 
 use crate::collections::mutation::CollectionMutator;
 use crate::machine::Machine;
 use crate::settings::Settings;
+use availability::{Hearing, node_settings};
 use core::mem;
 use dht::partition::Partition;
 use dht::{DhtNode, Replay, RestoreError};
@@ -60,6 +63,7 @@ pub struct MutantNode {
     snapshot_keys: BTreeMap<(PartitionId, u64), BTreeSet<Key>>,
     collections: CollectionMutator,
     early_sync: EarlySync,
+    hearing: Hearing,
 }
 
 impl MutantNode {
@@ -77,6 +81,7 @@ impl MutantNode {
             snapshot_keys: BTreeMap::new(),
             collections: CollectionMutator::default(),
             early_sync: EarlySync::default(),
+            hearing: Hearing::new(settings, now),
         }
     }
 
@@ -106,6 +111,7 @@ impl MutantNode {
                 Message::Relay { origin, to, messages }
             }
             message => {
+                self.on_heard(from, &message);
                 let message = self.mutate_inbound(from, message);
                 if let Some(reply) = self.reply_before_sync(&message) {
                     self.inject_outbound(from, reply);
@@ -116,7 +122,10 @@ impl MutantNode {
     }
 
     /// Mutates a message of this node, or those that it hands to a relay. Returns `None` to drop it.
-    fn send(&mut self, next_hop: NodeRef, message: Message) -> Option<Message> {
+    fn send(&mut self, next_hop: NodeRef, mut message: Message) -> Option<Message> {
+        if !self.mutate_for_availability(next_hop, &mut message) {
+            return None;
+        }
         match message {
             Message::Relay { origin, to, messages } if origin.id == self.me.id => {
                 let messages = messages.into_iter().filter_map(|m| self.send(to, m)).collect();
@@ -385,7 +394,12 @@ impl Machine for MutantNode {
     const IS_REPLICATED: bool = true;
 
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> MutantNode {
-        MutantNode::wrap(<DhtNode as Machine>::new(settings, me, seed, now), settings, me, now)
+        MutantNode::wrap(
+            <DhtNode as Machine>::new(&node_settings(settings), me, seed, now),
+            settings,
+            me,
+            now,
+        )
     }
     fn restore(
         settings: &Settings,
@@ -394,7 +408,12 @@ impl Machine for MutantNode {
         now: Time,
         replay: Replay,
     ) -> Result<MutantNode, RestoreError> {
-        Ok(MutantNode::wrap(DhtNode::restore(settings, me, seed, now, replay)?, settings, me, now))
+        Ok(MutantNode::wrap(
+            DhtNode::restore(&node_settings(settings), me, seed, now, replay)?,
+            settings,
+            me,
+            now,
+        ))
     }
     fn core(&self) -> Option<&DhtNode> {
         Some(&self.node)
@@ -408,6 +427,9 @@ impl Machine for MutantNode {
     }
     fn set_disk_full(&mut self, is_full: bool) {
         self.node.set_disk_full(is_full);
+    }
+    fn set_disk_gone(&mut self) {
+        self.node.set_disk_gone();
     }
 
     fn set_space_exhausted(&mut self, is_exhausted: bool) {

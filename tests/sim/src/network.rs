@@ -15,6 +15,9 @@ use ring::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+/// How often a sender tries again to connect over a link that rejects it.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How the network of a run behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkConditions {
@@ -88,6 +91,8 @@ pub struct Network {
     cuts: BTreeMap<FaultId, Cut>,
     clogs: BTreeMap<FaultId, (BTreeSet<(SocketAddr, SocketAddr)>, Duration)>,
     newest: BTreeMap<(SocketAddr, SocketAddr), Time>,
+    /// The cut links whose senders get an error, and when each gets the next one.
+    rejecting: BTreeMap<(SocketAddr, SocketAddr), Time>,
     fault_next: u64,
     tally: NetworkStats,
 }
@@ -101,6 +106,7 @@ impl Network {
             cuts: BTreeMap::new(),
             clogs: BTreeMap::new(),
             newest: BTreeMap::new(),
+            rejecting: BTreeMap::new(),
             fault_next: 0,
             tally: NetworkStats::default(),
         }
@@ -120,6 +126,7 @@ impl Network {
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.clogs.clear();
+        self.rejecting.clear();
         self.conditions = NetworkConditions::reliable(self.conditions.delay);
     }
 
@@ -128,6 +135,23 @@ impl Network {
         let id = self.fault_id();
         self.cuts.insert(id, Cut { links, only: None });
         id
+    }
+
+    /// Blocks these directed links until [`Network::heal`], like a firewall that refuses connections.
+    pub fn reject(&mut self, links: BTreeSet<(SocketAddr, SocketAddr)>) {
+        self.rejecting.extend(links.iter().map(|link| (*link, Time(0))));
+        self.cut(links);
+    }
+
+    /// When, if at all, the sender of a lost message learns that it cannot connect.
+    pub fn rejection(&mut self, now: Time, from: SocketAddr, to: SocketAddr) -> Option<Time> {
+        *self.rejecting.get_mut(&(from, to)).filter(|next| **next <= now)? = now + RECONNECT_INTERVAL;
+        self.hint(now)
+    }
+
+    /// When the last message arrives that holds up an ordered link.
+    pub fn drained_at(&self) -> Time {
+        self.newest.values().copied().max().unwrap_or_default()
     }
 
     /// Blocks one random kind of message on these directed links until [`Network::end`].

@@ -97,7 +97,7 @@ impl Operator {
     /// Creates the operator, if the run is durable. Its first ticks start the nodes.
     pub fn new(settings: &Settings) -> Option<Operator> {
         let plan = settings.plan.clone()?;
-        let from = plan.upgrade_from;
+        let (from, pause) = (plan.upgrade_from, plan.upgrade_pause);
         let mut operator = Operator {
             draw: SimRng::new(settings.seed, RngStream::Operator),
             plan,
@@ -108,7 +108,7 @@ impl Operator {
             removals: Vec::new(),
             left: Vec::new(),
             is_repairing: false,
-            upgrade: from.map(Upgrade::new),
+            upgrade: from.map(|from| Upgrade::new(from, pause)),
             is_healing: false,
             tally: BTreeMap::new(),
         };
@@ -129,7 +129,7 @@ impl Operator {
     }
 
     /// Whether an upgrade is still to be completed.
-    pub fn is_upgrading(&self) -> bool {
+    fn is_upgrading(&self) -> bool {
         self.upgrade.is_some()
     }
 
@@ -149,7 +149,7 @@ impl Operator {
                 slot.host, slot.state, slot.is_removed
             ));
         }
-        self.upgrade.as_ref().filter(|u| u.has_begun).map(|u| format!("the upgrade is not over: {u:?}"))
+        self.upgrade.as_ref().filter(|u| u.is_running()).map(|u| format!("the upgrade is not over: {u:?}"))
     }
 
     /// Ends all faults, and injects no more.
@@ -212,9 +212,7 @@ impl Operator {
         let Some(slot) = self.slots.get_mut(&id) else { return Ok(()) };
         let now = cluster.now();
         if slot.disk_fault_until.take_if(|until| *until <= now).is_some() {
-            cluster.volume(id).disk().set_capacity(None);
-            cluster.set_nearly_full(id, false);
-            cluster.stall_disk(id, false);
+            cluster.repair_disk(id);
         }
         let node = cluster.process_at(address(slot.host)).map(|p| p.me.id);
         match (slot.state, node) {
@@ -253,7 +251,7 @@ impl Operator {
     }
 
     /// Wipes a volume, and has its node removed from the ring.
-    fn discard<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId) {
+    pub fn discard<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId) {
         self.begin_removal(cluster, id);
         cluster.wipe(id);
     }

@@ -4,6 +4,7 @@
 //! 1. Its clock has an arbitrary offset and may drift, jump forward or freeze, but it is monotonic.
 //! 2. A paused process handles nothing. Its inputs are queued and handled in order when it resumes.
 //! 3. A slow process handles one input at a time, in order, and each takes a fixed time.
+//! 4. A busy process handles nothing until its work is done, and then all that has arrived as one batch.
 
 use crate::machine::Machine;
 use crate::volume::VolumeId;
@@ -186,6 +187,8 @@ pub struct Process<M> {
     pub slowness: Option<Duration>,
     /// Inputs queued while it is paused or slow.
     pub waiting: VecDeque<Input>,
+    /// The inputs that have arrived since it began its current work; `None` while it is idle.
+    pub backlog: Option<Vec<Input>>,
     /// The time of its next scheduled timeout.
     pub wake: Option<Time>,
     /// The number of inputs handled, which paces the state checks.

@@ -35,6 +35,10 @@ pub enum RngStream {
     StaleReads,
     /// Zones, memory limits and the thresholds of load balancing.
     Layout,
+    /// Lasting faults, and the clients that probe the ring under them.
+    Liveness,
+    /// Bursts of large and expensive requests.
+    Resources,
 }
 
 /// A seeded random number generator.
@@ -58,6 +62,8 @@ impl SimRng {
             RngStream::Operator => 10,
             RngStream::StaleReads => 11,
             RngStream::Layout => 12,
+            RngStream::Liveness => 13,
+            RngStream::Resources => 14,
         });
         SimRng(rng)
     }

@@ -1,5 +1,5 @@
-//! One run: bootstrap, a safety phase with clients and faults, a liveness phase after healing, and the
-//! history checks.
+//! One run: bootstrap, a safety phase with clients and faults, optionally bursts of overload and rounds of lasting
+//! faults, the checks of the healed ring, and the history checks.
 //!
 //! Invariants:
 //! 1. The settings alone determine the run.
@@ -9,6 +9,9 @@
 
 mod clients;
 mod healed;
+mod lasting;
+mod overload;
+mod probes;
 mod scripts;
 mod stale_reader;
 
@@ -31,7 +34,8 @@ use crate::workload::Workload;
 use core::time::Duration;
 use dht::DhtNode;
 use messages::api::RecoveryReport;
-use messages::{Request, RequestId};
+use messages::{Reply, Request, RequestId};
+use ring::Time;
 use stale_reader::StaleReader;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
@@ -117,6 +121,8 @@ struct Run<M> {
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
     stale_reader: StaleReader,
+    /// The requests of a script, each with its completion once there is one.
+    awaited: BTreeMap<RequestId, Option<Option<Reply>>>,
     issued: usize,
     /// Operations during an upgrade. They do not count as issued, so that the load outlasts it.
     issued_extra: usize,
@@ -151,6 +157,7 @@ impl<M: Machine> Run<M> {
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
             stale_reader: StaleReader::new(seed),
+            awaited: BTreeMap::new(),
             issued: 0,
             issued_extra: 0,
             is_loading: false,
@@ -183,6 +190,9 @@ impl<M: Machine> Run<M> {
         self.is_loading = false;
         self.nemesis.heal(&mut self.cluster)?;
         self.operate(Operator::heal)?;
+        self.hold_lasting_faults()?;
+        self.overload()?;
+        self.operator.iter_mut().for_each(Operator::resume_upgrade);
         let heal_time = self.settings.scaled(HEAL_TIME);
         self.until(heal_time, "the ring did not heal", |r| {
             r.is_answered() && r.why_not_converged().is_none()
@@ -244,6 +254,26 @@ impl<M: Machine> Run<M> {
         self.until(time + POLL_INTERVAL * 2, "simulated time did not advance", |r| r.cluster.now() >= end)
     }
 
+    /// Runs until exactly this time.
+    fn sleep_until(&mut self, at: Time) -> Result<(), Violation> {
+        self.cluster.schedule(at.since(self.cluster.now()), SimTimer::Wake);
+        let events_max = self.cluster.transcript().events() + EVENTS_MAX;
+        while self.cluster.now() < at {
+            self.advance()?;
+            if self.cluster.transcript().events() > events_max {
+                return violated(
+                    "I6",
+                    format!("the event limit was exceeded (livelock)\n{}", self.cluster.describe()),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn sleep(&mut self, time: Duration) -> Result<(), Violation> {
+        self.sleep_until(self.cluster.now() + time)
+    }
+
     fn is_load_over(&mut self) -> bool {
         self.issued >= self.settings.ops && self.is_answered()
     }
@@ -292,7 +322,7 @@ impl<M: Machine> Run<M> {
         }
         let why =
             self.why_not_converged().unwrap_or_else(|| format!("{} operations are open", self.open.len()));
-        let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+        let nodes = self.cluster.describe();
         violated("I6", format!("{otherwise}: {why}\n{nodes}"))
     }
 
@@ -303,7 +333,8 @@ impl<M: Machine> Run<M> {
         is_done: impl Fn(&mut Run<M>) -> bool,
     ) -> Result<bool, Violation> {
         let end = self.cluster.now() + limit;
-        let events_max = EVENTS_MAX * u64::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
+        let events_max = self.cluster.transcript().events()
+            + EVENTS_MAX * u64::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
         loop {
             if self.advance()? && is_done(self) {
                 return Ok(true);
@@ -312,7 +343,7 @@ impl<M: Machine> Run<M> {
                 return Ok(false);
             }
             if self.cluster.transcript().events() > events_max {
-                let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+                let nodes = self.cluster.describe();
                 return violated("I6", format!("the event limit was exceeded (livelock)\n{nodes}"));
             }
         }
@@ -346,7 +377,7 @@ impl<M: Machine> Run<M> {
                 let next = self.workload.draw().heavy_tailed(self.settings.fault_interval);
                 self.cluster.schedule(next, SimTimer::Nemesis);
             }
-            Some(SimTimer::Nemesis) => {}
+            Some(SimTimer::Nemesis | SimTimer::Wake) => {}
             Some(SimTimer::Operator) => drop(self.operate(Operator::tick)?),
             Some(SimTimer::RetryLeave(node)) => {
                 if self.cluster.processes().any(|p| p.me.id == node && p.is_leaving) {

@@ -1,7 +1,7 @@
 //! The settings of a run, generated from its seed before it starts.
 //!
 //! Invariants:
-//! 1. The seed, profile, scenario, storage, node count and operation count identify a run.
+//! 1. The arguments in [`Settings::replay_command`] identify a run.
 
 use crate::layout::Layout;
 use crate::mutation;
@@ -13,6 +13,9 @@ use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::Config;
 use std::net::SocketAddr;
+
+/// The time within which a healthy quorum serves, with the default timeouts.
+pub const FAILOVER_TIME: Duration = Duration::from_secs(5);
 
 /// Which faults a run has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +113,10 @@ pub struct Settings {
     pub swarm: Option<Swarm>,
     /// What the operator does, in a durable run: see [`Settings::with_storage`].
     pub plan: Option<Plan>,
+    /// How many rounds of lasting faults follow the safety phase: see [`Settings::with_liveness`].
+    pub liveness_rounds: u32,
+    /// Whether frames, memory and CPU time are modelled: see [`Settings::with_resources`].
+    pub has_resources: bool,
     /// The mutation that all nodes run with, if any.
     pub mutation: Option<&'static mutation::Mutation>,
 }
@@ -159,6 +166,8 @@ impl Settings {
             cold_keys: if scenario == Scenario::Hot { d.between(1, 5) } else { d.between(20, 120) },
             swarm: None,
             plan: None,
+            liveness_rounds: 0,
+            has_resources: false,
             mutation: None,
         };
         if profile == Profile::Swarm {
@@ -220,6 +229,26 @@ impl Settings {
         time * self.swarm.as_ref().map_or(1000, |s| s.timeout_scale_per_mille) / 1000
     }
 
+    /// The time within which a healthy quorum must serve: 5 s with the default timeouts, and as much longer as the
+    /// run's timeouts are on its slowest clock.
+    pub fn failover_time(&self) -> Duration {
+        let timeouts = |c: &Config| {
+            [
+                c.attempt_timeout,
+                c.ping_interval,
+                c.suspect_after,
+                c.election_wait_max,
+                c.leader_tick_interval,
+                c.disk_stall_after,
+            ]
+        };
+        let pairs = timeouts(&self.config).into_iter().zip(timeouts(&Config::default()));
+        let per_mille =
+            pairs.map(|(own, base)| own.as_micros() * 1000 / base.as_micros()).fold(1000, u128::max);
+        let per_mille = per_mille * 1000 / u128::from(1000 - self.clock_drift_per_mille);
+        FAILOVER_TIME * u32::try_from(per_mille).unwrap_or(u32::MAX) / 1000
+    }
+
     /// How many replicas may be lost at once.
     pub fn losses_max(&self) -> usize {
         let r = usize::from(self.config.replication_factor);
@@ -241,8 +270,13 @@ impl Settings {
         let storage =
             self.plan.as_ref().map(|p| format!(" --storage {}", p.storage.name())).unwrap_or_default();
         let harsh = if self.is_harsh { " --harsh" } else { "" };
+        let resources = if self.has_resources { " --resources" } else { "" };
+        let liveness = match self.liveness_rounds {
+            0 => String::new(),
+            rounds => format!(" --liveness --rounds {rounds}"),
+        };
         format!(
-            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{broken} --trace",
+            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{resources}{liveness}{broken} --trace",
             self.seed,
             self.requested_profile.name(),
             self.nodes,
@@ -270,6 +304,7 @@ fn config(d: &mut SimRng) -> Config {
         election_wait_max: scaled(base.election_wait_max),
         rebalance_interval: scaled(base.rebalance_interval),
         rebalance_delay: scaled(base.rebalance_delay),
+        restart_delay: scaled(base.restart_delay),
         snapshot_chunk_bytes_max: d.pick(&[64, 300, 1000, 4096]).unwrap_or(300),
         snapshot_in_flight_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
         commit_id_retention: d.pick(&[30, 60]).map(Duration::from_secs).unwrap_or(base.commit_id_retention),

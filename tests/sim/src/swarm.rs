@@ -171,6 +171,7 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
         suspect_after,
         dead_after: suspect_after * 9 / 5,
         probation: all(base.probation),
+        restart_delay: all(base.restart_delay),
         rejoin_probe_interval: all(base.rejoin_probe_interval),
         leader_tick_interval,
         election_wait_max,

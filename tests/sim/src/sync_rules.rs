@@ -9,6 +9,7 @@
 //! 3. "restart": a restarted node has every promise, entry and node fact that it had synced, or had restored
 //!    at its previous start. Volumes that were tampered with are exempt.
 //! 4. "boot counters": the counters that peers remember never repeat or regress over a restart.
+//! 5. "lost files": a node does not vote for anything that it synced after its files were deleted.
 //!
 //! Source: `docs/protocol.md`, "Durability".
 
@@ -34,6 +35,8 @@ struct Synced {
     was_cleared: bool,
     /// Whether the model may be ahead of the disk, or lack a damaged replica.
     is_tampered: bool,
+    /// Whether its files were deleted, so that further syncs store nothing.
+    has_lost_files: bool,
     /// The highest leadership check id that it sent in this boot, and in earlier ones.
     check_id_max: (u64, u64),
     /// The highest promise count that it reported to each leader, in this boot and in earlier ones.
@@ -65,9 +68,17 @@ impl SyncChecker {
         self.retired.insert(node);
     }
 
+    /// Notes that the files of a node were deleted.
+    pub fn on_files_lost(&mut self, node: NodeId) {
+        self.nodes.entry(node).or_default().has_lost_files = true;
+    }
+
     /// Adds a synced batch to the model.
     pub fn on_synced(&mut self, node: NodeId, batch: WriteBatch) -> Result<(), Violation> {
         let synced = self.nodes.entry(node).or_default();
+        if synced.has_lost_files {
+            return Ok(());
+        }
         synced.was_cleared = false;
         for record in batch.records {
             let (partition, update) = match record {
@@ -169,7 +180,7 @@ impl SyncChecker {
         if !synced.was_cleared && !synced.covers(message) {
             let log = message.partition().and_then(|p| synced.logs.get(&p)).map(progress);
             return violated(
-                "synced votes",
+                if synced.has_lost_files { "lost files" } else { "synced votes" },
                 format!(
                     "{node} sent {message:?}, but has synced (membership, promise, last, chosen) {log:?}"
                 ),

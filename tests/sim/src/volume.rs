@@ -191,6 +191,7 @@ impl Volume {
         fresh: NodeId,
         segment_bytes: u64,
         skips_tail: bool,
+        mut on_batch: impl FnMut(&WriteBatch),
         restore: impl Fn(NodeId, Replay) -> Result<M, RestoreError>,
     ) -> Result<(NodeId, M), Exit> {
         let is_lazy = Arc::new(AtomicBool::new(false));
@@ -200,7 +201,10 @@ impl Volume {
         if let Some(id) = dir.node_id()? {
             self.node = Some(id);
             let mut replay = Replay::default();
-            let replayed = dir.replay(|batch, end_position, _| replay.apply(batch, end_position))?;
+            let replayed = dir.replay(|batch, end_position, _| {
+                on_batch(&batch);
+                replay.apply(batch, end_position)
+            })?;
             match restore(id, replay) {
                 Ok(node) => {
                     is_lazy.store(skips_tail, Ordering::Relaxed);

@@ -6,6 +6,8 @@
 
 use crate::history::{ClientAction, ClientOutcome};
 use crate::rng::SimRng;
+use dht::Config;
+use ring::{PartitionId, Partitions, Space};
 use std::collections::BTreeMap;
 use store::{Change, Condition, Data, Key, Value};
 
@@ -15,6 +17,21 @@ const OPS_PER_GENERATION: u64 = 600;
 const REGISTERS: u64 = 3;
 const COUNTERS: u64 = 2;
 const LISTS: u64 = 2;
+
+/// The keys that begin with `prefix` and belong to a partition.
+pub fn keys_in(config: &Config, partition: PartitionId, prefix: String) -> impl Iterator<Item = Key> + use<> {
+    let partitions =
+        Space::new(config.replication_factor).and_then(|s| Partitions::new(s, config.partitions));
+    let partitions = partitions.expect("the settings are valid");
+    let all = (0..).map(move |n: u64| Key::new(format!("{prefix}.{n}").as_bytes()));
+    all.filter(move |key| partitions.locate(key.as_bytes()).0 == partition)
+}
+
+/// One key that begins with `prefix` in each partition.
+pub fn key_per_partition(config: &Config, prefix: &str) -> Vec<(PartitionId, Key)> {
+    let first = |id| Some((id, keys_in(config, id, prefix.to_owned()).next()?));
+    (0..config.partitions).map(PartitionId).filter_map(first).collect()
+}
 
 /// The clients of a run.
 #[derive(Debug)]

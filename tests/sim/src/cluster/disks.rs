@@ -5,6 +5,7 @@ use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::mutation::{self, Rule};
 use crate::process::{Input, ProcessKind};
+use crate::resources::ReplayWork;
 use crate::volume::{Exit, InFlight, Volume, VolumeId};
 use core::time::Duration;
 use messages::storage::{WalRecord, WriteBatch};
@@ -57,19 +58,25 @@ impl<M: Machine> Cluster<M> {
         let volume = self.volumes.get_mut(&id).expect("the volume was just made");
         let restore = |id, replay| M::restore(settings, NodeRef { id, addr }, seed, now, replay);
         let skips_tail = settings.mutation.is_some_and(|m| m.rule == Rule::TailSynced);
-        let (node, mut machine) = match volume.boot(fresh, settings.disk.segment_bytes, skips_tail, restore) {
-            Ok(started) => started,
-            Err(exit) => {
-                volume.release(exit.clone());
-                self.transcript.line(self.now, format_args!("volume {id} does not start: {exit:?}"));
-                self.check_exit(id, &exit)?;
-                return Ok(Err(exit));
-            }
-        };
+        let mut work = ReplayWork::default();
+        let on_batch = |batch: &WriteBatch| work.add(batch);
+        let (node, mut machine) =
+            match volume.boot(fresh, settings.disk.segment_bytes, skips_tail, on_batch, restore) {
+                Ok(started) => started,
+                Err(exit) => {
+                    volume.release(exit.clone());
+                    self.transcript.line(self.now, format_args!("volume {id} does not start: {exit:?}"));
+                    self.check_exit(id, &exit)?;
+                    return Ok(Err(exit));
+                }
+            };
         assert!(!self.processes.contains_key(&node), "two copies of {node} cannot run at once");
         volume.exit = None;
         machine.set_disk_full(volume.is_nearly_full);
         self.sync_rules.on_restored(node, machine.partitions(), volume.is_tampered())?;
+        if self.resources.is_some() {
+            work.check(node, machine.partitions())?;
+        }
         if node != fresh {
             self.coverage.count("restart from disk");
             if machine.partitions().any(|p| p.log.undecided().next().is_some()) {
@@ -131,19 +138,40 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
+    /// Ends a stall of a disk, and frees its space.
+    pub fn repair_disk(&mut self, id: VolumeId) {
+        self.volume(id).disk().set_capacity(None);
+        self.set_nearly_full(id, false);
+        self.stall_disk(id, false);
+    }
+
+    /// Deletes the files of a volume's process. Its syncs would still succeed, so the server stops writing and tells
+    /// the node.
+    pub fn lose_files(&mut self, id: VolumeId) {
+        self.transcript.line(self.now, format_args!("the files of volume {id} are deleted"));
+        let Some(p) = self.user_of(id).and_then(|node| self.processes.get_mut(&node)) else { return };
+        self.sync_rules.on_files_lost(p.me.id);
+        if self.settings.mutation.is_none_or(|m| m.rule != Rule::FilesChecked) {
+            p.machine.set_disk_gone();
+            self.stall_disk(id, true);
+        }
+    }
+
     /// Takes a process's next batch, if it has one, and schedules its write.
-    pub(super) fn begin_write(&mut self, node: NodeId, id: VolumeId) {
+    pub(super) fn begin_write(&mut self, node: NodeId, id: VolumeId) -> Result<(), Violation> {
         if self.volume(id).in_flight.is_some() {
-            return;
+            return Ok(());
         }
         let is_exhausted = self.volume(id).is_space_exhausted();
-        let Some(p) = self.processes.get_mut(&node) else { return };
+        let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         p.machine.set_space_exhausted(is_exhausted);
-        let Some(batch) = p.machine.poll_write() else { return };
+        let Some(batch) = p.machine.poll_write() else { return Ok(()) };
         self.transcript.line(self.now, format_args!("{node} writes {batch:?}"));
+        self.resources.iter().try_for_each(|r| r.check_batch(node, &batch))?;
         self.volume(id).in_flight = Some(InFlight { batch, is_written: false });
         let delay = self.disk_draw.heavy_tailed(self.settings.disk.sync_latency / 4);
         self.schedule_disk(id, delay);
+        Ok(())
     }
 
     fn schedule_disk(&mut self, id: VolumeId, after: Duration) {

@@ -28,6 +28,22 @@ impl<M: Machine> Cluster<M> {
         self.end_process(node, Exit::Killed);
     }
 
+    /// Starts a process in place of one that has crashed, with the addresses of `others` as its join addresses.
+    pub fn restart(
+        &mut self,
+        addr: SocketAddr,
+        kind: ProcessKind,
+        others: &[NodeRef],
+    ) -> Result<(), Violation> {
+        let seeds = others.iter().map(|n| n.addr).filter(|other| *other != addr).collect();
+        match kind {
+            ProcessKind::Durable(id) => self.boot(addr, id, seeds, false).map(drop),
+            ProcessKind::Old | ProcessKind::Memory | ProcessKind::Gateway => {
+                self.start_at(kind, addr, seeds, false).map(drop)
+            }
+        }
+    }
+
     /// Makes a process die in this way.
     pub fn inject_outage(&mut self, node: NodeId, outage: Outage) {
         let kind = self.processes.get(&node).map(|p| p.kind);

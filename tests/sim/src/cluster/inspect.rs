@@ -6,7 +6,8 @@ use crate::machine::Machine;
 use crate::process::{Process, ProcessKind};
 use core::time::Duration;
 use messages::{Event, RequestId};
-use ring::{NodeId, NodeRef, RingId};
+use paxos::Membership;
+use ring::{NodeId, NodeRef, PartitionId, RingId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -54,6 +55,23 @@ impl<M: Machine> Cluster<M> {
         let stay = self.processes.values().filter(stays).count();
         let members = usize::from(self.settings.config.replication_factor).min(stay.max(1));
         ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
+    }
+
+    /// The newest membership that any process knows of each partition.
+    pub fn memberships(&self) -> BTreeMap<PartitionId, &Membership> {
+        let mut newest: BTreeMap<PartitionId, &Membership> = BTreeMap::new();
+        for p in self.processes.values().flat_map(|p| p.machine.partitions()) {
+            let known = newest.entry(p.id).or_insert(p.log.members());
+            if known.index < p.log.members().index {
+                *known = p.log.members();
+            }
+        }
+        newest
+    }
+
+    /// The state of every process, for the report of a violation.
+    pub fn describe(&self) -> String {
+        self.processes.values().map(|p| p.machine.describe()).collect()
     }
 
     /// Describes a partition whose members are in fewer zones than they could be, if there is one.

@@ -50,6 +50,32 @@ pub enum Rule {
     BootStored,
     SegmentsKept,
     TailSynced,
+    AnswersProveLife,
+    QuorumNeeded,
+    LinksRelayed,
+    ImpairmentGossiped,
+    SickReplaced,
+    FullDiskOutvoted,
+    FilesChecked,
+    RestartDelayed,
+    LearnerRefuses,
+    MessagesBounded,
+    PromiseWhole,
+    UndecidedBounded,
+    BatchBounded,
+    WorkSliced,
+    ReplayBounded,
+}
+
+/// The checks that a run needs in order to detect a mutation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Those of every run.
+    Safety,
+    /// `--liveness`.
+    Liveness,
+    /// `--resources`.
+    Resources,
 }
 
 /// A mutation, and the settings of the runs that detect it.
@@ -71,6 +97,8 @@ pub struct Mutation {
     pub is_harsh: bool,
     /// Whether the nodes need disks.
     pub storage: Storage,
+    /// The checks that detect it.
+    pub mode: Mode,
 }
 
 const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
@@ -83,6 +111,7 @@ const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Pr
         replicas: None,
         is_harsh: false,
         storage: Storage::Memory,
+        mode: Mode::Safety,
     }
 }
 
@@ -103,8 +132,17 @@ const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profil
     Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
 }
 
+const fn liveness_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    let entry = sync_mutation(rule, name, how, Profile::Steady);
+    Mutation { mode: Mode::Liveness, scenario: Scenario::Load, ..entry }
+}
+
+const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    Mutation { mode: Mode::Resources, ..liveness_mutation(rule, name, how) }
+}
+
 /// All mutations.
-pub const RULES: [Mutation; 43] = [
+pub const RULES: [Mutation; 58] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -334,6 +372,41 @@ pub const RULES: [Mutation; 43] = [
         "the recovered tail is not written and synced again",
         Profile::Crash,
     ),
+    liveness_mutation(Rule::AnswersProveLife, "answers-prove-life", "any message counts as an answer"),
+    liveness_mutation(
+        Rule::QuorumNeeded,
+        "quorum-needed",
+        "a node that hears nobody goes on leading and counting TTLs",
+    ),
+    liveness_mutation(Rule::LinksRelayed, "links-relayed", "no message is relayed"),
+    liveness_mutation(Rule::ImpairmentGossiped, "impairment-gossiped", "gossip leaves out a member's health"),
+    liveness_mutation(
+        Rule::SickReplaced,
+        "sick-replaced",
+        "a member that is down or impaired is never replaced",
+    ),
+    liveness_mutation(
+        Rule::FullDiskOutvoted,
+        "full-disk-outvoted",
+        "one full disk makes its partitions refuse writes",
+    ),
+    liveness_mutation(Rule::FilesChecked, "files-checked", "a node does not notice that its files are gone"),
+    liveness_mutation(Rule::RestartDelayed, "restart-delayed", "a node leads again right after each restart"),
+    resource_mutation(
+        Rule::LearnerRefuses,
+        "learner-refuses",
+        "a node takes replicas as if it had twice its memory",
+    ),
+    resource_mutation(Rule::MessagesBounded, "messages-bounded", "a message carries any number of bytes"),
+    resource_mutation(Rule::PromiseWhole, "promise-whole", "the first part of a promise counts as all of it"),
+    resource_mutation(Rule::UndecidedBounded, "undecided-bounded", "a leader proposes any number of bytes"),
+    resource_mutation(Rule::BatchBounded, "batch-bounded", "a batch of the WAL takes any number of bytes"),
+    resource_mutation(
+        Rule::WorkSliced,
+        "work-sliced",
+        "expensive commands are admitted and applied all at once",
+    ),
+    resource_mutation(Rule::ReplayBounded, "replay-bounded", "checkpoints ignore the work of the log"),
 ];
 
 /// Finds a mutation by its command-line name.

@@ -91,6 +91,8 @@ pub struct Plan {
     pub storage: Storage,
     /// The ring at the start, if the run has an upgrade.
     pub upgrade_from: Option<UpgradeFrom>,
+    /// If the upgrade pauses for the lasting faults: after how many steps, or at the latest before it is finished.
+    pub upgrade_pause: Option<u64>,
     /// The enabled faults.
     pub faults: Vec<DurableFault>,
     /// Whether nodes may restart at other addresses.
@@ -145,7 +147,7 @@ impl Settings {
             UpgradeFrom::PreviousDurable,
         ];
         let upgrade_from = d.pick(&origins).filter(|_| storage == Storage::Upgrade);
-        self.plan = Some(Plan { storage, upgrade_from, faults, moves_addresses });
+        self.plan = Some(Plan { storage, upgrade_from, upgrade_pause: None, faults, moves_addresses });
         self
     }
 }

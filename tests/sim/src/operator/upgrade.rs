@@ -22,7 +22,7 @@ const FINISH_RETRY_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Upgrade {
     from: UpgradeFrom,
-    pub(super) has_begun: bool,
+    has_begun: bool,
     next_step: Time,
     rollbacks: u8,
     /// Whether `kvnode upgrade finish` has been run.
@@ -31,10 +31,12 @@ pub(super) struct Upgrade {
     pub(super) level: u32,
     /// A node whose replacement was started first.
     superseded: Option<VolumeId>,
+    /// The steps that are left until it pauses, if it is to pause.
+    pause_after: Option<u64>,
 }
 
 impl Upgrade {
-    pub(super) fn new(from: UpgradeFrom) -> Upgrade {
+    pub(super) fn new(from: UpgradeFrom, pause_after: Option<u64>) -> Upgrade {
         Upgrade {
             from,
             has_begun: false,
@@ -43,7 +45,12 @@ impl Upgrade {
             is_finishing: false,
             level: 0,
             superseded: None,
+            pause_after,
         }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.has_begun && (self.pause_after != Some(0) || self.superseded.is_some())
     }
 }
 
@@ -64,9 +71,19 @@ impl Operator {
         self.upgrade.iter_mut().for_each(|u| u.has_begun = true);
     }
 
+    /// Lets an upgrade that has paused run to its end.
+    pub fn resume_upgrade(&mut self) {
+        self.upgrade.iter_mut().for_each(|u| u.pause_after = None);
+    }
+
+    /// Whether an upgrade has begun, and has neither paused nor ended.
+    pub fn is_upgrade_running(&self) -> bool {
+        self.upgrade.as_ref().is_some_and(Upgrade::is_running)
+    }
+
     pub(super) fn continue_upgrade<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         let now = cluster.now();
-        if !self.upgrade.as_ref().is_some_and(|u| u.has_begun && u.next_step <= now)
+        if !self.upgrade.as_ref().is_some_and(|u| u.is_running() && u.next_step <= now)
             || !self.is_healthy(cluster)
         {
             return Ok(());
@@ -78,6 +95,10 @@ impl Operator {
         upgrade.next_step = now + self.draw.millis(0, 1000);
         if let Some(id) = upgrade.superseded.take() {
             return self.request_leave(cluster, id, None);
+        }
+        upgrade.pause_after = upgrade.pause_after.map(|steps| if old.is_some() { steps - 1 } else { 0 });
+        if old.is_none() && upgrade.pause_after.is_some() {
+            return Ok(());
         }
         let from = upgrade.from;
         let may_roll_back = !upgrade.is_finishing && upgrade.rollbacks < ROLLBACKS_MAX;

@@ -33,7 +33,7 @@ impl<M: Machine> Run<M> {
             self.schedule_client(client);
             return Ok(());
         };
-        let is_upgrading = self.operator.as_ref().is_some_and(Operator::is_upgrading);
+        let is_upgrading = self.operator.as_ref().is_some_and(Operator::is_upgrade_running);
         if is_upgrading && self.issued_extra < self.settings.ops * 2 {
             self.issued_extra += 1;
         } else {
@@ -142,6 +142,10 @@ impl<M: Machine> Run<M> {
         while let Some(done) = self.cluster.poll_completion() {
             if let Some(operator) = &mut self.operator {
                 operator.on_reply(done.id, done.reply.as_ref());
+            }
+            if let Some(slot) = self.awaited.get_mut(&done.id) {
+                *slot = Some(done.reply);
+                continue;
             }
             self.on_stale_reply(done.id, done.reply.as_ref());
             if let Some(messages::Reply::Recovered(report)) = done.reply {

@@ -1,4 +1,4 @@
-//! The liveness phase and the final history checks.
+//! The checks of the healed ring, and of the histories.
 
 use super::{HEAL_TIME, Run, TRIES_MAX};
 use crate::collections;
@@ -86,7 +86,7 @@ impl<M: Machine> Run<M> {
         if self.operator.is_none() || self.is_in_time(limit, |r| r.cluster.durable_leak().is_none())? {
             return Ok(());
         }
-        let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+        let nodes = self.cluster.describe();
         violated("residue", format!("{}\n{nodes}", self.cluster.durable_leak().unwrap_or_default()))
     }
 
@@ -137,7 +137,7 @@ impl<M: Machine> Run<M> {
             }
         }
         let last = self.history.iter().last().map(|(k, op)| format!("{k:?} {op}")).unwrap_or_default();
-        let nodes: String = self.cluster.processes().map(|p| p.machine.describe()).collect();
+        let nodes = self.cluster.describe();
         violated(
             "I6",
             format!("{} keys are unavailable after healing, for example: {last}\n{nodes}", todo.len()),

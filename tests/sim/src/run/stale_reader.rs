@@ -46,6 +46,11 @@ impl<M: Machine> Run<M> {
 
     pub(super) fn issue_stale_read(&mut self) -> Result<(), Violation> {
         self.schedule_stale_read();
+        self.read_stale()
+    }
+
+    /// Makes one stale read at any node.
+    pub(super) fn read_stale(&mut self) -> Result<(), Violation> {
         let reader = &mut self.stale_reader;
         if reader.target.is_none() || reader.draw.chance(400) {
             reader.target = self.cluster.stale_checker().last_written();

@@ -1,6 +1,7 @@
 //! Mutation testing: seeded runs must detect each deliberately violated rule.
 
-use sim::mutation::{Mutation, RULES, find};
+use sim::liveness::ROUNDS_DEFAULT;
+use sim::mutation::{Mode, Mutation, RULES, find};
 use sim::{Settings, run_nodes};
 
 /// A mutation must be detected within this many seeds.
@@ -33,6 +34,8 @@ fn first_seen(rule: &'static Mutation) -> Option<(u64, String)> {
     (1..=SEEDS).find_map(|seed| {
         let s = Settings::draw(seed, rule.profile, rule.scenario, 5, 300).with_replicas(rule.replicas);
         let s = s.with_harshness(rule.is_harsh).with_storage(rule.storage);
+        let s = s.with_resources(rule.mode == Mode::Resources);
+        let s = s.with_liveness(if rule.mode == Mode::Liveness { ROUNDS_DEFAULT } else { 0 });
         let o = run_nodes(&Settings { mutation: Some(rule), ..s }, false);
         o.violation.map(|v| (seed, v.invariant.to_owned()))
     })
