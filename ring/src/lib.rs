@@ -22,3 +22,8 @@ pub use placement::{HashRing, Placement, choose_position, compute_placement, pic
 pub use profile::{Load, Profile, Zone};
 pub use space::{Extent, Offset, Position, Slot, Space};
 pub use time::Time;
+
+/// A count or a size in the width that messages use.
+pub fn to_u64(n: usize) -> u64 {
+    u64::try_from(n).expect("no supported platform has more than 64 bits")
+}

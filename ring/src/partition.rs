@@ -17,6 +17,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionId(pub u32);
 
+impl PartitionId {
+    /// The partition's place in a list of all partitions.
+    #[inline]
+    pub fn index(self) -> usize {
+        usize::try_from(self.0).expect("no supported platform has fewer than 32 bits")
+    }
+}
+
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "p{}", self.0)

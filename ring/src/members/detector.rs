@@ -1,6 +1,6 @@
 //! Timing of the failure detector: when to ping, probe indirectly, suspect a member and declare it dead.
 //!
-//! A member is *being probed* from the first unanswered ping until any message from it arrives. Its silence
+//! A member is *being probed* from the first unanswered ping until there is contact again. Its silence
 //! counts from the last contact, but from at most three steps before probing began, so a member is never
 //! suspected for a period in which it was not pinged.
 //!
@@ -8,6 +8,8 @@
 //! 1. A member is suspected only after unanswered direct probes, and unanswered indirect probes if there is
 //!    a relay. Only a suspected member is declared dead.
 //! 2. Time in which this node was stalled does not count as a member's silence.
+//! 3. Only an answer proves that a member is alive. Its other messages, such as a large one that is still arriving,
+//!    delay a suspicion for a bounded time.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard (local health).
 
@@ -70,6 +72,16 @@ impl Default for DetectorConfig {
 }
 
 impl DetectorConfig {
+    /// A monitored member is pinged after this long without an answer, even if it keeps sending.
+    pub(super) fn answer_interval(&self) -> Duration {
+        self.suspect_after * 9 / 4
+    }
+
+    /// How long a member's messages count as contact while a ping is unanswered.
+    pub(super) fn answer_timeout(&self) -> Duration {
+        self.suspect_after * 3
+    }
+
     /// The detector's tick interval while it is probing a member.
     pub(super) fn step(&self) -> Duration {
         (self.ping_interval / 5).max(Duration::from_millis(1))

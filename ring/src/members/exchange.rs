@@ -28,7 +28,11 @@ impl Members {
         if from.id == self.me.node.id {
             return;
         }
-        self.record_contact(now, from.id);
+        if matches!(gossip, Gossip::Ack { .. } | Gossip::IndirectAck { .. }) {
+            self.record_answer(now, from.id);
+        } else {
+            self.record_contact(now, from.id);
+        }
         match gossip {
             Gossip::Ping { probe, updates, has_data } => {
                 self.has_data |= has_data;
@@ -45,6 +49,8 @@ impl Members {
                 if let Some(m) = self.table.others.get_mut(&from.id) {
                     m.on_ack(now, probe);
                 }
+                // Pings and acks are never relayed, so the direct link works in both directions.
+                self.detours.remove(&from.id);
                 if let Some(relay) = self.relays.remove(&probe)
                     && relay.target == from.id
                 {
@@ -98,10 +104,12 @@ impl Members {
         m.probe_state = None;
         m.last_contact = now;
         m.is_contact_direct = false;
+        (m.last_exchange, m.unanswered_since) = (now, None);
         m.last_relay = Some(from.id);
         if core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(target));
         }
+        self.record_detour(now, target, from.id);
     }
 
     /// Push-pull anti-entropy: sends the entries that are newer here, and a digest if this node is behind.

@@ -20,6 +20,8 @@ pub enum Impairment {
 pub struct Health {
     /// What is wrong with its disk.
     pub impairment: Option<Impairment>,
+    /// Whether it has been impaired for so long that other nodes should take over its replicas.
+    pub wants_replacement: bool,
     /// The number of replicas that it should hold and has no room for.
     pub replicas_refused: u32,
     /// The number of partitions that it leads, and that lack a member because no node has room for them.

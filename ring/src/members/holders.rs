@@ -5,6 +5,7 @@
 //! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then, absent
 //!    members keep their places for good, because only a durable node may replace a durable one.
 //! 3. Gateways hold no replicas.
+//! 4. An impaired member that asks for it loses its place, if R unimpaired durable members stay.
 
 use super::{Member, MemberInfo, MemberState, Members};
 use crate::ident::{NodeId, NodeKind};
@@ -29,9 +30,13 @@ impl Members {
         let durable: Vec<&MemberInfo> = self.live_infos().filter(|m| m.node.id.is_durable()).collect();
         let is_staying = |m: &&MemberInfo| m.state == MemberState::Alive;
         let mut holders: Vec<&MemberInfo> = durable.iter().copied().filter(is_staying).collect();
+        let has_leaving = holders.len() < durable.len();
+        if holders.iter().filter(|m| m.impairment().is_none()).count() >= replicas {
+            holders.retain(|m| !m.wants_replacement());
+        }
         if holders.len() + self.absent().count() < replicas {
             holders.extend(self.absent().map(|m| &m.info).chain(memory.iter().copied().filter(is_staying)));
-        } else if holders.len() == durable.len() {
+        } else if !has_leaving {
             // A leaving member can be replaced only after the absent ones, so then they lose their places at once.
             holders
                 .extend(self.absent().filter(|m| m.is_in_grace_period(now, replace_after)).map(|m| &m.info));

@@ -60,6 +60,18 @@ impl MemberInfo {
     pub fn impairment(&self) -> Option<Impairment> {
         self.health.as_ref()?.impairment
     }
+
+    /// Whether it has been impaired for so long that other nodes should take over its replicas.
+    pub fn wants_replacement(&self) -> bool {
+        self.health.as_ref().is_some_and(|h| h.wants_replacement)
+    }
+
+    /// Whether two entries of a node differ at most in figures that change all the time, and on which the placement
+    /// does not depend.
+    pub(super) fn differs_only_in_load(&self, other: &MemberInfo) -> bool {
+        let placed = |m: &MemberInfo| (m.node, m.state, m.position, m.impairment(), m.wants_replacement());
+        placed(self) == placed(other) && self.profile == other.profile
+    }
 }
 
 /// The encoding of [`MemberInfo`], which peer protocol 2 has frozen.

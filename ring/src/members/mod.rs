@@ -12,6 +12,7 @@
 //! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after recent direct contact.
 //! 4. Apart from digests, the cost per node and second does not grow with the ring.
 //! 5. The same inputs and seed give the same outputs.
+//! 6. A member that can send but not receive neither refutes its own death nor reports that of others.
 //!
 //! Assumes: inputs arrive in time order, and live nodes lose at most a few consecutive messages.
 //!
@@ -21,6 +22,7 @@
 
 mod degraded;
 mod detector;
+mod detours;
 mod exchange;
 mod gossip;
 mod health;
@@ -40,13 +42,14 @@ pub use table::Member;
 
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
+use detours::Detour;
 use exchange::RelayedProbe;
 use gossip::UpdateQueue;
 use probing::ProbeSchedule;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use table::{MemberTable, MergeOutcome};
+use table::{MemberTable, MergeOutcome, rank};
 
 /// A change in the member table, reported to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +91,10 @@ pub struct Members {
     relays: BTreeMap<u64, RelayedProbe>,
     /// The members that are being probed. May include some that have since responded.
     probing: BTreeSet<NodeId>,
+    /// The members that were last reached through another one.
+    detours: BTreeMap<NodeId, Detour>,
+    /// The members that are asked first to probe another. If there are none, any member is.
+    relay_candidates: Vec<NodeId>,
     /// When a digest was last sent to a node that is not in the table.
     unknown_digest_sent_at: Option<Time>,
     schedule: ProbeSchedule,
@@ -107,6 +114,8 @@ impl Members {
             probe: 0,
             relays: BTreeMap::new(),
             probing: BTreeSet::new(),
+            detours: BTreeMap::new(),
+            relay_candidates: Vec::new(),
             unknown_digest_sent_at: None,
             schedule: ProbeSchedule::default(),
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -130,9 +139,7 @@ impl Members {
             return;
         }
         self.me.incarnation = self.me.incarnation.max(before.incarnation.saturating_add(1));
-        let is_load = self.me.state == before.state
-            && self.me.position == before.position
-            && self.me.profile == before.profile;
+        let is_load = self.me.differs_only_in_load(&before);
         if !is_load {
             self.table.has_changed = true;
             self.schedule.is_stale = true;
@@ -154,9 +161,28 @@ impl Members {
         }
     }
 
+    /// Records that `from` has responded to a message of this node. Cheap enough to call for every response.
+    pub fn record_answer(&mut self, now: Time, from: NodeId) {
+        let Some(m) = self.table.others.get_mut(&from) else { return };
+        (m.last_exchange, m.unanswered_since) = (now, None);
+        if let Some(info) = m.held_entry.take() {
+            m.last_contact = m.last_contact.max(now);
+            self.apply(now, Some(info.node), *info);
+        }
+        self.record_contact(now, from);
+    }
+
     /// Records that a message of any kind arrived from `from`. Cheap enough to call for every message.
     pub fn record_contact(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
+        if m.is_overdue(&self.config, now) {
+            // Its answer may have been lost, or it was down when it was last pinged.
+            return if m.is_in_ring() {
+                self.probe(now, from)
+            } else if m.info.state == MemberState::Dead {
+                self.probe_dead(now, from)
+            };
+        }
         m.last_contact = m.last_contact.max(now);
         m.is_contact_direct = true;
         m.timeout_doublings = 0;
@@ -173,6 +199,7 @@ impl Members {
             self.table.has_changed = true;
             self.schedule.is_stale = true;
             self.probing.remove(&id);
+            self.detours.remove(&id);
             self.updates.remove(id);
         }
     }
@@ -235,6 +262,18 @@ impl Members {
         let id = info.node.id;
         if id == self.me.node.id {
             return self.refute(info.incarnation, info.state);
+        }
+        if let Some(m) = sender.and_then(|s| self.table.others.get_mut(&s.id))
+            && m.is_overdue(&self.config, now)
+        {
+            if info.state == MemberState::Dead {
+                return;
+            } else if id == m.info.node.id && info.state != MemberState::Left {
+                if m.held_entry.as_ref().is_none_or(|held| rank(held) < rank(&info)) {
+                    m.held_entry = Some(Box::new(info));
+                }
+                return;
+            }
         }
         let incarnation = info.incarnation;
         let applied = self.table.apply(&self.config, now, info);

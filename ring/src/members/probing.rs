@@ -61,10 +61,13 @@ impl Members {
         if s.is_stale || s.has_own_update || self.updates.is_urgent() || self.probing.iter().any(is_probing) {
             return None;
         }
-        let mut until = if s.has_dead { s.digest.min(s.dead_probe) } else { s.digest };
+        let mut until =
+            if s.has_dead || !self.detours.is_empty() { s.digest.min(s.dead_probe) } else { s.digest };
         for id in &s.monitored {
             let m = self.get(*id)?;
-            until = until.min(m.last_contact + self.ping_after(*id));
+            until = until
+                .min(m.last_contact + self.ping_after(*id))
+                .min(m.last_exchange + self.config.answer_interval());
         }
         Some(until)
     }
@@ -84,6 +87,7 @@ impl Members {
         self.refresh();
         self.advance_probes(now);
         self.ping_monitored(now);
+        self.ask_for_answers(now);
         self.send_own_update();
         if now >= self.schedule.round {
             self.schedule.round = now + 3 * self.config.step();
@@ -92,6 +96,7 @@ impl Members {
         if now >= self.schedule.dead_probe {
             self.schedule.dead_probe = now + self.config.dead_probe_interval;
             self.probe_next_dead(now);
+            self.check_detours(now);
         }
         if now >= self.schedule.digest {
             self.schedule.digest = now + self.config.digest_interval;
@@ -102,6 +107,9 @@ impl Members {
     /// Called when the connection to `peer` breaks or cannot be established. The peer is probed immediately,
     /// both directly and indirectly, and is suspected sooner if it does not respond.
     pub fn connection_lost(&mut self, now: Time, peer: NodeId) {
+        if self.relay_to(peer).is_some() {
+            return;
+        }
         let first_probe = self.probe + 1;
         let Some(m) = self.table.others.get_mut(&peer).filter(|m| m.is_in_ring()) else { return };
         let contact_at = m.last_contact;
@@ -112,6 +120,16 @@ impl Members {
             self.refresh();
             self.ping(now, peer);
             self.probe_indirectly(peer);
+        }
+    }
+
+    /// Starts probing a member, unless that is under way. The caller has reason to doubt that it can be reached.
+    pub fn probe(&mut self, now: Time, id: NodeId) {
+        if self.get(id).is_some_and(|m| m.is_in_ring() && m.probe_state.is_none()) {
+            self.ping(now, id);
+            if self.relay_to(id).is_some() {
+                self.probe_indirectly(id);
+            }
         }
     }
 
@@ -233,7 +251,17 @@ impl Members {
         let silent: Vec<NodeId> =
             self.schedule.monitored.iter().filter(|id| is_silent(id, soon)).copied().collect();
         for id in silent {
-            self.ping(now, id);
+            self.probe(now, id);
+        }
+    }
+
+    /// Pings the monitored members that keep sending, but have not answered anything lately.
+    fn ask_for_answers(&mut self, now: Time) {
+        let is_due = |id: &&NodeId| {
+            self.get(**id).is_some_and(|m| now.since(m.last_exchange) >= self.config.answer_interval())
+        };
+        for id in self.schedule.monitored.iter().filter(is_due).copied().collect::<Vec<_>>() {
+            self.send_ping(now, id);
         }
     }
 
@@ -285,7 +313,7 @@ impl Members {
     }
 
     /// Sends one ping. A missing ack has no consequence.
-    fn send_ping(&mut self, now: Time, id: NodeId) {
+    pub(super) fn send_ping(&mut self, now: Time, id: NodeId) {
         let probe = self.next_probe();
         let Some(m) = self.table.others.get_mut(&id) else { return };
         m.on_pinged(now, probe);
@@ -294,12 +322,16 @@ impl Members {
         self.send(to, Gossip::Ping { probe, updates, has_data: self.has_data });
     }
 
-    /// Asks relays to ping a member: first the relay that last reached it, then random members.
+    /// Asks relays to ping a member: first the relay that last reached it, then candidates, then random members.
     fn probe_indirectly(&mut self, id: NodeId) {
         let Some(target) = self.get(id).map(|m| m.info.node) else { return };
         let last_relay = self.get(id).and_then(|m| m.last_relay).filter(|v| *v != id && self.is_live(*v));
         let mut relays: Vec<NodeId> = last_relay.into_iter().collect();
-        for relay in self.sample(self.config.indirect_probes, id) {
+        let mut candidates: Vec<NodeId> =
+            self.relay_candidates.iter().copied().filter(|c| *c != id && self.is_live(*c)).collect();
+        let first = Members::random_index(&mut self.rng, candidates.len());
+        candidates.rotate_left(first);
+        for relay in candidates.into_iter().chain(self.sample(self.config.indirect_probes, id)) {
             if relays.len() < self.config.indirect_probes && !relays.contains(&relay) {
                 relays.push(relay);
             }
@@ -345,6 +377,7 @@ impl Members {
             return false;
         }
         m.death_notice_sent_at = Some(now);
+        m.unanswered_since.get_or_insert(now);
         let to = m.info.node;
         let probe = self.next_probe();
         let mut updates = vec![self.me.clone(), about];

@@ -31,6 +31,12 @@ pub struct Member {
     /// Whether `last_contact` was a direct message.
     pub(super) is_contact_direct: bool,
     pub(super) probe_state: Option<ProbeState>,
+    /// When it last answered, or was last pinged.
+    pub(super) last_exchange: Time,
+    /// When the first ping since its last answer was sent.
+    pub(super) unanswered_since: Option<Time>,
+    /// An entry that it sent about itself while it did not answer. It is merged at its next answer.
+    pub(super) held_entry: Option<Box<MemberInfo>>,
     pub(super) death_notice_sent_at: Option<Time>,
     pub(super) digest_sent_at: Option<Time>,
     /// How often its death was refuted by gossip alone. Each time doubles the death timeout.
@@ -53,6 +59,9 @@ impl Member {
             since: now,
             is_contact_direct: false,
             probe_state: None,
+            last_exchange: now,
+            unanswered_since: None,
+            held_entry: None,
             death_notice_sent_at: None,
             digest_sent_at: None,
             timeout_doublings: 0,
@@ -84,6 +93,13 @@ impl Member {
             self.in_flight.pop_front();
         }
         self.in_flight.push_back((probe, now));
+        self.last_exchange = now;
+        self.unanswered_since.get_or_insert(now);
+    }
+
+    /// Whether it has left pings unanswered for so long that its other messages no longer count as contact.
+    pub(super) fn is_overdue(&self, config: &DetectorConfig, now: Time) -> bool {
+        self.unanswered_since.is_some_and(|since| now.since(since) >= config.answer_timeout())
     }
 
     /// Whether the member is leaving pings unanswered, or has been silent since its connection broke. This
@@ -162,7 +178,9 @@ impl MemberTable {
     /// Merges an entry if it is newer than the local one.
     pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> MergeOutcome {
         let Some(m) = self.others.get_mut(&info.node.id) else { return self.insert(config, now, info) };
-        if rank(&info) <= rank(&m.info) {
+        // A node of an older protocol passes an entry on without its health.
+        let adds_health = rank(&info) == rank(&m.info) && info.health.is_some() && m.info.health.is_none();
+        if rank(&info) <= rank(&m.info) && !adds_health {
             let is_contradiction = is_in_ring(info.state) && m.info.state == MemberState::Dead;
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
@@ -171,10 +189,7 @@ impl MemberTable {
         if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::ContradictedDeath;
         }
-        let is_load = m.info.state == info.state
-            && m.info.position == info.position
-            && m.info.node == info.node
-            && m.info.profile == info.profile;
+        let is_load = m.info.differs_only_in_load(&info);
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
             m.since = now;
@@ -190,7 +205,7 @@ impl MemberTable {
                     m.timeout_doublings = m.timeout_doublings.saturating_add(1);
                     m.is_contact_direct = false;
                 }
-                m.last_contact = now;
+                (m.last_contact, m.unanswered_since) = (now, None);
                 MergeOutcome::Returned
             }
             (_, state) => {

@@ -1,0 +1,77 @@
+//! Finds the members whose direct link is broken, and for each a relay that reaches it.
+//!
+//! A *detour* begins when a member is heard of through a relay. The member is then pinged directly. Its ack ends the
+//! detour, and without one the detour comes into use.
+//!
+//! Invariants:
+//! 1. Each end of a link decides by its own pings, so two nodes cannot keep each other on a detour.
+//!
+//! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
+
+use super::Members;
+use crate::ident::{NodeId, NodeRef};
+use crate::time::Time;
+use core::time::Duration;
+
+/// The most members that are reached through a relay.
+const DETOURS_MAX: usize = 64;
+/// A detour comes into use after this many direct pings without an ack.
+const PINGS_BEFORE_USE: u32 = 3;
+
+/// The way to a member through a relay.
+#[derive(Clone, Debug)]
+pub(super) struct Detour {
+    via: NodeId,
+    since: Time,
+    /// The direct pings since then.
+    pings: u32,
+}
+
+impl Detour {
+    pub(super) fn is_in_use(&self) -> bool {
+        self.pings > PINGS_BEFORE_USE
+    }
+}
+
+impl Members {
+    /// Sets the members among which relays are sought first.
+    pub fn set_relay_candidates(&mut self, candidates: Vec<NodeId>) {
+        self.relay_candidates = candidates;
+    }
+
+    /// Records that a message from `member` has arrived through `via`.
+    pub fn record_detour(&mut self, now: Time, member: NodeId, via: NodeId) {
+        if let Some(detour) = self.detours.get_mut(&member) {
+            detour.via = via;
+        } else if member != via && self.detours.len() < DETOURS_MAX && self.get(member).is_some() {
+            self.detours.insert(member, Detour { via, since: now, pings: 0 });
+        }
+    }
+
+    /// The relay for messages to a member, if its direct link is broken.
+    #[inline]
+    pub fn relay_to(&self, member: NodeId) -> Option<NodeRef> {
+        let detour = self.detours.get(&member).filter(|d| d.is_in_use())?;
+        self.get(detour.via).filter(|_| self.is_live(detour.via)).map(|m| m.info.node)
+    }
+
+    /// The live members that have been reached only through a relay for at least `duration`.
+    pub fn relayed(&self, now: Time, duration: Duration) -> impl Iterator<Item = NodeId> {
+        let lasting =
+            self.detours.iter().filter(move |(_, d)| d.is_in_use() && now.since(d.since) >= duration);
+        lasting.map(|(id, _)| *id).filter(|id| self.is_live(*id))
+    }
+
+    /// Pings each member with a detour directly, and probes those that have fallen silent.
+    pub(super) fn check_detours(&mut self, now: Time) {
+        self.detours.retain(|id, _| self.table.others.get(id).is_some_and(|m| m.is_in_ring()));
+        self.detours.values_mut().for_each(|d| d.pings = d.pings.saturating_add(1));
+        for id in self.detours.keys().copied().collect::<Vec<_>>() {
+            if self.get(id).is_some_and(|m| now.since(m.last_contact) >= self.config.ping_interval / 2) {
+                self.probe(now, id);
+            } else {
+                self.send_ping(now, id);
+            }
+        }
+    }
+}
