@@ -27,7 +27,7 @@ const READ_BYTES_MIN: usize = 64 << 10;
 /// How often activity is reported while a large message from a peer is arriving.
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 /// A large frame that stalls for this long is abandoned, because other frames wait for its memory.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The response to an HTTP client that connects to the overlay port.
 const HTTP_ANSWER: &[u8] =

@@ -9,6 +9,7 @@ use super::departed::Departed;
 use super::frame::FrameBuffer;
 use super::writer::{Writer, split};
 use super::{PeerError, PeerInput, PeerInputHandler, Peers};
+use crate::memory_budget::Reservation;
 use crate::offload;
 use crate::task;
 use bytes::Buf;
@@ -17,6 +18,7 @@ use core::future::pending;
 use core::time::Duration;
 use messages::{Message, Trace};
 use proto::peer::size_estimate;
+use ring::members::Gossip;
 use ring::{NodeId, NodeRef};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -30,6 +32,8 @@ use tracing::{debug, info, warn};
 
 /// A full-size packet is sent at least this often, to detect a path that has started to drop them.
 const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a large frame waits for memory that other links hold. The peer of such a link may be paused.
+const FRAME_PERMIT_WAIT: Duration = Duration::from_millis(200);
 /// A connection that lasted this long resets the reconnect backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -40,6 +44,8 @@ struct QueuedMessage {
     size: usize,
     message: Message,
     trace: Option<Trace>,
+    /// The memory of a message that is relayed for another node. This node's own share their values with its logs.
+    _reservation: Option<Reservation>,
 }
 
 /// An established connection. All its unwritten messages are in `frames`.
@@ -110,19 +116,36 @@ impl Link {
                 open.frames.put(&message, trace, peers, open.peer);
             }
             _ => {
+                let is_relayed =
+                    matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
+                let _reservation = is_relayed.then(|| peers.outbound.charge(size));
+                // A ping behind megabytes of entries would make a busy peer look dead.
+                let is_urgent = matches!(message, Message::Gossip(Gossip::Ping { .. } | Gossip::Ack { .. }));
+                let at =
+                    is_urgent.then(|| state.queue.iter().position(|i| offload::is_large(i.size))).flatten();
                 state.bytes += size;
-                state.queue.push_back(QueuedMessage { to, size, message, trace });
+                state.queue.insert(
+                    at.unwrap_or(state.queue.len()),
+                    QueuedMessage { to, size, message, trace, _reservation },
+                );
                 self.shed_load(state, peers);
             }
         }
         !core::mem::replace(&mut state.is_staged, true)
     }
 
-    /// Trims an overfull queue, large messages first, so that a few values cannot displace control traffic.
+    /// Trims an overfull queue, the newest large messages first, so that a few values cannot displace control traffic.
+    /// The oldest large message stays and does not count, or one above the limit would never be sent.
     fn shed_load(&self, state: &mut LinkState, peers: &Peers) {
         while state.bytes > peers.options.queue_bytes_max && state.queue.len() > 1 {
-            let long = state.queue.iter().position(|i| offload::is_large(i.size));
-            let Some(dropped) = state.queue.remove(long.unwrap_or(0)) else { break };
+            let mut large = state.queue.iter().enumerate().filter(|(_, i)| offload::is_large(i.size));
+            let (kept, newest) =
+                (large.next().map(|(at, i)| (at, i.size)), large.next_back().map(|(at, _)| at));
+            if state.bytes - kept.map_or(0, |(_, size)| size) <= peers.options.queue_bytes_max {
+                break;
+            }
+            let oldest_small = usize::from(kept.is_some_and(|(at, _)| at == 0));
+            let Some(dropped) = state.queue.remove(newest.unwrap_or(oldest_small)) else { break };
             state.bytes -= dropped.size;
             peers.sub_waiting(1);
             debug!(peer = %self.addr, "dropped a message: the peer's send queue is full");
@@ -374,7 +397,11 @@ async fn write_all_messages(
             let size = items.iter().map(|i| i.size).sum();
             let waiting = open.frames.messages() + items.len();
             let frame_permit = async {
-                if offload::is_large(size) { Some(peers.outbound.acquire(size).await) } else { None }
+                if offload::is_large(size) {
+                    Some(peers.outbound.acquire_within(size, FRAME_PERMIT_WAIT).await)
+                } else {
+                    None
+                }
             };
             let frame_permit = tokio::select! {
                 frame_permit = frame_permit => frame_permit,
