@@ -22,6 +22,24 @@ impl fmt::Display for Ballot {
     }
 }
 
+/// A command for the state machine. The log needs only its size, to bound messages.
+pub trait Payload {
+    /// The approximate encoded size.
+    fn size_bytes(&self) -> usize;
+}
+
+impl Payload for u32 {
+    fn size_bytes(&self) -> usize {
+        size_of::<u32>()
+    }
+}
+
+impl Payload for char {
+    fn size_bytes(&self) -> usize {
+        self.len_utf8()
+    }
+}
+
 /// What a log entry does when it is applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryPayload<C> {
@@ -42,6 +60,23 @@ pub struct Entry<C> {
     pub created_by: Ballot,
     /// The payload.
     pub command: EntryPayload<C>,
+}
+
+/// The encoded size of an entry's ballots and tags.
+const ENTRY_OVERHEAD_BYTES: usize = 32;
+/// The encoded size of a member.
+const MEMBER_BYTES: usize = 32;
+
+impl<C: Payload> Entry<C> {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        ENTRY_OVERHEAD_BYTES
+            + match &self.command {
+                EntryPayload::NewLeader => 0,
+                EntryPayload::Reconfigure(nodes) => nodes.len() * MEMBER_BYTES,
+                EntryPayload::Apply(command) => command.size_bytes(),
+            }
+    }
 }
 
 /// A configuration: the nodes that vote from one reconfiguration entry to the next.

@@ -13,9 +13,10 @@ pub mod message;
 pub mod process;
 mod replica;
 
-pub use entry::{Ballot, Entry, EntryPayload, Index, Membership};
+pub use entry::{Ballot, Entry, EntryPayload, Index, Membership, Payload};
 pub use message::{PaxosBody, PaxosMessage};
 pub use process::{BOOT_SHIFT, ProcessState};
 pub use replica::{
-    ElectionDelay, LogSnapshot, LogUpdate, Outbox, ReconfigError, Replica, ReplicaEvent, SyncPoint,
+    ElectionDelay, LogSnapshot, LogUpdate, MessageLimits, Outbox, ReconfigError, Replica, ReplicaEvent,
+    SyncPoint,
 };

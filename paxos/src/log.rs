@@ -4,7 +4,7 @@
 //! 1. Entries are contiguous from `truncated() + 1` to `last()`.
 //! 2. An entry is replaced only by one accepted under a higher ballot.
 
-use crate::entry::{Ballot, Entry, Index};
+use crate::entry::{Ballot, Entry, Index, Payload};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -13,11 +13,13 @@ use std::sync::Arc;
 pub(crate) struct AcceptedEntry<C> {
     pub(crate) ballot: Ballot,
     pub(crate) entry: Arc<Entry<C>>,
+    /// The size of the entry plus the bytes that applying it processes, as far as this replica knows them.
+    pub(crate) cost: usize,
 }
 
 impl<C> Clone for AcceptedEntry<C> {
     fn clone(&self) -> AcceptedEntry<C> {
-        AcceptedEntry { ballot: self.ballot, entry: Arc::clone(&self.entry) }
+        AcceptedEntry { ballot: self.ballot, entry: Arc::clone(&self.entry), cost: self.cost }
     }
 }
 
@@ -34,7 +36,7 @@ pub(crate) struct Log<C> {
     changed_from: Option<Index>,
 }
 
-impl<C> Log<C> {
+impl<C: Payload> Log<C> {
     /// An empty log whose first entry will have index `truncated + 1`.
     pub(crate) fn new(truncated: Index) -> Log<C> {
         Log { truncated, entries: VecDeque::new(), changed_from: None }
@@ -75,14 +77,41 @@ impl<C> Log<C> {
 
     /// The retained entries from `index` on.
     pub(crate) fn iter_from(&self, index: Index) -> impl Iterator<Item = &AcceptedEntry<C>> {
-        self.entries.iter().skip(self.offset_of(index).unwrap_or(0))
+        self.entries.range(self.offset_of(index).unwrap_or(0).min(self.entries.len())..)
+    }
+
+    /// The retained entries from `index` on, until their cost reaches `cost_max`. Only a single entry exceeds it.
+    pub(crate) fn batch_from(
+        &self,
+        index: Index,
+        cost_max: usize,
+    ) -> impl Iterator<Item = &AcceptedEntry<C>> {
+        let mut total = 0;
+        self.iter_from(index).take_while(move |a| {
+            let is_first = total == 0;
+            total += a.cost;
+            is_first || total <= cost_max
+        })
+    }
+
+    /// The cost of the retained entries after `after`, up to `up_to`.
+    pub(crate) fn cost_between(&self, after: Index, up_to: Index) -> usize {
+        let after = after.max(self.truncated);
+        (after..up_to).zip(self.iter_from(after + 1)).map(|(_, a)| a.cost).sum()
+    }
+
+    /// Records the bytes that applying the entry at `index` processes.
+    pub(crate) fn set_work(&mut self, index: Index, work_bytes: usize) {
+        if let Some(a) = self.offset_of(index).and_then(|i| self.entries.get_mut(i)) {
+            a.cost = a.entry.size_bytes() + work_bytes;
+        }
     }
 
     /// Overwrites the entry at `index`, or appends if `index` is `last() + 1`. Ignores a truncated index.
     pub(crate) fn put(&mut self, index: Index, ballot: Ballot, entry: Arc<Entry<C>>) {
         let Some(i) = self.offset_of(index) else { return };
         self.mark_changed(index);
-        let new = AcceptedEntry { ballot, entry };
+        let new = AcceptedEntry { ballot, cost: entry.size_bytes(), entry };
         match self.entries.get_mut(i) {
             Some(old) => *old = new,
             None => {

@@ -27,6 +27,8 @@ pub struct ProcessState {
     /// This process.
     pub me: NodeRef,
     dead: BTreeSet<NodeId>,
+    /// The nodes whose protocol has no promises in parts.
+    needs_whole_promises: BTreeSet<NodeId>,
     promise_counts: BTreeMap<NodeId, u64>,
     /// The value at which counters start in this boot.
     counter_base: u64,
@@ -46,6 +48,7 @@ impl ProcessState {
         ProcessState {
             me,
             dead: BTreeSet::new(),
+            needs_whole_promises: BTreeSet::new(),
             promise_counts: BTreeMap::new(),
             counter_base: boot << BOOT_SHIFT,
             check_id: boot << BOOT_SHIFT,
@@ -66,6 +69,19 @@ impl ProcessState {
     /// The nodes that are proved dead.
     pub fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.dead.iter().copied()
+    }
+
+    /// Records whether `node` understands [`crate::PaxosBody::PartialPromise`], which is the default.
+    pub fn set_takes_partial_promises(&mut self, node: NodeId, takes: bool) {
+        if takes {
+            self.needs_whole_promises.remove(&node);
+        } else {
+            self.needs_whole_promises.insert(node);
+        }
+    }
+
+    pub(crate) fn takes_partial_promises(&self, node: NodeId) -> bool {
+        !self.needs_whole_promises.contains(&node)
     }
 
     /// Starts a leadership check for the pending reads. The caller sends the returned id to their voters.
@@ -113,6 +129,7 @@ impl ProcessState {
     /// Drops all state about a node that is long gone.
     pub fn forget(&mut self, node: NodeId) {
         self.dead.remove(&node);
+        self.needs_whole_promises.remove(&node);
         self.promise_counts.remove(&node);
         self.check_replies.remove(&node);
     }

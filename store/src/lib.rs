@@ -11,6 +11,7 @@ pub mod command;
 pub mod expiry;
 pub mod key;
 pub mod patch;
+mod payload;
 pub mod record;
 pub mod records;
 pub mod restore;

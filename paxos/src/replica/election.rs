@@ -1,47 +1,40 @@
 //! Leader election (Paxos phase 1): a candidate collects promises and recovers possibly decided entries.
 
 use super::leader::{FollowerProgress, Leader};
-use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role, ends_membership};
-use crate::entry::{Ballot, Entry, EntryPayload, Index};
+use super::promise::Promise;
+use super::{ElectionDelay, Outbox, Replica, Role, ends_membership};
+use crate::entry::{Ballot, Entry, EntryPayload, Index, Payload};
 use crate::message::PaxosBody;
 use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
 
-/// The content of an acceptor's promise.
-#[derive(Clone, Debug)]
-pub(super) struct Promise<C> {
-    pub(super) chosen: Index,
-    pub(super) after: Index,
-    pub(super) entries: Vec<(Ballot, Arc<Entry<C>>)>,
-}
-
-impl<C> Promise<C> {
-    /// The entry reported for `index`, with its ballot. A decided entry outranks every ballot.
-    fn get(&self, index: Index) -> Option<(Ballot, &Arc<Entry<C>>)> {
-        let at = usize::try_from(index.checked_sub(self.after + 1)?).ok()?;
-        let (ballot, entry) = self.entries.get(at)?;
-        let decided = Ballot { round: u64::MAX, node: NodeId(u64::MAX) };
-        Some((if index <= self.chosen { decided } else { *ballot }, entry))
-    }
-}
-
 /// An election in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate<C> {
-    ballot: Ballot,
-    promises: Vec<(NodeRef, Promise<C>)>,
+    pub(super) ballot: Ballot,
+    pub(super) promises: Vec<(NodeRef, Promise<C>)>,
+    /// The promises of which parts are missing.
+    pub(super) partial: Vec<(NodeId, Promise<C>)>,
 }
 
-impl<C> Replica<C> {
+impl<C> Candidate<C> {
+    /// The end of the parts received from an acceptor, or 0.
+    pub(super) fn received_up_to(&self, id: NodeId) -> Index {
+        self.partial.iter().find(|p| p.0 == id).map_or(0, |p| p.1.end())
+    }
+}
+
+impl<C: Payload> Replica<C> {
     /// Starts an election with a new ballot, unless this replica is the leader or not a member.
     pub fn campaign(&mut self, process: &mut ProcessState, out: &mut Outbox<C>) {
         if !self.is_member(process) || self.is_leader() {
             return;
         }
-        let ballot = Ballot { round: self.round + 1, node: process.me.id };
+        let ballot = Ballot { round: self.round.saturating_add(1), node: process.me.id };
         self.promise(process, ballot);
-        self.role = Role::Candidate(Box::new(Candidate { ballot, promises: Vec::new() }));
+        self.role =
+            Role::Candidate(Box::new(Candidate { ballot, promises: Vec::new(), partial: Vec::new() }));
         self.send_prepares(process, out);
         self.try_become_leader(process, out);
     }
@@ -51,7 +44,8 @@ impl<C> Replica<C> {
         let Role::Candidate(c) = &self.role else { return };
         let is_open = |n: &&NodeRef| n.id != process.me.id && c.promises.iter().all(|p| p.0.id != n.id);
         for to in self.members.nodes.iter().filter(is_open) {
-            self.send(*to, PaxosBody::Prepare { ballot: c.ballot, chosen: self.chosen }, out);
+            let chosen = self.chosen.max(c.received_up_to(to.id));
+            self.send(*to, PaxosBody::Prepare { ballot: c.ballot, chosen }, out);
         }
     }
 
@@ -70,31 +64,14 @@ impl<C> Replica<C> {
             self.promise(process, ballot);
             self.step_down(ElectionDelay::Random, out);
         }
-        let after = chosen.max(self.log.truncated());
-        let entries = self.log.iter_from(after + 1).map(|a| (a.ballot, Arc::clone(&a.entry))).collect();
-        self.send(from, PaxosBody::Promise { ballot, chosen: self.chosen, after, entries }, out);
+        self.send_promise(process, from, ballot, chosen, out);
     }
 
-    pub(super) fn on_promise(
-        &mut self,
-        process: &ProcessState,
-        from: NodeRef,
-        ballot: Ballot,
-        promise: Promise<C>,
-        out: &mut Outbox<C>,
-    ) {
-        let Role::Candidate(c) = &mut self.role else { return };
-        if c.ballot != ballot || c.promises.iter().any(|p| p.0.id == from.id) {
-            return;
-        }
-        if promise.after > self.chosen {
-            // The acceptor has truncated decided entries that this candidate lacks.
+    /// Gives up leading or campaigning, because no quorum is in reach.
+    pub fn resign(&mut self, out: &mut Outbox<C>) {
+        if !matches!(self.role, Role::Follower { .. }) {
             self.step_down(ElectionDelay::Random, out);
-            out.events.push(ReplicaEvent::NeedsSnapshot(from));
-            return;
         }
-        c.promises.push((from, promise));
-        self.try_become_leader(process, out);
     }
 
     pub(super) fn on_nack(&mut self, ballot: Ballot, promised: Ballot, out: &mut Outbox<C>) {

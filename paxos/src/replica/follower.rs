@@ -1,7 +1,7 @@
 //! The follower role: accepting the leader's proposals, catching up, and truncating the log.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
-use crate::entry::{Ballot, Entry, Index, Membership};
+use crate::entry::{Ballot, Entry, Index, Membership, Payload};
 use crate::message::PaxosBody;
 use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
@@ -22,7 +22,7 @@ pub(super) struct Accept<C> {
     pub(super) check_id: u64,
 }
 
-impl<C> Replica<C> {
+impl<C: Payload> Replica<C> {
     pub(super) fn on_accept(
         &mut self,
         process: &mut ProcessState,
@@ -52,6 +52,8 @@ impl<C> Replica<C> {
                 index += 1;
                 if index > self.chosen {
                     self.log.put(index, ballot, entry);
+                } else if index <= chosen {
+                    self.check_decided(index, &entry);
                 }
             }
             self.accepted_up_to = self.accepted_up_to.max(index);
@@ -127,7 +129,7 @@ impl<C> Replica<C> {
         let left = usize::try_from(self.chosen - chosen).unwrap_or(usize::MAX);
         let entries = self
             .log
-            .iter_from(chosen + 1)
+            .batch_from(chosen + 1, out.limits.batch_bytes)
             .take(left.min(CATCH_UP_ENTRIES_MAX))
             .map(|a| Arc::clone(&a.entry))
             .collect();
@@ -146,10 +148,24 @@ impl<C> Replica<C> {
         if after > self.chosen {
             return self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         }
+        let end = self.learn_decided(after, entries, out);
+        if chosen > self.chosen && end == self.chosen {
+            self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
+        }
+    }
+
+    /// Decides the entries that follow `after`, which is decided. Returns the index of the last one.
+    pub(super) fn learn_decided(
+        &mut self,
+        after: Index,
+        entries: impl IntoIterator<Item = Arc<Entry<C>>>,
+        out: &mut Outbox<C>,
+    ) -> Index {
         let mut index = after;
         for entry in entries {
             index += 1;
-            if index != self.chosen + 1 {
+            if index <= self.chosen {
+                self.check_decided(index, &entry);
                 continue;
             }
             // A ballot creates at most one entry per index. If the decided entry differs from this
@@ -162,9 +178,7 @@ impl<C> Replica<C> {
             self.log.put(index, ballot, entry);
             self.advance(index, out);
         }
-        if chosen > self.chosen && index == self.chosen {
-            self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
-        }
+        index
     }
 
     /// Catches up with a replica that is ahead, from its log or from a snapshot.

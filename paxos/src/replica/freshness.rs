@@ -6,11 +6,11 @@
 //! Source: `docs/protocol.md`, "Stale reads".
 
 use super::Replica;
-use crate::entry::Index;
+use crate::entry::{Index, Payload};
 use crate::process::ProcessState;
 use ring::NodeId;
 
-impl<C> Replica<C> {
+impl<C: Payload> Replica<C> {
     /// The highest index that may have been decided with this replica's vote.
     pub fn votes_end(&self) -> Index {
         // Once the promised leader's first entry is decided, the leftovers of earlier ballots never will be.

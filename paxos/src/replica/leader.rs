@@ -1,7 +1,7 @@
 //! The leader role (Paxos phase 2): proposing, replicating, deciding, and confirming leadership for reads.
 
 use super::{Outbox, Replica, Role};
-use crate::entry::{Ballot, Entry, EntryPayload, Index};
+use crate::entry::{Ballot, Entry, EntryPayload, Index, Payload};
 use crate::message::{PaxosBody, PaxosMessage};
 use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
@@ -42,6 +42,10 @@ pub(super) struct FollowerProgress {
     gap_reports: (Index, u32),
     /// Whether replication is paused because the follower did not respond. Its next vote resumes it.
     is_paused: bool,
+    /// The cost of the entries that were sent and await its vote.
+    in_flight_bytes: usize,
+    /// Whether entries wait for room in its window.
+    is_throttled: bool,
 }
 
 impl FollowerProgress {
@@ -57,6 +61,8 @@ impl FollowerProgress {
             progress_at_last_tick: (0, 0),
             gap_reports: (0, 0),
             is_paused: false,
+            in_flight_bytes: 0,
+            is_throttled: false,
         }
     }
 
@@ -126,7 +132,7 @@ impl AcceptHeader {
     }
 }
 
-impl<C> Replica<C> {
+impl<C: Payload> Replica<C> {
     fn accept_header(&self, process: &ProcessState) -> AcceptHeader {
         AcceptHeader {
             membership: self.members.index,
@@ -168,11 +174,20 @@ impl<C> Replica<C> {
         for f in l.followers.iter_mut().filter(|f| !process.is_dead(f.node.id)) {
             is_alone = false;
             while f.sent < last && !f.is_paused {
+                f.is_throttled = f.in_flight_bytes >= out.limits.window_bytes;
+                if f.is_throttled {
+                    break;
+                }
                 // A follower that lacks truncated entries reports a gap, and then gets a snapshot.
                 let after = f.sent.max(self.log.truncated());
-                let entries = self.log.iter_from(after + 1).take(ENTRIES_PER_ACCEPT_MAX);
-                let entries: Vec<_> = entries.map(|a| Arc::clone(&a.entry)).collect();
-                f.sent = after + u64::try_from(entries.len()).unwrap_or(0);
+                let mut entries =
+                    Vec::with_capacity(self.log.iter_from(after + 1).count().min(ENTRIES_PER_ACCEPT_MAX));
+                f.sent = after;
+                for a in self.log.batch_from(after + 1, out.limits.batch_bytes).take(ENTRIES_PER_ACCEPT_MAX) {
+                    entries.push(Arc::clone(&a.entry));
+                    f.sent += 1;
+                    f.in_flight_bytes += a.cost;
+                }
                 f.sent_chosen_by_all = header.chosen_by_all;
                 out.messages.push((f.node, header.accept(after, entries)));
             }
@@ -206,7 +221,7 @@ impl<C> Replica<C> {
             if std::mem::replace(&mut f.progress_at_last_tick, (f.sent, f.up_to)) == (f.sent, f.up_to) {
                 f.is_paused = is_behind;
                 f.sent_chosen_by_all = header.chosen_by_all;
-                out.messages.push((f.node, header.accept(last, Vec::new())));
+                out.messages.push((f.node, header.accept(f.sent, Vec::new())));
             }
         }
         has_pending_work
@@ -219,6 +234,19 @@ impl<C> Replica<C> {
         for f in l.followers.iter().filter(|f| !process.is_dead(f.node.id)) {
             out.messages.push((f.node, header.accept(f.sent, Vec::new())));
         }
+    }
+
+    /// Tells one follower that this replica leads, if it does.
+    pub(super) fn send_empty_accept(&self, process: &ProcessState, to: NodeId, out: &mut Outbox<C>) {
+        let Role::Leader(l) = &self.role else { return };
+        if let Some(f) = l.followers.iter().find(|f| f.node.id == to) {
+            out.messages.push((f.node, self.accept_header(process).accept(f.sent, Vec::new())));
+        }
+    }
+
+    /// Whether some follower gets no new entries. It then reports no gap either, so the caller must keep ticking.
+    pub fn has_waiting_follower(&self) -> bool {
+        matches!(&self.role, Role::Leader(l) if l.followers.iter().any(|f| f.is_paused || f.is_throttled))
     }
 
     /// Forgets the progress of a member that has restarted from its disk, and tells it who leads. The caller must
@@ -246,7 +274,13 @@ impl<C> Replica<C> {
         let last = self.log.last();
         let Some(f) = l.followers.iter_mut().find(|f| f.node.id == from.id) else { return };
         let has_advanced = vote.up_to > f.up_to;
-        f.up_to = f.up_to.max(vote.up_to.min(last));
+        let up_to = f.up_to.max(vote.up_to.min(last));
+        f.in_flight_bytes = if up_to >= f.sent {
+            0
+        } else {
+            f.in_flight_bytes.saturating_sub(self.log.cost_between(f.up_to, up_to))
+        };
+        (f.up_to, f.sent) = (up_to, f.sent.max(up_to));
         f.chosen = f.chosen.max(vote.chosen);
         f.check_id = f.check_id.max(vote.check_id);
         f.promise_count = f.promise_count.max(Some(vote.promise_count));
@@ -257,8 +291,11 @@ impl<C> Replica<C> {
                 PaxosBody::CatchUpHint { chosen: self.chosen, truncated: self.log.truncated() },
                 out,
             );
-        } else if vote.has_gap && f.on_gap_report(vote.up_to) || was_paused {
-            f.sent = f.up_to;
+        } else if vote.has_gap && (f.on_gap_report(vote.up_to) || was_paused) {
+            (f.sent, f.in_flight_bytes, f.is_throttled) = (f.up_to, 0, false);
+            self.replicate(process, out);
+        } else if std::mem::take(&mut f.is_throttled) || was_paused {
+            // Without a gap, whatever else was sent is still on its way.
             self.replicate(process, out);
         }
         if has_advanced {

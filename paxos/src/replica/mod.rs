@@ -10,6 +10,7 @@
 //!    accepted after it are dropped when it is applied.
 //! 5. A vote under a ballot covers only the contiguous entries after `chosen` that were all accepted under
 //!    that ballot.
+//! 6. A message carries entries up to [`MessageLimits::batch_bytes`], or one. A promise is never shortened.
 //!
 //! Assumes: a message's sender and receiver are authentic, and a restarted process either has a new id or
 //! has replayed what its replica synced (`persistence`).
@@ -19,17 +20,20 @@
 mod election;
 mod follower;
 mod freshness;
+mod invariants;
 mod leader;
 mod persistence;
+mod promise;
 mod reconfiguration;
 
-use crate::entry::{Ballot, Entry, EntryPayload, Index, Membership};
+use crate::entry::{Ballot, Entry, EntryPayload, Index, Membership, Payload};
 use crate::log::Log;
 use crate::message::{PaxosBody, PaxosMessage};
 use crate::process::ProcessState;
 use election::Candidate;
 use leader::Leader;
 use persistence::Written;
+use promise::Promise;
 use reconfiguration::Learner;
 use ring::{NodeId, NodeRef};
 use std::sync::Arc;
@@ -44,12 +48,31 @@ pub struct Outbox<C> {
     pub messages: Vec<(NodeRef, PaxosMessage<C>)>,
     /// Events for the caller to handle.
     pub events: Vec<ReplicaEvent>,
+    /// The bounds on those messages.
+    pub limits: MessageLimits,
 }
 
 impl<C> Default for Outbox<C> {
     fn default() -> Outbox<C> {
-        Outbox { messages: Vec::new(), events: Vec::new() }
+        Outbox { messages: Vec::new(), events: Vec::new(), limits: MessageLimits::NONE }
     }
+}
+
+/// Bounds on the entries in messages. An entry's *cost* is its size plus the bytes that applying it processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MessageLimits {
+    /// The cost of the entries in one message, unless it has only one.
+    pub batch_bytes: usize,
+    /// A leader sends nothing more to a follower while the entries that await its vote cost this much.
+    pub window_bytes: usize,
+    /// The size of a promise to a candidate that cannot take it in parts.
+    pub whole_promise_bytes: usize,
+}
+
+impl MessageLimits {
+    /// No bounds.
+    pub const NONE: MessageLimits =
+        MessageLimits { batch_bytes: usize::MAX, window_bytes: usize::MAX, whole_promise_bytes: usize::MAX };
 }
 
 /// A change in a replica's state that the caller must handle.
@@ -61,6 +84,8 @@ pub enum ReplicaEvent {
     Follows(NodeRef),
     /// The replica has no leader. It should campaign after this delay, unless a leader appears first.
     Leaderless(ElectionDelay),
+    /// A part of a promise was sent or received. The caller should give this election time to finish, and tick.
+    ElectionProgress,
     /// The membership changed.
     MembershipChanged,
     /// The replica lacks entries that this node has truncated, and needs a snapshot from it.
@@ -125,6 +150,7 @@ pub struct LogSnapshot {
 /// 9. On a durable node, call [`Replica::take_checkpoint`] for a new replica. Write what
 ///    [`Replica::take_update`] returns, and call [`Replica::on_synced`] when it is synced. Until then, hold
 ///    back the messages for which [`PaxosBody::requires_sync`] holds.
+/// 10. Before it sends the messages, check [`Replica::violation`]. If there is one, drop them and stop the replica.
 #[derive(Clone, Debug)]
 pub struct Replica<C> {
     members: Membership,
@@ -153,9 +179,11 @@ pub struct Replica<C> {
     role: Role<C>,
     /// `None` on a memory-only node.
     written: Option<Box<Written>>,
+    /// The first invariant that a message has violated.
+    violation: Option<&'static str>,
 }
 
-impl<C> Replica<C> {
+impl<C: Payload> Replica<C> {
     /// Creates the initial replica of a new partition, with an empty log. Each initial member does so once.
     pub fn bootstrap(nodes: Vec<NodeRef>) -> Replica<C> {
         let members = Membership { index: 0, nodes };
@@ -181,6 +209,7 @@ impl<C> Replica<C> {
             log: Log::new(snapshot.index),
             role: Role::Follower { leader: None },
             written: None,
+            violation: None,
         }
     }
 
@@ -303,6 +332,12 @@ impl<C> Replica<C> {
         self.members.contains(process.me.id)
     }
 
+    /// Records how many bytes applying the entry at `index` processes, or is expected to. Messages are bounded by
+    /// that too, so that none keeps its receiver busy for long.
+    pub fn set_work(&mut self, index: Index, work_bytes: usize) {
+        self.log.set_work(index, work_bytes);
+    }
+
     /// Delivers the next decided entry to the state machine. Each entry is delivered once, in order.
     pub fn next_decided(&mut self) -> Option<(Index, Arc<Entry<C>>)> {
         if self.delivered >= self.chosen {
@@ -335,7 +370,13 @@ impl<C> Replica<C> {
         let PaxosMessage { membership, body } = message;
         let is_same_membership = membership == self.members.index;
         match body {
-            PaxosBody::CatchUpRequest { chosen } => self.on_catch_up_request(from, membership, chosen, out),
+            PaxosBody::CatchUpRequest { chosen } => {
+                self.on_catch_up_request(from, membership, chosen, out);
+                if is_same_membership {
+                    // A member asks before it campaigns. If it learns of this leader, no election is needed.
+                    self.send_empty_accept(process, from.id, out);
+                }
+            }
             PaxosBody::Decided { after, entries, chosen } => {
                 self.on_decided(from, after, entries, chosen, out);
             }
@@ -364,13 +405,19 @@ impl<C> Replica<C> {
                     out,
                 );
             }
-            PaxosBody::Promise { .. } | PaxosBody::Nack { .. } | PaxosBody::Accepted { .. }
+            PaxosBody::Promise { .. }
+            | PaxosBody::PartialPromise { .. }
+            | PaxosBody::Nack { .. }
+            | PaxosBody::Accepted { .. }
                 if !is_same_membership => {}
             PaxosBody::Prepare { .. } | PaxosBody::Accept { .. } | PaxosBody::TransferLeadership
                 if !self.is_member(process) || !self.members.contains(from.id) => {}
             PaxosBody::Prepare { ballot, chosen } => self.on_prepare(process, from, ballot, chosen, out),
             PaxosBody::Promise { ballot, chosen, after, entries } => {
-                self.on_promise(process, from, ballot, election::Promise { chosen, after, entries }, out);
+                self.on_promise(process, from, ballot, Promise { chosen, after, entries }, out);
+            }
+            PaxosBody::PartialPromise { ballot, chosen, after, entries } => {
+                self.on_partial_promise(from, ballot, Promise { chosen, after, entries }, out);
             }
             PaxosBody::Nack { ballot, promised } => self.on_nack(ballot, promised, out),
             PaxosBody::Accept { ballot, after, entries, chosen, chosen_by_all, check_id } => {
@@ -386,7 +433,7 @@ impl<C> Replica<C> {
                 self.step_down(ElectionDelay::Random, out);
                 self.campaign(process, out);
             }
-            PaxosBody::TransferLeadership | PaxosBody::PartialPromise { .. } => {}
+            PaxosBody::TransferLeadership => {}
         }
     }
 
@@ -397,6 +444,7 @@ impl<C> Replica<C> {
     /// Promises `ballot`, which must be higher than the current promise.
     fn promise(&mut self, process: &mut ProcessState, ballot: Ballot) {
         process.bump_promise_count(self.promised.node);
+        self.check(ballot > self.promised, "a promised ballot only increases");
         self.promised = ballot;
         self.round = self.round.max(ballot.round);
         self.accepted_up_to = self.chosen;
@@ -404,7 +452,7 @@ impl<C> Replica<C> {
 
     /// Whether the members for which `has` holds are a majority, or are all that remain while fewer than a
     /// majority are proved dead.
-    fn has_quorum(&self, process: &ProcessState, has: impl Fn(NodeId) -> bool) -> bool {
+    pub fn has_quorum(&self, process: &ProcessState, has: impl Fn(NodeId) -> bool) -> bool {
         let quorum = self.members.quorum();
         let (mut votes, mut dead, mut missing) = (0, 0, 0);
         for node in &self.members.nodes {

@@ -13,7 +13,7 @@
 //!    catch up from the log.
 
 use super::{LogSnapshot, Outbox, Replica, Role};
-use crate::entry::{Ballot, Entry, Index};
+use crate::entry::{Ballot, Entry, Index, Payload};
 use crate::process::ProcessState;
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub(super) struct Written {
     pub(super) synced_chosen: Index,
 }
 
-impl<C> Replica<C> {
+impl<C: Payload> Replica<C> {
     /// Whether something has changed that a promise or a vote depends on, and is not written yet.
     pub fn has_unwritten_vote(&self) -> bool {
         self.written.as_ref().is_some_and(|w| {

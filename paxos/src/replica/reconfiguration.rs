@@ -8,7 +8,7 @@
 //! 3. A removed member keeps its replica until the next membership has decided an entry.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
-use crate::entry::{EntryPayload, Index, Membership};
+use crate::entry::{EntryPayload, Index, Membership, Payload};
 use crate::message::PaxosBody;
 use crate::process::ProcessState;
 use ring::{NodeId, NodeRef};
@@ -41,7 +41,7 @@ const REMOVAL_NOTICE_TICKS_MAX: u32 = 32;
 /// How many entries a learner or member may lag and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 4096;
 
-impl<C> Replica<C> {
+impl<C: Payload> Replica<C> {
     /// Called when a snapshot transfer to `node` starts. Later entries are retained for the learner until it
     /// is marked ready or removed.
     pub fn add_learner(&mut self, node: NodeRef) {
@@ -176,6 +176,8 @@ impl<C> Replica<C> {
     /// Switches to the membership of the reconfiguration entry that was just decided.
     pub(super) fn change_members(&mut self, nodes: Vec<NodeRef>, out: &mut Outbox<C>) {
         let index = self.chosen;
+        let is_repeated = |(at, n): (usize, &NodeRef)| nodes[..at].iter().any(|earlier| earlier.id == n.id);
+        self.check(!nodes.iter().enumerate().any(is_repeated), "no node votes twice in a membership");
         let before = std::mem::replace(&mut self.members, Membership { index, nodes });
         let leader = self.leader();
         self.removal_notice_ticks = 0;

@@ -4,12 +4,15 @@ use super::breach::Breach;
 use super::context::{Context, PARTITIONS, process_index};
 use super::message::{Records, TestCallId, TestMessage, TestOp, TestOpResult};
 use paxos::{
-    ElectionDelay, Entry, EntryPayload, Index, Outbox, PaxosBody, PaxosMessage, ProcessState, Replica,
-    ReplicaEvent,
+    ElectionDelay, Entry, EntryPayload, Index, MessageLimits, Outbox, PaxosBody, PaxosMessage, ProcessState,
+    Replica, ReplicaEvent,
 };
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+const TINY_LIMITS: MessageLimits =
+    MessageLimits { batch_bytes: 80, window_bytes: 400, whole_promise_bytes: 0 };
 
 /// A partition's replica and the state that its caller keeps for it.
 #[derive(Default)]
@@ -47,7 +50,15 @@ impl Node {
             process: ProcessState::new(me),
             partitions,
             last_contact: BTreeMap::new(),
-            out: Outbox::default(),
+            // Every second process sends one or two entries at a time, and its promises in parts.
+            out: Outbox {
+                limits: if process_index(me.id).is_multiple_of(2) {
+                    MessageLimits::NONE
+                } else {
+                    TINY_LIMITS
+                },
+                ..Outbox::default()
+            },
         }
     }
 
@@ -226,6 +237,9 @@ impl Node {
         let hosted = &mut self.partitions[p];
         let Some(r) = &mut hosted.replica else { return };
         let mut is_new = false;
+        if let Some(invariant) = r.violation(&self.process) {
+            cx.oracle.fail(format!("partition {p}: {invariant}"));
+        }
         while let Some((index, entry)) = r.next_decided() {
             is_new = true;
             if index != hosted.records.at + 1 {
@@ -302,6 +316,10 @@ impl Node {
                 }
             }
             ReplicaEvent::Follows(_) | ReplicaEvent::Elected => self.partitions[p].elects_at = None,
+            ReplicaEvent::ElectionProgress => {
+                self.partitions[p].elects_at =
+                    Some(cx.now + 3 * cx.plan.latency_max + cx.rng.below(cx.plan.election_wait_max));
+            }
             ReplicaEvent::MembershipChanged => {
                 let r = self.partitions[p].replica.as_ref().unwrap();
                 if !r.is_member(&self.process) && cx.breach == Breach::ReplicaDroppedEarly {

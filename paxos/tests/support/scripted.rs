@@ -1,8 +1,8 @@
 //! A few replicas of one partition, with message delivery controlled by the test.
 
 use paxos::{
-    EntryPayload, Index, LogSnapshot, Membership, Outbox, PaxosBody, PaxosMessage, ProcessState, Replica,
-    ReplicaEvent,
+    EntryPayload, Index, LogSnapshot, Membership, MessageLimits, Outbox, PaxosBody, PaxosMessage,
+    ProcessState, Replica, ReplicaEvent,
 };
 use ring::{NodeId, NodeRef};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,6 +22,7 @@ pub struct ScriptedGroup {
     pub sent: Vec<(usize, usize, PaxosMessage<char>)>,
     /// Nodes that neither send nor receive messages.
     pub isolated: Vec<usize>,
+    pub limits: MessageLimits,
 }
 
 pub fn node(n: usize) -> NodeRef {
@@ -41,6 +42,7 @@ impl ScriptedGroup {
             events: Vec::new(),
             sent: Vec::new(),
             isolated: Vec::new(),
+            limits: MessageLimits::NONE,
         }
     }
 
@@ -50,7 +52,7 @@ impl ScriptedGroup {
         n: usize,
         call: impl FnOnce(&mut Replica<char>, &mut ProcessState, &mut Outbox<char>) -> T,
     ) -> T {
-        let mut out = Outbox::default();
+        let mut out = Outbox { limits: self.limits, ..Outbox::default() };
         let answer = call(&mut self.replicas[n], &mut self.processes[n], &mut out);
         while let Some((_, entry)) = self.replicas[n].next_decided() {
             if let EntryPayload::Apply(c) = entry.command {
