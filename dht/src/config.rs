@@ -2,7 +2,11 @@
 
 use core::time::Duration;
 use messages::storage::FEATURE_LEVEL_MAX;
+use paxos::MessageLimits;
 use ring::{NodeId, Profile, Zone};
+
+/// A write is large if this many of its size reach a partition's limit on undecided entries.
+const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 
 /// The settings of one node's core.
 #[derive(Clone, Debug)]
@@ -129,6 +133,19 @@ impl Config {
     /// The newest feature level that this node supports.
     pub fn feature_level_max(&self) -> u32 {
         self.peer_protocol_max.saturating_sub(2).min(FEATURE_LEVEL_MAX)
+    }
+
+    /// Whether a write of this size has to leave room for small ones.
+    pub(crate) fn is_large(&self, bytes: usize) -> bool {
+        bytes >= self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
+    }
+
+    pub(crate) fn message_limits(&self) -> MessageLimits {
+        MessageLimits {
+            batch_bytes: self.batch_bytes_max,
+            window_bytes: self.undecided_bytes_max,
+            whole_promise_bytes: self.message_bytes_max,
+        }
     }
 
     /// The profile of the node `id` with these settings.

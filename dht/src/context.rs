@@ -1,11 +1,13 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 
 pub(crate) mod boots;
+pub(crate) mod fitness;
 pub(crate) mod journal;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 mod placement;
 pub(crate) mod refusals;
+mod restarts;
 
 use crate::config::Config;
 use crate::context::refusals::RefusedWrites;
@@ -21,8 +23,9 @@ use paxos::{BOOT_SHIFT, ProcessState};
 use peers::Peers;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
+use restarts::Restarts;
 use ring::lookup_cache::LookupCache;
-use ring::members::{MemberState, Members};
+use ring::members::{Impairment, MemberState, Members};
 use ring::placement::{HashRing, Placement};
 use ring::{NodeId, NodeKind, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -72,6 +75,11 @@ pub(crate) struct Context {
     pub(crate) journal: Option<Box<Journal>>,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_gone: bool,
+    /// Whether only the WAL's preallocated space is left, which elections and deletes need.
+    pub(crate) is_space_exhausted: bool,
+    pub(crate) restarts: Restarts,
+    /// The members that were impaired when the placement was last refreshed.
+    impaired: Vec<(NodeId, Impairment)>,
     /// Whether this node has ever known a durable member, itself included.
     pub(crate) has_durable: bool,
     started_at: Time,
@@ -124,6 +132,9 @@ impl Context {
             journal: None,
             is_disk_full: false,
             is_disk_gone: false,
+            is_space_exhausted: false,
+            restarts: Restarts::default(),
+            impaired: Vec::new(),
             has_durable: me.id.kind() != NodeKind::Memory,
             started_at: now,
             rng,
@@ -323,7 +334,7 @@ impl Context {
 
     /// A random duration below `max`.
     pub(crate) fn random_wait(&mut self, max: Duration) -> Duration {
-        let micros = u64::try_from(max.as_micros()).unwrap_or(0).max(1);
+        let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX).max(1);
         Duration::from_micros(self.rng.next_u64() % micros)
     }
 }

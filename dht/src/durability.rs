@@ -18,7 +18,7 @@ use crate::context::journal::WalPosition;
 use crate::replication::Replicas;
 use messages::api::Phase;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
-use messages::{Effect, Event, Message};
+use messages::{Effect, Event, Message, Reply};
 use paxos::EntryPayload;
 use ring::Time;
 
@@ -40,7 +40,6 @@ pub(crate) struct WalWriter {
     /// The last batch that changed a replica.
     last_vote: u64,
     slow_until: Option<Time>,
-    pub(crate) are_checkpoints_paused: bool,
 }
 
 impl WalWriter {
@@ -66,6 +65,7 @@ impl WalWriter {
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
+        journal.batch_bytes = 0;
         if journal.is_urgent || node.is_some() || !journal.records.is_empty() {
             replicas.write_updates(journal);
             self.last_change = number;
@@ -73,7 +73,7 @@ impl WalWriter {
                 self.last_vote = number;
             }
         }
-        if !self.are_checkpoints_paused {
+        if !ctx.is_space_exhausted {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
         }
@@ -166,18 +166,41 @@ impl WalWriter {
 
 /// Returns the next effect of a durable node that no longer waits for the disk.
 pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
-    let is_backlogged = ctx.is_disk_backlogged();
+    let (is_stalled, is_backlogged) = (ctx.is_disk_stalled(), ctx.is_disk_backlogged());
     let journal = ctx.journal.as_mut()?;
     if ctx.phase == Phase::Left {
         ctx.effects.retain(|e| !is_vote(e));
     }
-    let is_kept = |e: &Effect| !is_backlogged || !matches!(e, Effect::Send { .. });
-    if journal.next.has_barrier {
-        journal.next.held.extend(ctx.effects.drain(..).filter(is_kept));
-    } else if let Some((completion, _)) = journal.in_flight.as_mut().filter(|(c, _)| c.has_barrier) {
-        completion.held.extend(ctx.effects.drain(..).filter(is_kept));
+    let in_flight = journal.in_flight.as_mut().map(|(completion, _)| completion);
+    if let Some(barrier) = [Some(&mut journal.next), in_flight].into_iter().flatten().find(|c| c.has_barrier)
+    {
+        for effect in core::mem::take(&mut ctx.effects) {
+            if is_stalled && is_report(&effect) {
+                journal.released.push_back(effect);
+            } else if !is_backlogged || !matches!(effect, Effect::Send { .. }) {
+                barrier.held.push(effect);
+            }
+        }
     }
     journal.released.pop_front().or_else(|| ctx.effects.pop_front())
+}
+
+/// Whether an effect promises nothing. It then need not wait for a disk that may never answer.
+fn is_report(effect: &Effect) -> bool {
+    matches!(
+        effect,
+        Effect::Emit(Event::DiskStalled(_))
+            | Effect::Reply {
+                reply: Reply::Status(_)
+                    | Reply::Stats(_)
+                    | Reply::Members(_)
+                    | Reply::Ring(_)
+                    | Reply::Stale { .. }
+                    | Reply::Failed(_)
+                    | Reply::Stopped { .. },
+                ..
+            }
+    )
 }
 
 fn is_vote(effect: &Effect) -> bool {

@@ -17,6 +17,7 @@ mod acks;
 pub(crate) mod limits;
 mod operation;
 mod sessions;
+mod windows;
 
 use crate::context::{Context, OwnEntry};
 use crate::partition::Partition;
@@ -34,6 +35,7 @@ pub(crate) use sessions::SessionKey;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use store::{Action, CommandResult, SessionSeq, TxId};
+use windows::Windows;
 
 /// The backoff after the first rejection.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
@@ -43,6 +45,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 const LARGE_BYTES: usize = 256 << 10;
 /// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
+/// An overloaded partition is assumed to decide this much, which sets the backoff of a large write.
+const OVERLOADED_BYTES_PER_MS: usize = 64 << 10;
 /// A restore saturates the ring, and each retry would put its entries into the log again.
 const RESTORE_TIMEOUT_FACTOR: u32 = 4;
 
@@ -61,6 +65,8 @@ struct PendingOperation {
     unanswered: SmallVec<[u32; 2]>,
     target: Option<NodeRef>,
     backoff: Duration,
+    /// Whether it last had to wait because its partition was overloaded.
+    is_overloaded: bool,
     began: Time,
     timeout: Duration,
     wake_at: Time,
@@ -79,7 +85,9 @@ impl PendingOperation {
                 | GatewayOp::FollowerRead(..)
                 | GatewayOp::Backup(..)
         );
-        if self.unanswered.is_empty() || is_reading {
+        if self.unanswered.is_empty() && self.is_overloaded {
+            OperationResult::Rejected(Rejection::Overloaded)
+        } else if self.unanswered.is_empty() || is_reading {
             OperationResult::Unavailable(waited)
         } else {
             OperationResult::Unknown(waited)
@@ -97,6 +105,7 @@ pub(crate) struct Gateway {
     generation: u32,
     sessions: GatewaySessions,
     acks: Acks,
+    windows: Windows,
     /// The timeouts of sent attempts, in ascending order.
     timeouts: VecDeque<(Time, u64)>,
     /// The ends of backoffs, and timeouts that do not fit the order of `timeouts`.
@@ -135,7 +144,7 @@ impl Gateway {
     }
 
     fn slot_of(op_id: u64) -> usize {
-        usize::try_from(op_id & ((1 << SLOT_BITS) - 1)).unwrap_or(usize::MAX)
+        usize::try_from(op_id & ((1 << SLOT_BITS) - 1)).expect("a slot has fewer bits than an address")
     }
 
     fn get(&mut self, op_id: u64) -> Option<&mut PendingOperation> {
@@ -180,7 +189,11 @@ impl Gateway {
         });
         let op_id = ctx.boots.current().boot << BOOT_BITS_SHIFT
             | u64::from(self.generation) << SLOT_BITS
-            | u64::try_from(slot_index).unwrap_or(0);
+            | ring::to_u64(slot_index);
+        assert!(
+            slot_index < 1 << SLOT_BITS,
+            "admission keeps the pending operations within the bits of a slot"
+        );
         let size = operation.size_bytes();
         self.bytes += size;
         let pending = PendingOperation {
@@ -194,16 +207,23 @@ impl Gateway {
             unanswered: SmallVec::new(),
             target: None,
             backoff: BACKOFF_MIN,
+            is_overloaded: false,
             began: ctx.now,
             timeout,
             wake_at: ctx.now,
             trace: ctx.trace,
         };
-        if let Some(slot) = self.pending.get_mut(slot_index) {
-            *slot = Some(pending);
-        }
+        let replaced = self.pending[slot_index].replace(pending);
+        assert!(replaced.is_none(), "a free slot is empty");
         self.count += 1;
-        self.send_attempt(ctx, op_id);
+        if !ctx.config.is_large(size)
+            || self.windows.enter(partition, op_id, size, ctx.config.undecided_bytes_max)
+        {
+            self.send_attempt(ctx, op_id);
+        } else if let Some(o) = self.get(op_id) {
+            (o.is_overloaded, o.wake_at) = (true, ctx.now + timeout);
+            self.wakeups.insert((ctx.now + timeout, op_id));
+        }
         op_id
     }
 
@@ -327,15 +347,16 @@ impl Gateway {
         let from = match last {
             // Round robin, starting with the preferred leader.
             Some(l) => live.iter().position(|n| n.id == l.id).map_or(0, |i| i + 1),
-            None => usize::try_from(partition.0).unwrap_or(0),
+            None => partition.index(),
         };
         live.get(from % live.len().max(1)).copied()
     }
 
     fn back_off(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(o) = self.get(op_id) else { return };
-        let backoff = o.backoff;
-        o.backoff = (backoff * 2).min(BACKOFF_MAX);
+        let resend_ms = if o.is_overloaded { ring::to_u64(o.size / OVERLOADED_BYTES_PER_MS) } else { 0 };
+        let backoff = o.backoff.max(Duration::from_millis(resend_ms));
+        o.backoff = (o.backoff * 2).min(BACKOFF_MAX);
         let at = ctx.now + ctx.jitter(backoff);
         if let Some(o) = self.get(op_id) {
             o.wake_at = at;
@@ -361,6 +382,7 @@ impl Gateway {
                 if attempt != o.attempt {
                     return;
                 }
+                o.is_overloaded = rejection == Rejection::Overloaded;
                 match rejection {
                     Rejection::NotLeader(hint) => {
                         let hint = hint.filter(|h| h.id != from.id && ctx.has_joined(h.id));
@@ -429,7 +451,8 @@ impl Gateway {
     pub(crate) fn follower_read(&mut self, ctx: &mut Context, replicas: &Replicas, op_id: u64, index: Index) {
         let Some(o) = self.get(op_id) else { return };
         let GatewayOp::FollowerRead(collection, query) = &o.operation else { return };
-        let has_all = |p: &&Partition| p.log.is_member(&ctx.process) && p.log.chosen() >= index;
+        let has_all =
+            |p: &&Partition| p.log.is_member(&ctx.process) && p.log.chosen() >= index && !p.is_stopped;
         match replicas.get(o.partition).filter(has_all).and_then(|p| p.page(collection, query)) {
             Some(result) => {
                 self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Queried(Box::new(result))))
@@ -473,6 +496,15 @@ impl Gateway {
         self.free.push(slot_index);
         self.count -= 1;
         self.bytes -= o.size;
+        if ctx.config.is_large(o.size) {
+            for next in self.windows.leave(o.partition, op_id, ctx.config.undecided_bytes_max) {
+                if let Some(next) = self.get(next) {
+                    next.wake_at = ctx.now;
+                    let wakeup = (ctx.now, next.id);
+                    self.wakeups.insert(wakeup);
+                }
+            }
+        }
         if !ctx.config.caches_leaders {
             self.sessions.set_leader(o.partition, None);
         }
@@ -558,6 +590,7 @@ impl Gateway {
                 if o.unanswered.contains(&o.attempt) {
                     // The target of the last attempt has not responded.
                     let partition = o.partition;
+                    o.target.inspect(|target| ctx.members.probe(now, target.id));
                     self.sessions.set_leader(partition, None);
                 }
                 self.send_attempt(ctx, op_id);

@@ -6,5 +6,6 @@ pub(crate) mod greetings;
 pub(crate) mod joining;
 pub(crate) mod leader_eligibility;
 pub(crate) mod leaving;
+pub(crate) mod relay;
 pub(crate) mod routing;
 pub(crate) mod stopping;

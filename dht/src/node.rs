@@ -8,6 +8,7 @@
 
 mod dispatch;
 mod durable;
+mod health;
 mod stalls;
 mod status;
 mod zones;
@@ -28,8 +29,10 @@ use crate::membership::greetings::{self, Greetings};
 use crate::membership::joining::Joining;
 use crate::membership::leader_eligibility::LeaderEligibility;
 use crate::membership::leaving::{self, Leaving};
+use crate::membership::relay;
 use crate::membership::routing::Routing;
 use crate::membership::stopping::Stopping;
+use crate::node::health::HealthMonitor;
 use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
 use crate::rebalance::load::LoadBalancer;
@@ -82,6 +85,7 @@ pub struct DhtNode {
     reclaim: Reclaim,
     eligibility: LeaderEligibility,
     stalls: Stalls,
+    health: HealthMonitor,
     next_load_report: Time,
     /// The number of members that were gone at the last periodic check.
     gone: usize,
@@ -161,6 +165,7 @@ impl DhtNode {
             reclaim: Reclaim::default(),
             eligibility: LeaderEligibility::default(),
             stalls: Stalls::default(),
+            health: HealthMonitor::default(),
             next_load_report: now,
             gone: 0,
             was_full: false,
@@ -180,7 +185,7 @@ impl DhtNode {
     }
 
     fn in_flight_bytes(&self) -> usize {
-        self.gateway.bytes() + self.snapshots.buffered_bytes()
+        self.gateway.bytes() + self.snapshots.buffered_bytes() + self.replicas.backlog_bytes()
     }
 
     /// Sets how much of the memory limit the process uses outside the core, which is unavailable for writes.
@@ -218,16 +223,25 @@ impl DhtNode {
     /// Handles a message from another node. The caller must drop messages addressed to another node id.
     pub fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
         self.begin_input(now);
+        self.receive(from, message);
+        self.drain_queues();
+    }
+
+    /// Handles a message that has come from `from`, directly or through a relay.
+    fn receive(&mut self, from: NodeRef, message: Message) {
         // A cross-ring message does not show that its sender is still in this ring.
         if self.ctx.ring.is_some() && !message.is_cross_ring() {
             if self.should_drop(from, &message) {
-                return self.drain_queues();
+                return;
             }
-            self.ctx.members.record_contact(self.ctx.now, from.id);
+            if message.is_answer() {
+                self.ctx.members.record_answer(self.ctx.now, from.id);
+            } else {
+                self.ctx.members.record_contact(self.ctx.now, from.id);
+            }
             self.death_proofs.on_contact(from.id);
         }
         self.dispatch(from, message);
-        self.drain_queues();
     }
 
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
@@ -246,7 +260,10 @@ impl DhtNode {
 
     /// Records the protocol version that a handshake with `peer` has negotiated.
     pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
-        self.ctx.peers.set_protocol(peer.id, protocol);
+        if let Some(forgotten) = self.ctx.peers.set_protocol(peer.id, protocol) {
+            self.ctx.process.set_takes_partial_promises(forgotten, true);
+        }
+        self.ctx.process.set_takes_partial_promises(peer.id, protocol >= 4);
     }
 
     /// Handles a request from a client or from the server process.
@@ -421,13 +438,13 @@ impl DhtNode {
             self.drain_queues();
         }
         if self.ctx.journal.is_some() {
-            return durability::poll_effect(&mut self.ctx);
+            return durability::poll_effect(&mut self.ctx).map(|effect| relay::route(&self.ctx, effect));
         }
         if self.ctx.effects.is_empty() {
             // Clearing resets the ring buffer to the start of its allocation, which is in the CPU cache.
             self.ctx.effects.clear();
         }
-        self.ctx.effects.pop_front()
+        self.ctx.effects.pop_front().map(|effect| relay::route(&self.ctx, effect))
     }
 
     /// When [`DhtNode::handle_timeout`] is to be called next.

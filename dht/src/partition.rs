@@ -13,6 +13,7 @@ mod blocked;
 mod freshness;
 mod query;
 mod reads;
+mod undecided;
 
 use crate::context::{Context, OwnEntry};
 use backup::Holds;
@@ -28,6 +29,7 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
 use store::expiry::{Expiring, ExpiryTimers};
 use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
+use undecided::UndecidedWork;
 
 /// The sender of an attempt, to whom the reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +113,20 @@ struct PendingRequests {
     holds: Holds,
 }
 
+impl PendingRequests {
+    /// Adds a caller to a pending proposal. Returns false if there is none.
+    fn join(&mut self, key: ProposalKey, caller: Caller) -> bool {
+        let Some(callers) = self.proposals.get_mut(&key) else { return false };
+        // A later attempt of the same operation replaces the earlier one.
+        match callers.iter_mut().find(|c| c.node.id == caller.node.id && c.operation == caller.operation) {
+            Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
+            Some(_) => {}
+            None => callers.push(caller),
+        }
+        true
+    }
+}
+
 /// The keys and memory usage of one replica, or of all replicas on a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReplicaUsage {
@@ -153,6 +169,9 @@ pub struct Partition {
     pub(crate) written_in: u64,
     /// The approximate size of the entries that were proposed here and not applied yet.
     proposed_bytes: usize,
+    undecided: UndecidedWork,
+    /// Whether an invariant was violated. The replica then neither votes nor serves.
+    pub(crate) is_stopped: bool,
     /// A moving average of the size of small entries.
     entry_bytes: usize,
     /// The index and size of each large entry that the log retains.
@@ -187,6 +206,8 @@ impl Partition {
             is_dirty: false,
             written_in: 0,
             proposed_bytes: 0,
+            undecided: UndecidedWork::default(),
+            is_stopped: false,
             entry_bytes: 0,
             large_entries: VecDeque::new(),
         }
@@ -317,19 +338,24 @@ impl Partition {
             return AttemptEffect::Nothing;
         }
         let (name, bytes) = (ProposalKey::of(&command), command.size_bytes() + command.amplification_bytes());
-        if self.log.propose(command).is_none() {
-            caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
+        if name.is_some_and(|name| self.pending.join(name, caller)) {
             return AttemptEffect::Nothing;
         }
+        let work_bytes =
+            if let Command::Execute { action, .. } = &command { self.expected_work_bytes(action) } else { 0 };
+        let Some(index) = self.log.propose(command) else {
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
+            return AttemptEffect::Nothing;
+        };
         self.has_unsent = true;
         self.proposed_bytes += bytes;
-        self.trace = self.trace.or(ctx.trace);
-        if let Some(name) = name {
-            let callers = self.pending.proposals.entry(name).or_default();
-            // A later attempt of the same operation replaces the earlier one.
-            callers.retain(|c| c.node.id != caller.node.id || c.operation != caller.operation);
-            callers.push(caller);
+        self.undecided.on_proposed(index, bytes, work_bytes);
+        if work_bytes > 0 {
+            self.log.set_work(index, work_bytes);
         }
+        ctx.count_for_batch(bytes);
+        self.trace = self.trace.or(ctx.trace);
+        self.pending.proposals.extend(name.map(|name| (name, vec![caller])));
         AttemptEffect::Proposed
     }
 
@@ -344,7 +370,9 @@ impl Partition {
         is_proposed
     }
 
-    fn count_decided(&mut self, index: Index, command: &Command) {
+    /// Accounts for an entry that is about to be applied, and returns the work that this will take.
+    fn count_decided(&mut self, index: Index, command: &Command) -> usize {
+        self.undecided.on_decided(index);
         let bytes = command.size_bytes();
         self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes + command.amplification_bytes());
         if bytes > LARGE_ENTRY_BYTES {
@@ -352,24 +380,32 @@ impl Partition {
         } else {
             self.entry_bytes = (self.entry_bytes * 7 + bytes) / 8;
         }
+        let work_bytes = self.records.work_bytes(command);
+        if work_bytes > 0 {
+            self.log.set_work(index, work_bytes);
+        }
+        work_bytes
     }
 
-    /// Applies the decided entries that were read from the WAL.
-    pub(crate) fn replay_decided(&mut self) {
+    /// Applies the decided entries that were read from the WAL. Returns the work that this took.
+    pub(crate) fn replay_decided(&mut self) -> usize {
+        let mut work_bytes = 0;
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
-            self.count_decided(index, command);
+            work_bytes += self.count_decided(index, command);
             if !self.log.is_stale(&entry) {
                 self.records.apply(index, command);
             }
         }
+        work_bytes
     }
 
-    /// Applies the decided entries and replies to their callers.
-    pub(crate) fn apply_decided(&mut self, ctx: &mut Context) {
+    /// Applies the decided entries and replies to their callers. Returns the work that this took.
+    pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
+        let mut work_bytes = 0;
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
-            self.count_decided(index, command);
+            work_bytes += self.count_decided(index, command);
             if self.log.is_stale(&entry) {
                 continue;
             }
@@ -398,6 +434,7 @@ impl Partition {
             }
         }
         self.notify_watches(ctx);
+        work_bytes
     }
 
     /// Identifies an applied command whose result the gateway on this node can take from this replica. That saves
@@ -414,7 +451,7 @@ impl Partition {
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
-        (self.expiry, self.proposed_bytes) = (None, 0);
+        (self.expiry, self.proposed_bytes, self.undecided) = (None, 0, UndecidedWork::default());
         let pending = core::mem::take(&mut self.pending);
         pending.holds.reject(ctx);
         let refused =

@@ -7,8 +7,9 @@
 //! Invariants:
 //! 1. A member that is proved dead is removed at once, without waiting for a snapshot transfer.
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
-//! 3. Leadership moves to the preferred leader if that node is caught up, responsive and not degraded.
+//! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to lead.
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
+//! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy.
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/protocol.md`, "Reconfiguration".
 
@@ -17,7 +18,8 @@ mod overrides;
 pub(crate) mod snapshot_transfer;
 
 use crate::context::Context;
-use crate::rebalance::snapshot_transfer::SnapshotTransfers;
+use crate::context::fitness::{LeaderRank, has_room};
+use crate::rebalance::snapshot_transfer::{SnapshotTransfers, is_last_copy};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::counters::RoundKind;
@@ -43,6 +45,8 @@ pub(crate) struct Rebalancer {
     checked_version: u64,
     transfer_started: BTreeMap<PartitionId, Time>,
     next_hint: Time,
+    /// The pending partitions with target members that have no room for them.
+    unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
     /// Whether an override has changed since they were last announced.
     has_new_override: bool,
     /// When to check strays, which are local replicas of partitions whose target placement excludes this
@@ -84,6 +88,11 @@ impl Rebalancer {
         }
     }
 
+    /// The partitions that cannot reach their target placement for lack of room.
+    pub(crate) fn unplaced(&self) -> impl Iterator<Item = PartitionId> {
+        self.unplaced.keys().copied()
+    }
+
     /// The number of partitions that are not known to be at their target placement.
     pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
@@ -113,6 +122,7 @@ impl Rebalancer {
             // There may be a new node, which knows none.
             self.has_new_override = true;
         }
+        self.unplaced.clear();
         for id in core::mem::take(&mut self.pending) {
             if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Pending {
                 self.pending.insert(id);
@@ -141,7 +151,13 @@ impl Rebalancer {
             }
         }
         for (to, partitions) in hints {
+            let lacks_room =
+                |id: &PartitionId| self.unplaced.get(id).is_some_and(|nodes| nodes.contains(&to));
+            let unplaced: Vec<PartitionId> = partitions.iter().copied().filter(lacks_room).collect();
             ctx.send(to, Message::LeaderHint { partitions });
+            if !unplaced.is_empty() && ctx.peers.protocol(to.id) >= 4 {
+                ctx.send(to, Message::NoRoom { partitions: unplaced });
+            }
         }
     }
 
@@ -184,21 +200,18 @@ impl Rebalancer {
         if !has_dead && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
             return self.balance_leadership(ctx, replicas, id, &targets);
         }
-        // A node that has to stop soon cannot wait for the placement to be reached.
-        let is_successor = |n: &&NodeRef| is_in(&targets, n) && ctx.is_eligible_leader(n.id);
-        if let Some(next) = present.iter().find(is_successor).filter(|_| ctx.avoids_leading(ctx.me.id)) {
-            self.transfer_leadership(ctx, replicas, id, next.id);
+        // A node that is impaired or has to stop soon cannot wait for the placement to be reached.
+        let own_rank = ctx.leader_rank(ctx.me.id);
+        let successor = present.iter().filter(|n| is_in(&targets, n)).map(|n| (ctx.leader_rank(n.id), n.id));
+        if let Some((_, next)) =
+            successor.min_by_key(|s| s.0).filter(|s| s.0 < own_rank && own_rank > LeaderRank::Doubtful)
+        {
+            self.transfer_leadership(ctx, replicas, id, next);
         }
-        let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
-        let ready: Vec<NodeId> = p.log.ready_learners().map(|n| n.id).collect();
-        for n in targets.iter().filter(|n| !is_in(&present, n) && !ready.contains(&n.id)) {
-            if ctx.is_responsive(n.id) {
-                transfers.start_sending(ctx, replicas, id, *n);
-            }
-        }
+        self.send_snapshots(ctx, replicas, transfers, id, &targets);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         // A node that is still receiving its snapshot cannot become a member.
-        let is_healthy = |n: NodeId| ctx.is_responsive(n) && !transfers.is_sending(id, n);
+        let is_healthy = |n: NodeId| ctx.is_responsive(n) && ctx.can_vote(n) && !transfers.is_sending(id, n);
         let is_proposed = match zone_preserving_steps(ctx, &present, &targets).filter(|_| !has_dead) {
             Some(steps) => {
                 steps.into_iter().any(|next| p.log.propose_members(&ctx.process, next, is_healthy).is_ok())
@@ -212,6 +225,31 @@ impl Rebalancer {
         RebalanceProgress::Pending
     }
 
+    /// Starts a snapshot transfer to each target member that needs one and can take it.
+    fn send_snapshots(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        transfers: &mut SnapshotTransfers,
+        id: PartitionId,
+        targets: &[NodeRef],
+    ) {
+        for to in targets {
+            let Some(p) = replicas.get(id) else { return };
+            let has_replica =
+                p.log.members().contains(to.id) || p.log.ready_learners().any(|n| n.id == to.id);
+            if has_replica || !ctx.is_responsive(to.id) || transfers.is_sending(id, to.id) {
+                continue;
+            }
+            let fits = ctx.member_info(to.id).is_none_or(|m| has_room(m.load, p.records.bytes()));
+            if ctx.is_healthy(to.id) && (fits || is_last_copy(ctx, p)) {
+                transfers.start_sending(ctx, replicas, id, *to);
+            } else {
+                self.unplaced.entry(id).or_default().push(*to);
+            }
+        }
+    }
+
     fn balance_leadership(
         &mut self,
         ctx: &mut Context,
@@ -221,8 +259,11 @@ impl Rebalancer {
     ) -> RebalanceProgress {
         let Some(preferred) = pick_preferred_leader(id, targets) else { return RebalanceProgress::Done };
         let candidates = targets.iter().cycle().skip_while(|n| n.id != preferred.id).take(targets.len());
-        let fallback = if ctx.avoids_leading(preferred.id) { ctx.me } else { preferred };
-        let leader = candidates.copied().find(|n| ctx.is_eligible_leader(n.id)).unwrap_or(fallback);
+        let own_rank = ctx.leader_rank(ctx.me.id);
+        // Among impaired members, leadership stays where it is.
+        let is_better = |n: &NodeRef| ctx.leader_rank(n.id) < own_rank.max(LeaderRank::DiskFull);
+        let leader =
+            candidates.copied().min_by_key(|n| ctx.leader_rank(n.id)).filter(is_better).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
             // Keep polling a suspected preferred leader: its return does not change the placement version.
             // That of an absent one does.
@@ -276,7 +317,9 @@ fn zone_preserving_steps(
     present: &[NodeRef],
     targets: &[NodeRef],
 ) -> Option<Vec<Vec<NodeRef>>> {
-    if present.len() != targets.len() || !present.iter().all(|n| ctx.is_responsive(n.id)) {
+    if present.len() != targets.len()
+        || !present.iter().all(|n| ctx.is_responsive(n.id) && ctx.can_vote(n.id))
+    {
         return None;
     }
     let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);

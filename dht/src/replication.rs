@@ -7,9 +7,13 @@
 //! Invariants:
 //! 1. A removed replica never returns with a state older than its removal ([`Replicas::install`]).
 //! 2. If this node is a member of a partition and knows no leader, an election is scheduled for it.
+//! 3. A replica neither leads nor campaigns while its unsuspected members are no quorum.
+//! 4. A replica that has violated an invariant sends nothing more.
 //!
 //! Source: `docs/protocol.md`, "A partition's log".
 
+mod admission;
+mod backlog;
 mod election;
 mod expiry;
 mod flush;
@@ -20,11 +24,12 @@ mod pins;
 use crate::context::Context;
 use crate::context::journal::Stream;
 use crate::partition::{AttemptEffect, Caller, Partition, ReplicaUsage};
+use backlog::Backlog;
 use core::time::Duration;
 use flush::FlushQueue;
-use messages::api::Phase;
+use messages::api::{Event, Phase};
 use messages::message::{AttemptResult, PartitionOp, Rejection};
-use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, PaxosBody, Replica, ReplicaEvent};
+use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
 use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
@@ -54,7 +59,7 @@ pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
     removed_at: BTreeMap<PartitionId, Index>,
-    /// The logs of the replicas whose stored snapshot is damaged.
+    /// The logs of the replicas whose stored snapshot is damaged, or which dropped their records to make room for one.
     pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
     /// The replicas that have not caught up with a leader since the restart.
     recovering: BTreeSet<PartitionId>,
@@ -65,6 +70,9 @@ pub(crate) struct Replicas {
     next_election: Option<Time>,
     /// How often this node has campaigned since the partition last had a leader.
     election_attempts: BTreeMap<PartitionId, u32>,
+    /// The partitions in which this node does not campaign, because it reaches no quorum.
+    awaiting_quorum: BTreeSet<PartitionId>,
+    backlog: Backlog,
     /// Partitions led by this node in which a member may be lagging.
     ticking: BTreeSet<PartitionId>,
     next_tick: Option<Time>,
@@ -165,10 +173,12 @@ impl Replicas {
     ) -> bool {
         if self.damaged.get(&id).is_some_and(|log| snapshot.index < log.chosen()) {
             return self.repair_from_older(ctx, id, &snapshot, records);
-        } else if self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min) {
+        } else if self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min)
+            || self.all.get(id).is_some_and(|p| p.is_stopped)
+        {
             return false;
         }
-        let mut out = core::mem::take(&mut self.out);
+        let mut out = take_outbox(&mut self.out, ctx);
         let is_installed = match self.all.get_mut(id) {
             Some(p) => {
                 let is_newer = p.log.install_snapshot(snapshot, &mut out);
@@ -265,8 +275,8 @@ impl Replicas {
         }
     }
 
-    /// Handles an attempt from a gateway.
-    pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+    /// Handles an attempt that need not wait.
+    fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
         if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
             return;
         }
@@ -348,8 +358,8 @@ impl Replicas {
         id: PartitionId,
         input: impl FnOnce(&mut Partition, &mut Context, &mut Outbox<Command>),
     ) {
-        let mut out = core::mem::take(&mut self.out);
-        if let Some(p) = self.all.get_mut(id) {
+        let mut out = take_outbox(&mut self.out, ctx);
+        if let Some(p) = self.all.get_mut(id).filter(|p| !p.is_stopped) {
             input(p, ctx, &mut out);
         }
         self.process_outputs(ctx, id, out);
@@ -361,22 +371,17 @@ impl Replicas {
         self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
     }
 
-    /// Handles a Paxos message from another replica.
-    pub(crate) fn on_log(
+    /// Handles a Paxos message that need not wait.
+    fn handle_log(
         &mut self,
         ctx: &mut Context,
         from: NodeRef,
         id: PartitionId,
         message: paxos::PaxosMessage<Command>,
     ) {
-        if matches!(message.body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. })
-            && ctx.is_disk_stalled()
-        {
-            // Entries stay in memory until they are written.
-            return;
-        }
-        let mut out = core::mem::take(&mut self.out);
+        let mut out = take_outbox(&mut self.out, ctx);
         match self.all.get_mut(id) {
+            Some(p) if p.is_stopped => {}
             Some(p) => p.log.handle(&mut ctx.process, from, message, &mut out),
             None => {
                 // The sender counts this node as a member, and does not know that it has no replica.
@@ -394,13 +399,26 @@ impl Replicas {
         let events = core::mem::take(&mut out.events);
         self.out = out;
         let Some(p) = self.all.get_mut(id) else { return };
+        if p.is_stopped || p.log.violation(&ctx.process).is_some() {
+            return self.stop(ctx, id);
+        }
         p.send_messages(ctx, &mut self.out);
-        p.apply_decided(ctx);
+        let work_bytes = p.apply_decided(ctx);
+        if p.records.violation().is_some() {
+            return self.stop(ctx, id);
+        }
+        if work_bytes > 0 {
+            ctx.totals.work_bytes += ring::to_u64(work_bytes);
+            self.backlog.charge(&ctx.config, ctx.now, work_bytes);
+            if let Some(journal) = &mut ctx.journal {
+                *journal.replay_work.entry(id).or_default() += work_bytes;
+            }
+        }
         if let Some(journal) = &mut ctx.journal {
             persistence::track(journal, p);
-            if !self.recovering.is_empty() && (p.log.is_current() || !p.log.is_member(&ctx.process)) {
-                self.recovering.remove(&id);
-            }
+        }
+        if !self.recovering.is_empty() && (p.log.is_current() || !p.log.is_member(&ctx.process)) {
+            self.recovering.remove(&id);
         }
         // Votes confirm leadership just as replies to a leadership check do.
         p.answer_reads(ctx);
@@ -429,6 +447,25 @@ impl Replicas {
         self.schedule_expiry(ctx, id);
     }
 
+    /// Stops a replica that has violated an invariant. A panic would end every member that applies the same command.
+    fn stop(&mut self, ctx: &mut Context, id: PartitionId) {
+        let Some(p) = self.all.get_mut(id) else { return };
+        if let Some(invariant) =
+            p.log.violation(&ctx.process).or(p.records.violation()).filter(|_| !p.is_stopped)
+        {
+            ctx.emit(Event::InvariantViolated(id, invariant));
+        }
+        p.is_stopped = true;
+        p.log.resign(&mut self.out);
+        p.log.suspect_leader(&mut self.out);
+        p.fail_pending(ctx);
+        // A checkpoint needs every decided entry to be applied.
+        p.replay_decided();
+        (self.out.messages, self.out.events) = (Vec::new(), Vec::new());
+        self.recovering.remove(&id);
+        self.end_election(id);
+    }
+
     fn on_event(&mut self, ctx: &mut Context, id: PartitionId, event: ReplicaEvent) {
         let Some(p) = self.all.get_mut(id) else { return };
         match event {
@@ -455,6 +492,14 @@ impl Replicas {
                 }
                 self.schedule_election(ctx, id, wait);
             }
+            ReplicaEvent::ElectionProgress => {
+                if p.log.leader().is_none() {
+                    let at =
+                        ctx.now + ctx.jitter(ctx.config.snapshot_timeout / 2) + self.election_wait(ctx, id);
+                    self.set_election(id, at);
+                    self.schedule_tick(ctx, id);
+                }
+            }
             ReplicaEvent::MembershipChanged => self.notices.push(PartitionNotice::Changed(id)),
             ReplicaEvent::NeedsSnapshot(node) => self.notices.push(PartitionNotice::NeedsSnapshot(id, node)),
             ReplicaEvent::Removed(members) => self.on_removed(ctx, id, &members),
@@ -464,6 +509,7 @@ impl Replicas {
     fn end_election(&mut self, id: PartitionId) {
         self.elections.remove(&id);
         self.election_attempts.remove(&id);
+        self.awaiting_quorum.remove(&id);
     }
 
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
@@ -483,11 +529,15 @@ impl Replicas {
     /// Runs the elections, leader ticks and expiries that are due.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let now = ctx.now;
+        self.run_backlog(ctx);
         if self.next_election.is_some_and(|t| t <= now) {
             self.next_election = None;
             let due: Vec<PartitionId> =
                 self.elections.iter().filter(|(_, t)| **t <= now).map(|(id, _)| *id).collect();
             for id in due {
+                if self.await_quorum(ctx, id) {
+                    continue;
+                }
                 if !self.may_campaign(ctx, id) {
                     self.elections.insert(id, now + ctx.config.election_wait_max / 3);
                     continue;
@@ -522,10 +572,12 @@ impl Replicas {
     }
 
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
-        let mut out = core::mem::take(&mut self.out);
+        let mut out = take_outbox(&mut self.out, ctx);
         // While entries are being replicated, a lagging member reports its gap by itself.
-        let needs_tick =
-            |p: &mut Partition| core::mem::take(&mut p.sent_since_tick) || p.log.tick(&ctx.process, &mut out);
+        let needs_tick = |p: &mut Partition| {
+            core::mem::take(&mut p.sent_since_tick) && !p.log.has_waiting_follower()
+                || p.log.tick(&ctx.process, &mut out)
+        };
         if self.all.get_mut(id).is_some_and(needs_tick) {
             self.ticking.insert(id);
         }
@@ -546,6 +598,7 @@ impl Replicas {
             .chain(self.next_tick)
             .chain(self.flush_queue.thrifty.map(|check| check.due))
             .chain(next_end)
+            .chain(self.backlog.next_timeout(ctx.now))
             .chain(self.pin_deadlines.values().copied())
             .min()
     }
@@ -559,4 +612,9 @@ impl Replicas {
             self.removed_at.len()
         )
     }
+}
+
+/// Takes the outbox that all replicas share, for one input.
+fn take_outbox(out: &mut Outbox<Command>, ctx: &Context) -> Outbox<Command> {
+    Outbox { limits: ctx.config.message_limits(), ..core::mem::take(out) }
 }

@@ -88,7 +88,7 @@ fn can_ask(ctx: &Context, id: NodeId) -> bool {
 fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
     let mut all = node.ctx.table_placement(partition);
     // Start with the preferred leader, as other operations do.
-    let first = usize::try_from(partition.0).unwrap_or(0) % all.len().max(1);
+    let first = partition.index() % all.len().max(1);
     all.rotate_left(first);
     for member in node.replicas.get(partition).into_iter().flat_map(|p| &p.log.members().nodes) {
         if all.iter().all(|n| n.id != member.id) {

@@ -494,6 +494,27 @@ impl Message {
         matches!(self, Message::Attempt { .. })
     }
 
+    /// Whether the message responds to one from its receiver, and so proves that its sender can receive.
+    pub fn is_answer(&self) -> bool {
+        if let Message::Log { message, .. } = self {
+            return matches!(
+                message.body,
+                PaxosBody::Accepted { .. }
+                    | PaxosBody::Promise { .. }
+                    | PaxosBody::PartialPromise { .. }
+                    | PaxosBody::Nack { .. }
+            );
+        }
+        matches!(
+            self,
+            Message::AttemptReply { .. }
+                | Message::LeadershipCheckReply { .. }
+                | Message::FreshnessCheckReply { .. }
+                | Message::StaleReadReply { .. }
+                | Message::SnapshotAck { .. }
+        )
+    }
+
     /// Whether the message is valid between nodes that are not in the same ring.
     pub fn is_cross_ring(&self) -> bool {
         matches!(

@@ -52,7 +52,7 @@ pub(crate) fn answer_survey(ctx: &mut Context, replicas: &Replicas, to: NodeRef,
         partition: p.id,
         members: p.log.members().clone(),
         recency: p.log.recency(),
-        keys: u64::try_from(p.records.len()).unwrap_or(0),
+        keys: ring::to_u64(p.records.len()),
     };
     let all: Vec<ReplicaSummary> = replicas.iter().map(summarize).collect();
     let mut chunks = all.chunks(SUMMARIES_PER_MESSAGE).peekable();
@@ -156,8 +156,7 @@ impl ForcedRecovery {
             report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(start_index));
             ctx.send(to, Message::ForceRecovery { partition: id, lost_membership: top, start_index });
         }
-        let share =
-            u64::try_from(report.partitions).unwrap_or(0) * 1_000_000 / u64::from(ctx.partitions.count());
+        let share = ring::to_u64(report.partitions) * 1_000_000 / u64::from(ctx.partitions.count());
         report.share_ppm = u32::try_from(share).unwrap_or(u32::MAX);
         ctx.reply(s.request, Reply::Recovered(Box::new(report)));
     }

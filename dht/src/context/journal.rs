@@ -67,6 +67,10 @@ pub(crate) struct Journal {
     pub(crate) head: WalPosition,
     pub(crate) records: Vec<WalRecord>,
     pub(crate) next: Completion,
+    /// The approximate size of the entries and chunks that the next batch will hold.
+    pub(crate) batch_bytes: usize,
+    /// For each replica with expensive commands, the work of applying its log since its last checkpoint.
+    pub(crate) replay_work: BTreeMap<PartitionId, usize>,
     /// The batch that is being synced, and when it was issued.
     pub(crate) in_flight: Option<(Completion, Time)>,
     pub(crate) released: VecDeque<Effect>,
@@ -157,7 +161,7 @@ impl Journal {
     pub(crate) fn write_clear(&mut self) {
         self.records.push(WalRecord::Clear);
         self.barrier();
-        (self.rewrite, self.pins, self.pins_by_age) = Default::default();
+        (self.rewrite, self.pins, self.pins_by_age, self.replay_work) = Default::default();
         self.dirty.clear();
         self.next.points.clear();
         if let Some((completion, _)) = &mut self.in_flight {
@@ -166,6 +170,7 @@ impl Journal {
     }
 
     pub(crate) fn pin(&mut self, partition: PartitionId, at: Option<WalPosition>) {
+        self.replay_work.remove(&partition);
         if let Some(before) = self.pins.remove(&partition) {
             self.pins_by_age.remove(&(before, partition));
         }

@@ -70,13 +70,14 @@ impl Peers {
         self.protocol(id) < 3
     }
 
-    /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back.
-    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: u32) {
+    /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back. Returns the node that was forgotten to make room, if any.
+    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: u32) -> Option<NodeId> {
         if protocol >= PROTOCOL_NEWEST {
             self.older.remove(&id);
         } else if self.older.insert(id, protocol).is_none() && self.older.len() > OLDER_PEERS_MAX {
-            self.older.pop_first();
+            return self.older.pop_first().map(|(id, _)| id);
         }
+        None
     }
 
     pub(crate) fn report(&self, id: NodeId) -> Option<&PeerReport> {

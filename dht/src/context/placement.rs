@@ -104,7 +104,10 @@ impl Context {
     /// Updates the placement and the list of degraded members from the member table.
     pub(crate) fn refresh_placement(&mut self) {
         let degraded = find_degraded(self.members.live_infos());
-        let mut has_changed = degraded != self.degraded;
+        let impaired: Vec<_> =
+            self.members.live_infos().filter_map(|m| Some((m.node.id, m.impairment()?))).collect();
+        let mut has_changed = degraded != self.degraded || impaired != self.impaired;
+        self.impaired = impaired;
         let before = core::mem::replace(&mut self.degraded, degraded.clone());
         for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
             self.emit(Event::MemberDegraded(node, why));

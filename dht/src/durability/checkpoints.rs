@@ -4,10 +4,13 @@
 //! starts when the WAL is half as long again as the live data, plus `wal_slack_bytes`. Each byte of log thereby
 //! causes at most two bytes of checkpoints, and the WAL stays below three times the live data plus the slack even if
 //! nothing can be freed before all replicas are rewritten.
+//!
+//! A replica is also written again when its commands were expensive, so that a start need not repeat them.
 
 use crate::context::Context;
-use crate::context::journal::{Stream, StreamKind, snapshot_id};
+use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};
 use crate::replication::Replicas;
+use ring::PartitionId;
 
 /// What a chunk and its checkpoint cost apart from the data.
 const CHUNK_OVERHEAD_BYTES: usize = 256;
@@ -51,7 +54,7 @@ pub(super) fn rewrite_oldest(
     }
 }
 
-/// The open stream, or a new one if the WAL is too long.
+/// The open stream, or a new one if the WAL is too long or too slow to replay.
 fn next_stream(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -62,10 +65,10 @@ fn next_stream(
     if journal.rewrite.is_some() {
         return journal.rewrite;
     }
-    let (pin, partition) = journal.oldest_pin()?;
-    if journal.head.position.saturating_sub(pin.position) <= length_max || pin.batch > last_change {
-        return None;
-    }
+    let (pin, oldest) = journal.oldest_pin()?;
+    let is_too_long =
+        journal.head.position.saturating_sub(pin.position) > length_max && pin.batch <= last_change;
+    let partition = if is_too_long { oldest } else { slowest_to_replay(ctx, journal, replicas)? };
     let unique = ctx.next_id();
     let journal = ctx.journal.as_mut()?;
     let stream = journal.open_stream(partition, StreamKind::Local, unique);
@@ -74,4 +77,15 @@ fn next_stream(
     }
     journal.rewrite = Some(stream);
     journal.rewrite
+}
+
+/// The replica whose log takes the most work to apply, if all together take too much. Work below a replica's size does
+/// not count, because a checkpoint would cost more.
+fn slowest_to_replay(ctx: &Context, journal: &Journal, replicas: &Replicas) -> Option<PartitionId> {
+    let excess = |(id, work): (&PartitionId, &usize)| {
+        Some((work.checked_sub(replicas.get(*id)?.records.bytes())?, *id))
+    };
+    let all = journal.replay_work.iter().filter_map(excess);
+    let total: usize = all.clone().map(|(work, _)| work).sum();
+    (total > ctx.config.replay_work_bytes_max).then(|| all.max()).flatten().map(|(_, id)| id)
 }

@@ -1,19 +1,24 @@
 //! Rebuilds a node's state from the batches of its WAL.
 //!
 //! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
+//!
+//! Commands that may be expensive are applied only at the end, because a later checkpoint usually makes that needless.
 
 use crate::context::journal::{Journal, Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
 use core::fmt;
 use messages::greeting::BootMark;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
-use paxos::{LogSnapshot, LogUpdate, Replica};
+use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use store::{Command, IncomingSnapshot, Records, SnapshotChunk};
 
 /// A recovered directory skips this many boots, to get ahead of those that its peers remember.
 const RECOVERY_BOOTS: u64 = 1000;
+
+/// The most bytes of entries that wait to be applied.
+const DEFERRED_BYTES_MAX: usize = 32 << 20;
 
 /// Why a node cannot start from its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +71,8 @@ pub struct ReplaySummary {
     pub keys: usize,
     /// The memory that they take.
     pub bytes: usize,
+    /// The bytes that applying their commands has processed, beyond the commands themselves.
+    pub work_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -74,6 +81,8 @@ pub(crate) struct ReplayedReplica {
     pub(crate) pin: WalPosition,
     pub(crate) is_damaged: bool,
     is_truncated: bool,
+    /// The work of the commands that were applied since its checkpoint.
+    pub(crate) work_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -94,6 +103,8 @@ pub struct Replay {
     pub(crate) last: WalPosition,
     pub(crate) retain_from: u64,
     has_gaps: bool,
+    /// The replicas whose entries wait to be applied, with the size of those entries.
+    deferred: BTreeMap<PartitionId, usize>,
 }
 
 impl Replay {
@@ -149,21 +160,52 @@ impl Replay {
             self.streams.remove(&(at.partition, StreamKind::of(at.id))).filter(|s| s.stream.id == at.id);
         let data = stream.and_then(|s| Some((s.complete?, s.stream.start)));
         let is_damaged = data.is_none();
+        self.deferred.remove(&at.partition);
         let (records, pin) = data.unwrap_or((Records::default(), at.start));
         let partition = Partition::new(at.partition, Replica::from_snapshot(snapshot), records);
-        self.replicas
-            .insert(at.partition, ReplayedReplica { partition, pin, is_damaged, is_truncated: false });
+        self.replicas.insert(
+            at.partition,
+            ReplayedReplica { partition, pin, is_damaged, is_truncated: false, work_bytes: 0 },
+        );
     }
 
     fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
         let Some(r) = self.replicas.get_mut(&id).filter(|r| !r.is_truncated) else { return Ok(()) };
+        let entries = || update.entries.iter().map(|(_, entry)| &**entry);
+        if self.deferred.contains_key(&id)
+            || entries().any(|entry| may_be_expensive(&r.partition.records, entry))
+        {
+            *self.deferred.entry(id).or_default() +=
+                entries().map(|e| size_of_val(e) + e.size_bytes()).sum::<usize>();
+        }
         r.is_truncated = !r.partition.log.replay(update);
+        if r.is_truncated && !self.has_gaps {
+            return Err(RestoreError::Inconsistent);
+        }
+        if r.is_damaged || !self.deferred.contains_key(&id) {
+            self.apply_decided(id);
+        } else if self.deferred.values().sum::<usize>() > DEFERRED_BYTES_MAX {
+            let largest = self.deferred.iter().max_by_key(|(_, bytes)| **bytes).map_or(id, |(id, _)| *id);
+            self.apply_decided(largest);
+        }
+        Ok(())
+    }
+
+    fn apply_decided(&mut self, id: PartitionId) {
+        self.deferred.remove(&id);
+        let Some(r) = self.replicas.get_mut(&id) else { return };
         if r.is_damaged {
             while r.partition.log.next_decided().is_some() {}
         } else {
-            r.partition.replay_decided();
+            r.work_bytes += r.partition.replay_decided();
         }
-        if r.is_truncated && !self.has_gaps { Err(RestoreError::Inconsistent) } else { Ok(()) }
+    }
+
+    /// Brings every replica up to the batches so far.
+    pub(crate) fn apply_deferred(&mut self) {
+        while let Some((id, _)) = self.deferred.pop_first() {
+            self.apply_decided(id);
+        }
     }
 
     /// Declares that batches are missing here. A replica whose log has a gap stays as it was before the gap,
@@ -173,28 +215,36 @@ impl Replay {
     }
 
     /// What the batches so far hold.
-    pub fn summary(&self) -> ReplaySummary {
+    pub fn summary(&mut self) -> ReplaySummary {
+        self.apply_deferred();
         let ids = |is: fn(&ReplayedReplica) -> bool| {
             self.replicas.iter().filter(|(_, r)| is(r)).map(|(id, _)| *id).collect()
         };
         ReplaySummary {
             node: self.node.clone(),
-            replicas: self.partitions().count(),
+            replicas: self.intact().count(),
             damaged: ids(|r| r.is_damaged),
             truncated: ids(|r| r.is_truncated),
-            keys: self.partitions().map(|p| p.records.len()).sum(),
-            bytes: self.partitions().map(|p| p.records.bytes()).sum(),
+            keys: self.intact().map(|p| p.records.len()).sum(),
+            bytes: self.intact().map(|p| p.records.bytes()).sum(),
+            work_bytes: self.replicas.values().map(|r| r.work_bytes).sum(),
         }
     }
 
     /// The intact replicas.
-    pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
+    pub fn partitions(&mut self) -> impl Iterator<Item = &Partition> {
+        self.apply_deferred();
+        self.intact()
+    }
+
+    fn intact(&self) -> impl Iterator<Item = &Partition> {
         self.replicas.values().filter(|r| !r.is_damaged).map(|r| &r.partition)
     }
 
     /// The batches of a new WAL with this state, which the node's peers accept even if they remember a later one.
     /// There are none if the node's own state is missing.
-    pub fn into_recovered(self) -> impl Iterator<Item = WriteBatch> {
+    pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
+        self.apply_deferred();
         let node = self.node.map(|mut node| {
             let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
             (node.boots, node.is_outdated) = (vec![BootMark { boot, token: 0, batch: 0 }], false);
@@ -214,4 +264,9 @@ impl Replay {
         let batches = (1..).zip(node.into_iter().chain(replicas));
         batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
     }
+}
+
+/// Whether applying an entry processes more than the entry, depending on what the entries before it write.
+fn may_be_expensive(records: &Records, entry: &Entry<Command>) -> bool {
+    matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. }) if records.action_work_bytes(action, 1) > 0)
 }

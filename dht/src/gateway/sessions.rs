@@ -109,7 +109,7 @@ pub(super) struct GatewaySessions {
 
 impl GatewaySessions {
     pub(super) fn get(&mut self, id: SessionKey) -> &mut GatewaySession {
-        let at = usize::try_from(id.partition.0).unwrap_or(0) * 2 + usize::from(id.for_decisions);
+        let at = id.partition.index() * 2 + usize::from(id.for_decisions);
         if at >= self.sessions.len() {
             self.sessions.resize_with(at + 1, || None);
         }
@@ -117,11 +117,11 @@ impl GatewaySessions {
     }
 
     pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeRef> {
-        self.leaders.get(usize::try_from(partition.0).unwrap_or(0)).copied().flatten()
+        self.leaders.get(partition.index()).copied().flatten()
     }
 
     pub(super) fn set_leader(&mut self, partition: PartitionId, leader: Option<NodeRef>) {
-        let at = usize::try_from(partition.0).unwrap_or(0);
+        let at = partition.index();
         if at >= self.leaders.len() {
             self.leaders.resize(at + 1, None);
         }

@@ -171,6 +171,10 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
 fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) -> bool {
     let Greeting { info, version, feature_level_max, mark, avoids_leading, revision, .. } = greeting;
     let from = info.node;
+    if ctx.peers.report(from.id).is_none_or(|r| r.token != mark.token) {
+        // To be verified in this boot, it must have received a greeting.
+        ctx.members.record_answer(ctx.now, from.id);
+    }
     ctx.members.handle_gossip(ctx.now, from, Gossip::Table { members: vec![info], has_data: false });
     let peer = ctx.peers.states.entry(from.id).or_default();
     let report = PeerReport {
@@ -188,6 +192,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     }
     let is_new_boot = before.as_ref().map_or(mark.boot > 0, |b| b.boot < mark.boot);
     if is_new_boot && before.is_some() {
+        ctx.restarts.record(ctx.now, from);
         // It may have been back before it was suspected, and it no longer leads anything.
         replicas.on_node_lost(ctx, from.id);
     }

@@ -2,7 +2,7 @@
 //!
 //! A leaving node gossips its state, which removes it from the target placement. The leaders of its
 //! partitions, possibly including itself, then replace it by ordinary rebalancing. It has left when it has no
-//! replica, or when no node remains that could take one.
+//! replica, or when no node remains that could take one. If the remaining nodes have no room, it stays.
 //!
 //! Invariants:
 //! 1. A node that has left holds no data that is still needed, unless no node remained to take it.
@@ -13,11 +13,12 @@
 
 use crate::context::Context;
 use crate::membership::joining::ForeignRing;
+use crate::rebalance::snapshot_transfer::is_last_copy;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{DissolveReport, Event, Phase, Reply, RequestId};
 use messages::message::Message;
-use ring::members::{Gossip, MemberState};
+use ring::members::{Gossip, MemberInfo, MemberState};
 use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;
 
@@ -31,6 +32,8 @@ pub(crate) struct Leaving {
     since: Time,
     /// Since when there has been nothing left to hand over.
     drained_at: Option<Time>,
+    /// The number of replicas that are left, and when it last changed.
+    progress: (usize, Time),
 }
 
 impl Leaving {
@@ -38,7 +41,7 @@ impl Leaving {
         match ctx.phase {
             Phase::Member | Phase::Probation => {
                 ctx.phase = Phase::Leaving;
-                (self.since, self.drained_at) = (ctx.now, None);
+                (self.since, self.drained_at, self.progress) = (ctx.now, None, (usize::MAX, ctx.now));
                 let now = ctx.now;
                 ctx.members.update_me(now, |m| m.state = MemberState::Leaving);
                 ctx.refresh_placement();
@@ -62,7 +65,7 @@ impl Leaving {
             && ctx.members.iter().any(|m| m.info.state == MemberState::Alive)
     }
 
-    /// Fails the pending leave requests, because the ring was dissolved with the data still to hand over.
+    /// Fails the pending leave requests, with data still to hand over.
     pub(crate) fn abort(&mut self, ctx: &mut Context) {
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Left { is_clean: false });
@@ -89,6 +92,12 @@ impl Leaving {
         let keeps_data = ctx.me.id.is_durable() && ctx.members.has_data();
         if !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays)) {
             self.drained_at = None;
+            if self.has_no_takers(ctx, replicas) {
+                ctx.phase = Phase::Member;
+                ctx.members.update_me(ctx.now, |m| m.state = MemberState::Alive);
+                ctx.refresh_placement();
+                return self.abort(ctx);
+            }
             if ctx.now.since(self.since) >= ctx.config.operation_deadline {
                 // The handover continues. The caller decides whether to keep waiting.
                 for id in core::mem::take(&mut self.requests) {
@@ -109,6 +118,18 @@ impl Leaving {
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Left { is_clean: true });
         }
+    }
+
+    /// Whether the handover has come to a halt because the other nodes have no room.
+    fn has_no_takers(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
+        let count = replicas.iter().count();
+        if self.progress.0 != count {
+            self.progress = (count, ctx.now);
+        }
+        let is_refusing = |m: &MemberInfo| m.health.as_ref().is_some_and(|h| h.replicas_refused > 0);
+        ctx.now.since(self.progress.1) >= ctx.config.operation_deadline
+            && !replicas.iter().any(|p| is_last_copy(ctx, p))
+            && ctx.members.live_infos().any(is_refusing)
     }
 
     fn announce_leave(&self, ctx: &mut Context) {

@@ -1,4 +1,5 @@
-//! Drives Chord, which finds the nodes at a partition's positions in large rings.
+//! Drives Chord, which finds the nodes at a partition's positions in large rings, and whose neighbours are the
+//! relays for a broken link in every ring.
 //!
 //! In a ring of ordinary size a node knows all members and needs no lookups. In a larger ring, a gateway looks up
 //! a partition whose target members did not answer. At feature level 0, lookups are also the source of the placement
@@ -172,6 +173,13 @@ impl Routing {
                 self.chord = Some(chord);
             }
         }
+    }
+
+    /// The successors and fingers, to which this node has connections anyway.
+    pub(crate) fn neighbours(&self) -> Vec<NodeId> {
+        let peers =
+            self.chord.iter().flat_map(|chord| chord.successors().iter().copied().chain(chord.fingers()));
+        peers.map(|peer| peer.node.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The Chord neighbours, for debugging a failed simulator run.

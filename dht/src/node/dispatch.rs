@@ -10,6 +10,7 @@ use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
 use crate::membership::greetings;
 use crate::membership::leaving;
+use crate::membership::relay;
 use crate::partition::Caller;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
@@ -18,7 +19,7 @@ use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, Rejection};
-use ring::members::{MemberEvent, MembersOutput};
+use ring::members::{Member, MemberEvent, MembersOutput};
 use ring::{Load, NodeId, NodeRef, Profile};
 use store::CommandResult;
 
@@ -51,7 +52,17 @@ impl DhtNode {
             Message::Balance(message) => {
                 self.balancer.on_message(ctx, &mut self.replicas, &mut self.rebalancer, from, *message);
             }
-            Message::Relay { .. } | Message::NoRoom { .. } | Message::LastCopy { .. } => {}
+            Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
+                relay::forward(ctx, from, origin, to, messages)
+            }
+            Message::Relay { origin, messages, .. } => {
+                if origin.id != ctx.me.id {
+                    ctx.members.record_detour(ctx.now, origin.id, from.id);
+                    messages.into_iter().filter(relay::is_relayable).for_each(|m| self.receive(origin, m));
+                }
+            }
+            Message::NoRoom { partitions } => self.snapshots.on_no_room(ctx, &partitions),
+            Message::LastCopy { partition } => self.snapshots.on_last_copy(ctx, partition),
             Message::Greeting(greeting) => self.on_greeting(from, *greeting),
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
             Message::RejoinProbe { info, members } => {
@@ -323,6 +334,7 @@ impl DhtNode {
         }
         if matches!(event, MemberEvent::Up(_) | MemberEvent::Refuted(_)) {
             self.greetings.schedule(ctx, Duration::ZERO);
+            self.replicas.on_node_back(ctx);
             if ctx.peers.retired.contains(&id) {
                 // Stale gossip, after the member table has forgotten that it left.
                 ctx.members.retire(ctx.now, id);
@@ -335,6 +347,10 @@ impl DhtNode {
             ctx.store_node();
         }
         if let (MemberEvent::Up(_), Some(node)) = (event, node) {
+            let is_predecessor = |m: &Member| m.info.node.addr == node.addr && m.info.node.id != id;
+            if !id.is_durable() && ctx.members.iter().any(is_predecessor) {
+                ctx.restarts.record(ctx.now, node);
+            }
             // Earlier members at the same address may be dead, and a probe can now prove it.
             let at_address = ctx.members.iter().map(|m| m.info.node).filter(|n| n.addr == node.addr);
             let before: Vec<NodeRef> =
@@ -395,17 +411,25 @@ impl DhtNode {
         self.greetings.maintain(ctx);
         self.backups.maintain(ctx);
         self.replicas.request_repairs(ctx);
-        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-        let (keys, bytes) = (count(self.replicas.keys()), count(self.replicas.bytes()));
+        let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
-        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now || ctx.is_disk_full;
+        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now
+// A member of an older protocol does not learn that this node is impaired.
+|| ctx.is_disk_full && ctx.members.live_infos().any(|m| ctx.peers.protocol(m.node.id).min(ctx.config.peer_protocol_max) < 4);
         let (late_ms, packet_bytes) =
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
+        ctx.members.set_relay_candidates(self.routing.neighbours());
+        if ctx.restarts.expire(ctx.now, ctx.config.restart_delay) {
+            ctx.recheck_placement();
+        }
+        let health = self.check_health();
+        let ctx = &mut self.ctx;
         ctx.members.update_me(ctx.now, |m| {
+            m.health = health;
             (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);
             (m.scheduling_delay_ms, m.packet_bytes_max, m.load) = (late_ms, packet_bytes, load);
         });

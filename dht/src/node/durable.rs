@@ -51,7 +51,11 @@ impl DhtNode {
         }
         node.joining.bootstrap.restore_history(stored.bootstrapped);
         if stored.ring.is_some() {
-            replay.replicas.iter().for_each(|(id, r)| journal.pin(*id, Some(r.pin)));
+            replay.apply_deferred();
+            for (id, r) in &replay.replicas {
+                journal.pin(*id, Some(r.pin));
+                journal.replay_work.extend((r.work_bytes > 0).then_some((*id, r.work_bytes)));
+            }
         } else {
             // These replicas are of a ring that was still on probation.
             journal.write_clear();
@@ -110,7 +114,7 @@ impl DhtNode {
         self.drain_queues();
     }
 
-    /// Sets whether the disk is nearly full. Writes that grow the data are then refused, as with full memory.
+    /// Sets whether the disk is nearly full. The node is then impaired, and votes while its reserve lasts.
     pub fn set_disk_full(&mut self, is_full: bool) {
         self.ctx.is_disk_full = is_full;
     }
@@ -120,10 +124,10 @@ impl DhtNode {
         self.ctx.is_disk_gone = true;
     }
 
-    /// Sets whether only the WAL's preallocated space is left. Checkpoints then pause, because they could use it up
+    /// Sets whether only the WAL's preallocated space is left. Checkpoints and incoming snapshots then pause, because they could use it up
     /// before they free anything, and elections and deletes need it.
     pub fn set_space_exhausted(&mut self, is_exhausted: bool) {
-        self.wal.are_checkpoints_paused = is_exhausted;
+        self.ctx.is_space_exhausted = is_exhausted;
     }
 
     /// Whether this node lists `node` as a durable member that is declared dead.
@@ -146,6 +150,7 @@ impl DhtNode {
             MemberInfo {
                 state: if is_kept { MemberState::Alive } else { m.info.state },
                 load: Load::default(),
+                health: None,
                 ..m.info.clone()
             }
         };

@@ -1,7 +1,7 @@
 //! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
 
 use crate::context::Context;
-use crate::node::DhtNode;
+use crate::node::{DhtNode, health};
 use crate::partition::{Partition, recovery_epoch};
 use core::time::Duration;
 use messages::api::{
@@ -9,7 +9,7 @@ use messages::api::{
     ScannedKey,
 };
 use ring::members::MemberInfo;
-use ring::{NodeRef, Offset, PartitionId, Position};
+use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,17 +27,17 @@ struct FaultTolerance {
 fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
     let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
     let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
-    let is_absent = |n: &NodeRef| n.id.is_durable() && !ctx.is_live(n.id) && !ctx.process.is_dead(n.id);
+    let is_missed = |n: &NodeRef| n.id.is_durable() && !ctx.is_healthy(n.id) && !ctx.process.is_dead(n.id);
     for members in partitions {
         let members = members.as_ref();
-        let alive = members.iter().filter(|n| ctx.is_live(n.id)).count();
-        let quorum = members.len() / 2 + 1;
-        let dead = members.iter().filter(|n| ctx.process.is_dead(n.id)).count();
+        let count = |is: &dyn Fn(NodeId) -> bool| members.iter().filter(|n| is(n.id)).count();
+        let (healthy, voting) = (count(&|id| ctx.is_healthy(id)), count(&|id| ctx.can_vote(id)));
+        let (quorum, dead) = (members.len() / 2 + 1, count(&|id| ctx.process.is_dead(id)));
         // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
-        let is_available = alive >= quorum || dead > 0 && dead < quorum && alive + dead == members.len();
-        s.under_replicated += usize::from(alive < full || members.iter().any(is_absent));
+        let is_available = voting >= quorum || dead > 0 && dead < quorum && voting + dead == members.len();
+        s.under_replicated += usize::from(healthy < full || members.iter().any(is_missed));
         s.without_quorum += usize::from(!is_available);
-        s.tolerated = s.tolerated.min(alive.saturating_sub(quorum));
+        s.tolerated = s.tolerated.min(healthy.saturating_sub(quorum));
     }
     if s.tolerated == usize::MAX {
         s.tolerated = 0;
@@ -47,9 +47,9 @@ fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef
 
 impl DhtNode {
     /// The members of each partition: the actual ones if this node has a replica, or else the target
-    /// placement. If all nodes are live, a single remote partition represents all remote ones.
+    /// placement. If all nodes are healthy, a single remote partition represents all remote ones.
     fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
-        let is_reachable = |n: NodeRef| self.ctx.is_live(n.id) && !self.ctx.process.is_dead(n.id);
+        let is_reachable = |n: NodeRef| self.ctx.is_healthy(n.id) && !self.ctx.process.is_dead(n.id);
         let all_reachable =
             !self.ctx.hash_ring().is_empty() && self.ctx.hash_ring().iter().all(|(_, n)| is_reachable(n));
         let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
@@ -58,19 +58,48 @@ impl DhtNode {
         here.chain(elsewhere.map(|id| Cow::from(self.ctx.table_placement(id))))
     }
 
-    /// The number of partitions whose target placement includes this node, but of which it is not a member.
-    fn awaited_partitions(&self) -> usize {
+    /// The partitions whose target placement includes this node, but of which it is not a member: the number that it
+    /// waits for, and the number that it has no room for. An impaired node takes none.
+    pub(super) fn missing_partitions(&self) -> (usize, usize) {
         let ctx = &self.ctx;
         let is_local = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
-        if ctx.partitions.all().all(is_local) {
-            return 0;
+        if ctx.partitions.all().all(is_local) || !ctx.is_healthy(ctx.me.id) {
+            return (0, 0);
         }
-        if ctx.uses_member_table() && ctx.overrides.iter().next().is_none() {
-            let targets = ctx.placement.partitions_on(ctx.me.id);
-            return targets.into_iter().filter(|id| !is_local(*id)).count();
+        let mut missing: Vec<PartitionId> =
+            if ctx.uses_member_table() && ctx.overrides.iter().next().is_none() {
+                ctx.placement.partitions_on(ctx.me.id).into_iter().collect()
+            } else {
+                ctx.partitions
+                    .all()
+                    .filter(|id| ctx.target_members(*id).iter().any(|n| n.id == ctx.me.id))
+                    .collect()
+            };
+        missing.retain(|id| !is_local(*id));
+        let refused = missing.iter().filter(|id| self.snapshots.is_refused(ctx, **id)).count();
+        (missing.len() - refused, refused)
+    }
+
+    /// How many more members a local replica's partition can lose, if it is under-replicated.
+    pub(super) fn spare_members_if_short(&self, id: PartitionId) -> Option<usize> {
+        let s = fault_tolerance(&self.ctx, core::iter::once(&self.replicas.get(id)?.log.members().nodes));
+        (s.under_replicated > 0).then_some(s.tolerated)
+    }
+
+    /// The fault tolerance of the whole ring.
+    fn ring_fault_tolerance(&self) -> FaultTolerance {
+        let ctx = &self.ctx;
+        let mut s = fault_tolerance(ctx, self.all_members());
+        // The target placement says nothing about a remote partition that has not reached it. Its leader does.
+        let mut short = 0;
+        for (_, report) in health::reports(ctx).filter(|(_, h)| h.partitions_short > 0) {
+            short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
+            s.tolerated = s.tolerated.min(report.short_tolerates.into());
         }
-        let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
-        ctx.partitions.all().filter(|id| !is_local(*id) && is_target(*id)).count()
+        let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
+        s.tolerated = s.tolerated.saturating_sub(stopped.min(1));
+        s.under_replicated = s.under_replicated.max(short).max(stopped);
+        s
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
@@ -80,7 +109,7 @@ impl DhtNode {
         let is_lost = |m: &&MemberInfo| m.node.id.is_durable() || !alive.contains(&m.node.addr);
         let lost = ctx.members.dead_infos().filter(is_lost).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
-        let s = fault_tolerance(ctx, self.all_members());
+        let s = self.ring_fault_tolerance();
         NodeStatus {
             node: ctx.me,
             phase: ctx.phase,
@@ -94,10 +123,10 @@ impl DhtNode {
             is_fully_replicated: s.under_replicated == 0,
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
             partitions_without_quorum: s.without_quorum,
-            partitions_awaited: self.awaited_partitions(),
-            keys: u64::try_from(self.replicas.keys()).unwrap_or(0),
-            leases: u64::try_from(self.replicas.leases()).unwrap_or(0),
-            bytes: u64::try_from(self.replicas.bytes()).unwrap_or(0),
+            partitions_awaited: self.missing_partitions().0,
+            keys: ring::to_u64(self.replicas.keys()),
+            leases: ring::to_u64(self.replicas.leases()),
+            bytes: ring::to_u64(self.replicas.bytes()),
             bytes_max: u64::try_from(ctx.config.memory_bytes_max).unwrap_or(u64::MAX),
             writes_refused: ctx.refused_writes.recent(ctx.now),
             replicas: self.replicas.iter().count(),
@@ -111,7 +140,7 @@ impl DhtNode {
                 .unwrap_or(0),
             durability: self.durability_status(),
             zones: self.zone_status(),
-            availability: Default::default(),
+            availability: self.availability(s.under_replicated),
         }
     }
 
@@ -170,8 +199,8 @@ impl DhtNode {
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
         // This node's own figures are more current than its last gossip.
         let mut info = self.ctx.members.me().clone();
-        info.keys = u64::try_from(self.replicas.keys()).unwrap_or(0);
-        info.bytes = u64::try_from(self.replicas.bytes()).unwrap_or(0);
+        info.keys = ring::to_u64(self.replicas.keys());
+        info.bytes = ring::to_u64(self.replicas.bytes());
         let version = Some(self.ctx.config.version.clone());
         let me = MemberView {
             info,

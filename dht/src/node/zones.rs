@@ -12,7 +12,7 @@ fn zone_of<'a>(ctx: &'a Context, node: &NodeRef) -> Option<&'a Zone> {
 
 /// How many zones may fail before these members lose their quorum; `None` if the zone of a live one is unknown.
 fn tolerated(ctx: &Context, members: &[NodeRef]) -> Option<usize> {
-    let live = members.iter().filter(|n| ctx.is_live(n.id) && !ctx.process.is_dead(n.id));
+    let live = members.iter().filter(|n| ctx.is_healthy(n.id) && !ctx.process.is_dead(n.id));
     let mut zones = live.map(|n| zone_of(ctx, n)).collect::<Option<Vec<&Zone>>>()?;
     zones.sort_unstable();
     let mut sizes: Vec<usize> = zones.chunk_by(|a, b| a == b).map(<[_]>::len).collect();

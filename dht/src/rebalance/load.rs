@@ -14,6 +14,7 @@
 
 use super::{Rebalancer, overrides};
 use crate::context::Context;
+use crate::context::fitness::{LeaderRank, REPLICA_ROOM_PER_MILLE};
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -21,7 +22,7 @@ use messages::api::{Event, OverrideReason, Phase};
 use messages::balance::BalanceMessage;
 use messages::message::Message;
 use ring::members::MemberInfo;
-use ring::{Load, NodeId, NodeRef, PartitionId, Time};
+use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::Command;
 
@@ -57,19 +58,16 @@ pub(crate) struct LoadBalancer {
     next_leadership_move: Time,
 }
 
-fn to_u64(n: usize) -> u64 {
-    u64::try_from(n).unwrap_or(u64::MAX)
-}
-
 fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
     ctx.send(to, Message::Balance(Box::new(message)));
 }
 
 /// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below
-/// that share and below its limit by a margin, which is 5 % by default.
+/// that share by a margin, which is 5 % by default, and must not refuse the snapshot.
 fn has_capacity(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
-    load.per_mille_with(bytes).saturating_add(ctx.config.shed_above_per_mille.div_ceil(12))
-        <= sender_per_mille.min(1000)
+    let after = load.per_mille_with(bytes);
+    after <= REPLICA_ROOM_PER_MILLE
+        && after + ctx.config.shed_above_per_mille.div_ceil(12) <= sender_per_mille
 }
 
 /// Whether this node has exactly the replicas that it should have, so that its memory use is not about to change.
@@ -87,7 +85,7 @@ impl LoadBalancer {
     pub(crate) fn load(&self, ctx: &Context, replicas: &Replicas) -> Load {
         Load {
             data_bytes: to_u64(replicas.live_bytes()),
-            data_bytes_max: to_u64(ctx.config.memory_bytes_max.saturating_sub(ctx.external_bytes)),
+            data_bytes_max: to_u64(ctx.data_bytes_max()),
             busy_leaders: u32::try_from(self.busy(ctx, replicas).count()).unwrap_or(u32::MAX),
         }
     }
@@ -163,7 +161,10 @@ impl LoadBalancer {
         let is_receiver = |m: &&MemberInfo| {
             let id = m.node.id;
             let is_holder = id != ctx.me.id && ctx.placement.holder(id).is_some() && ctx.is_responsive(id);
-            is_holder && !m.is_full && has_capacity(ctx, m.load, 0, used_per_mille)
+            is_holder
+                && !m.is_full
+                && m.impairment().is_none()
+                && has_capacity(ctx, m.load, 0, used_per_mille)
         };
         let receivers: Vec<&MemberInfo> = ctx.members.live_infos().filter(is_receiver).collect();
         if receivers.is_empty() || !is_settled(ctx, replicas) {
@@ -204,8 +205,10 @@ impl LoadBalancer {
         let mut offers = Vec::new();
         for (p, rate) in self.busy(ctx, replicas) {
             let members = overrides::settled_members(ctx, p).unwrap_or_default();
-            let others =
-                members.iter().filter(|n| ctx.is_eligible_leader(n.id)).filter_map(|n| ctx.members.get(n.id));
+            let others = members
+                .iter()
+                .filter(|n| ctx.leader_rank(n.id) == LeaderRank::Fit)
+                .filter_map(|n| ctx.members.get(n.id));
             offers.extend(others.map(|m| (m.info.load.busy_leaders, rate, p.id, m.info.node)));
         }
         let best =

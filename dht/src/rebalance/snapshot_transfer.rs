@@ -8,21 +8,28 @@
 //! 1. A transfer has one sender and numbered chunks, each of which is applied once.
 //! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
 //! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
+//! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member never refuses.
 //!
 //! Source: `docs/protocol.md`, "Reconfiguration".
 
 use crate::context::Context;
+use crate::context::fitness::has_room;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::Message;
 use paxos::{Index, LogSnapshot};
-use ring::{NodeId, NodeRef, PartitionId, Time};
+use ring::members::MemberState;
+use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::{IncomingSnapshot, SnapshotChunk};
 
 /// An unacknowledged chunk is retransmitted after this long.
 const RETRANSMIT_AFTER: Duration = Duration::from_millis(300);
+
+/// A replica counts as refused until its leader has not offered it for this long.
+const REFUSED_FOR: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 struct OutgoingTransfer {
@@ -32,6 +39,7 @@ struct OutgoingTransfer {
     snapshot: Option<LogSnapshot>,
     sent: Time,
     last_ack: Time,
+    is_last_copy: bool,
     bytes: usize,
 }
 
@@ -44,6 +52,8 @@ struct IncomingTransfer {
     stream: Option<Stream>,
     bytes: usize,
     last_chunk: Time,
+    /// Whether it is for a member or a last copy, and so cannot be refused.
+    is_required: bool,
 }
 
 /// The outgoing and incoming snapshot transfers of one node.
@@ -53,8 +63,10 @@ pub(crate) struct SnapshotTransfers {
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
     /// Recently completed incoming transfers, kept in case the final ack is lost.
     completed: BTreeMap<PartitionId, (u64, u32, Index)>,
-    /// When this node last requested a snapshot of each partition.
+    /// When this node last requested a snapshot of each partition, or was told that it is the last copy.
     requested: BTreeMap<PartitionId, Time>,
+    /// When this node last had no room for each of these partitions.
+    refused: BTreeMap<PartitionId, Time>,
     /// Bytes reserved for the unacknowledged chunks of outgoing transfers.
     outgoing_bytes: usize,
     /// Bytes received for incomplete incoming transfers.
@@ -97,7 +109,7 @@ impl SnapshotTransfers {
         if self.outgoing.contains_key(&(id, to.id)) {
             return true;
         }
-        let Some(p) = replicas.get_mut(id) else { return false };
+        let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped) else { return false };
         let bytes = p.records.bytes().min(ctx.config.snapshot_chunk_bytes_max) + 256;
         if self.outgoing_bytes > 0 && self.outgoing_bytes + bytes > ctx.config.snapshot_in_flight_bytes_max {
             return false;
@@ -112,6 +124,7 @@ impl SnapshotTransfers {
             snapshot: None,
             sent: ctx.now,
             last_ack: ctx.now,
+            is_last_copy: is_last_copy(ctx, p) && !p.log.members().contains(to.id),
             bytes,
         };
         self.outgoing_bytes += bytes;
@@ -144,6 +157,9 @@ impl SnapshotTransfers {
     fn send(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) {
         let Some(g) = self.outgoing.get_mut(&(id, to)) else { return };
         g.sent = ctx.now;
+        if g.is_last_copy && g.chunk.number == 0 && ctx.peers.protocol(to) >= 4 {
+            ctx.send(g.to, Message::LastCopy { partition: id });
+        }
         let (chunk, snapshot) = (g.chunk.clone(), g.snapshot.clone());
         ctx.send(g.to, Message::SnapshotChunk { partition: id, transfer: g.id, chunk, snapshot });
     }
@@ -183,8 +199,7 @@ impl SnapshotTransfers {
                 p.log.mark_learner_ready(from, index);
             }
             ctx.totals.snapshots_sent += 1;
-            ctx.totals.snapshot_keys_sent +=
-                replicas.get(id).map_or(0, |p| u64::try_from(p.records.len()).unwrap_or(0));
+            ctx.totals.snapshot_keys_sent += replicas.get(id).map_or(0, |p| ring::to_u64(p.records.len()));
             self.stop_sending(replicas, id, from.id);
             return true;
         }
@@ -214,7 +229,7 @@ impl SnapshotTransfers {
         {
             return send_ack(ctx, from, ack(*chunks, Some(*index)));
         }
-        if ctx.is_disk_stalled() {
+        if ctx.is_disk_stalled() || ctx.is_space_exhausted || ctx.is_batch_full(chunk.size_bytes()) {
             return;
         }
         let timeout = ctx.config.snapshot_timeout;
@@ -238,17 +253,26 @@ impl SnapshotTransfers {
                 receiver: IncomingSnapshot::default(),
                 bytes: 0,
                 last_chunk: ctx.now,
+                is_required: self.requested.contains_key(&id)
+                    || replicas.damaged.contains_key(&id)
+                    || is_member(ctx, replicas, id)
+                    || is_leaving_without_notice(ctx, from),
             };
             self.incoming.insert(id, fresh);
             self.recount_incoming_bytes();
             self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
         }
+        let is_next = self.incoming.get(&id).is_some_and(|t| chunk.number == t.receiver.chunks_received());
+        let bytes = if is_next { chunk.size_bytes() } else { 0 };
+        if !self.make_room(ctx, replicas, id, bytes) {
+            return;
+        }
         let Some(t) = self.incoming.get_mut(&id) else { return };
         t.last_chunk = ctx.now;
-        let bytes = chunk.size_bytes();
         t.bytes += bytes;
         self.incoming_bytes += bytes;
-        let stream = t.stream.filter(|_| chunk.number == t.receiver.chunks_received());
+        ctx.count_for_batch(bytes);
+        let stream = t.stream.filter(|_| is_next);
         if let (Some(journal), Some(stream)) = (&mut ctx.journal, stream) {
             journal.write_chunk(stream, chunk.clone());
         }
@@ -260,6 +284,7 @@ impl SnapshotTransfers {
         self.incoming.remove(&id);
         self.recount_incoming_bytes();
         self.requested.remove(&id);
+        self.refused.remove(&id);
         let index = snapshot.index;
         if replicas.install(ctx, id, snapshot, records, stream) {
             ctx.totals.snapshots_installed += 1;
@@ -269,10 +294,53 @@ impl SnapshotTransfers {
         }
     }
 
+    /// Whether an incoming transfer may grow by `bytes`. One that may not is dropped, and its sender times out.
+    fn make_room(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        bytes: usize,
+    ) -> bool {
+        let (used_bytes, limit_bytes) = (replicas.live_bytes() + self.incoming_bytes, ctx.data_bytes_max());
+        if self.incoming.get(&id).is_some_and(|t| t.is_required) {
+            let needs_room = used_bytes + bytes > limit_bytes && is_member(ctx, replicas, id);
+            // A snapshot that this member has not asked for may be older than its records.
+            let is_lagging = self.requested.contains_key(&id);
+            return !(needs_room && is_lagging) || replicas.drop_records(ctx, id);
+        }
+        let load =
+            Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), busy_leaders: 0 };
+        if has_room(load, bytes) && !ctx.is_disk_full {
+            return true;
+        }
+        self.incoming.remove(&id);
+        self.recount_incoming_bytes();
+        self.on_no_room(ctx, &[id]);
+        false
+    }
+
+    /// Records that this node gets no replicas of these partitions for lack of room.
+    pub(crate) fn on_no_room(&mut self, ctx: &Context, partitions: &[PartitionId]) {
+        self.refused
+            .extend(partitions.iter().filter(|id| ctx.partitions.contains(**id)).map(|id| (*id, ctx.now)));
+    }
+
+    /// Whether this node has recently had no room for a partition.
+    pub(crate) fn is_refused(&self, ctx: &Context, id: PartitionId) -> bool {
+        self.refused.get(&id).is_some_and(|at| ctx.now.since(*at) < REFUSED_FOR)
+    }
+
+    /// Handles the notice that the next snapshot of a partition must not be refused.
+    pub(crate) fn on_last_copy(&mut self, ctx: &Context, id: PartitionId) {
+        self.requested.insert(id, ctx.now);
+        self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
+    }
+
     /// Requests a snapshot from a node that has truncated entries which the local replica needs.
     pub(crate) fn request_snapshot(&mut self, ctx: &mut Context, id: PartitionId, from: NodeRef) {
         let is_new = self.requested.get(&id).is_none_or(|t| ctx.now.since(*t) >= RETRANSMIT_AFTER);
-        if is_new && !self.incoming.contains_key(&id) {
+        if is_new && !self.incoming.contains_key(&id) && !ctx.is_space_exhausted {
             self.requested.insert(id, ctx.now);
             self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
             ctx.send(from, Message::SnapshotRequest { partition: id });
@@ -311,7 +379,7 @@ impl SnapshotTransfers {
         }
         self.incoming.retain(|_, t| now.since(t.last_chunk) < timeout * 2);
         self.recount_incoming_bytes();
-        self.requested.retain(|_, t| now.since(*t) < timeout);
+        self.requested.retain(|id, t| now.since(*t) < timeout || self.incoming.contains_key(id));
         if self.outgoing.is_empty() && self.incoming.is_empty() && self.requested.is_empty() {
             self.completed.clear();
             self.next_check = None;
@@ -323,6 +391,22 @@ impl SnapshotTransfers {
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next_check
     }
+}
+
+/// Whether a partition's data would be lost without a new replica: every live member is memory-only and leaving.
+pub(crate) fn is_last_copy(ctx: &Context, p: &Partition) -> bool {
+    let is_leaving = |id| ctx.member_info(id).is_some_and(|m| m.state == MemberState::Leaving);
+    p.log.members().nodes.iter().all(|n| !n.id.is_durable() && (is_leaving(n.id) || !ctx.is_live(n.id)))
+}
+
+/// Whether a sender is leaving, and too old to say which of its snapshots are last copies.
+fn is_leaving_without_notice(ctx: &Context, from: NodeRef) -> bool {
+    ctx.peers.protocol(from.id) < 4
+        && ctx.member_info(from.id).is_some_and(|m| m.state == MemberState::Leaving)
+}
+
+fn is_member(ctx: &Context, replicas: &Replicas, id: PartitionId) -> bool {
+    replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process))
 }
 
 fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {

@@ -6,7 +6,7 @@ use crate::partition::Partition;
 use core::time::Duration;
 use messages::counters::RoundKind;
 use paxos::{ElectionDelay, Outbox};
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
 use store::Command;
 
@@ -19,7 +19,7 @@ const SYNCS_PER_ELECTION_WAIT: u32 = 6;
 impl Replicas {
     /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
-        let Some(p) = self.all.get(id) else { return };
+        let Some(p) = self.all.get(id).filter(|p| !p.is_stopped) else { return self.end_election(id) };
         let at = if !p.log.is_member(&ctx.process) {
             // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.snapshot_timeout
@@ -30,8 +30,50 @@ impl Replicas {
             let max = self.election_wait(ctx, id);
             ctx.now + max / 3 + ctx.random_wait(max)
         };
+        self.set_election(id, at);
+    }
+
+    pub(super) fn set_election(&mut self, id: PartitionId, at: Time) {
         self.elections.insert(id, at);
         self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
+    }
+
+    /// Puts off an election that cannot be won, and returns whether it did. The replica only asks whether the other
+    /// members have moved on. Its ballots would otherwise depose their leader when it is back.
+    pub(super) fn await_quorum(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
+        if self
+            .all
+            .get(id)
+            .is_none_or(|p| p.is_stopped || !p.log.is_member(&ctx.process) || reaches_quorum(ctx, p))
+        {
+            self.awaiting_quorum.remove(&id);
+            return false;
+        }
+        self.awaiting_quorum.insert(id);
+        *self.election_attempts.entry(id).or_default() += 1;
+        self.drive(ctx, id, |p, ctx, out| {
+            p.log.resign(out);
+            request_catch_up(ctx, p, out);
+        });
+        self.schedule_election(ctx, id, ElectionDelay::Random);
+        true
+    }
+
+    /// Resumes the elections that waited for a member. If there is a leader, it answers the request first.
+    pub(crate) fn on_node_back(&mut self, ctx: &mut Context) {
+        let has_quorum = |id: &PartitionId| self.all.get(*id).is_none_or(|p| reaches_quorum(ctx, p));
+        for id in self.awaiting_quorum.extract_if(.., has_quorum).collect::<Vec<_>>() {
+            self.election_attempts.remove(&id);
+            self.drive(ctx, id, |p, ctx, out| request_catch_up(ctx, p, out));
+            self.schedule_election(ctx, id, ElectionDelay::Random);
+        }
+    }
+
+    /// Triggers an election if the leader's replica of this partition has stopped.
+    pub(crate) fn on_replica_stopped(&mut self, ctx: &mut Context, id: PartitionId, node: NodeId) {
+        if self.all.get(id).and_then(|p| p.log.leader()).is_some_and(|l| l.id == node) {
+            self.drive(ctx, id, |p, _, out| p.log.suspect_leader(out));
+        }
     }
 
     /// The upper bound of the random election delay. It grows with round-trip time, sync latency and failed
@@ -99,12 +141,18 @@ impl Replicas {
         !strays.is_empty()
     }
 
-    /// Triggers elections in the partitions whose leader is now suspected or gone.
+    /// Triggers elections in the partitions whose leader is now suspected or gone, and resigns from those that have
+    /// lost their quorum with that node.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
         let led: Vec<PartitionId> =
             self.iter().filter(|p| p.log.leader().is_some_and(|l| l.id == node)).map(|p| p.id).collect();
         for id in led {
             self.drive(ctx, id, |p, _, out| p.log.suspect_leader(out));
+        }
+        let is_cut_off = |p: &&Partition| p.log.is_leader() && !reaches_quorum(ctx, p);
+        for id in self.iter().filter(is_cut_off).map(|p| p.id).collect::<Vec<_>>() {
+            ctx.totals.resignations += 1;
+            self.drive(ctx, id, |p, _, out| p.log.resign(out));
         }
     }
 
@@ -124,11 +172,16 @@ impl Replicas {
     }
 }
 
-/// Whether this node is the first eligible member, counting from the preferred leader.
+/// Whether the members that this node does not suspect are a quorum.
+fn reaches_quorum(ctx: &Context, p: &Partition) -> bool {
+    p.log.has_quorum(&ctx.process, |id| ctx.is_unsuspected(id))
+}
+
+/// Whether this node is the first of the members that would lead best, counting from the preferred leader.
 fn is_first(ctx: &Context, p: &Partition) -> bool {
     let nodes = &p.log.members().nodes;
-    let preferred = usize::try_from(p.id.0).unwrap_or(0) % nodes.len().max(1);
-    let first = nodes.iter().cycle().skip(preferred).take(nodes.len()).find(|n| ctx.is_eligible_leader(n.id));
+    let preferred = p.id.index() % nodes.len().max(1);
+    let first = nodes.iter().cycle().skip(preferred).take(nodes.len()).min_by_key(|n| ctx.leader_rank(n.id));
     first.is_some_and(|n| n.id == ctx.me.id)
 }
 

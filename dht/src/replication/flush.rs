@@ -6,7 +6,7 @@
 //!
 //! Source: Moraru, Andersen and Kaminsky 2013, There is more consensus in egalitarian parliaments (thrifty operation).
 
-use super::Replicas;
+use super::{Replicas, take_outbox};
 use crate::context::Context;
 use crate::partition::Partition;
 use core::time::Duration;
@@ -85,7 +85,7 @@ impl Replicas {
             }
             let is_ticking = core::mem::replace(&mut p.sent_since_tick, true);
             ctx.rounds.record(RoundKind::Accept);
-            let mut out = core::mem::take(&mut self.out);
+            let mut out = take_outbox(&mut self.out, ctx);
             ctx.trace = p.trace.take();
             p.log.replicate(&ctx.process, &mut out);
             self.process_outputs(ctx, id, out);

@@ -9,6 +9,7 @@ use crate::partition::{Partition, ReplicaUsage};
 use core::cmp::Reverse;
 use messages::message::Rejection;
 use ring::PartitionId;
+use ring::members::Impairment;
 use store::{Action, Command, Edit, Key};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
@@ -74,7 +75,7 @@ impl Replicas {
             return Some(Rejection::Busy);
         }
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
-        let is_member_full = ctx.is_disk_full
+        let is_member_full = lacks_disk_space(ctx, p)
             || p.log.members().nodes.iter().any(|n| ctx.members.get(n.id).is_some_and(is_full));
         let fits = !is_member_full && size + self.reclaimable_bytes() < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
@@ -115,6 +116,14 @@ impl Replicas {
             self.propose(id, compact);
         }
     }
+}
+
+/// Whether some member's disk is full, and the members that have space are no quorum.
+fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
+    let is_full = |id| ctx.impairment(id) == Some(Impairment::DiskFull);
+    ctx.has_durable
+        && p.log.members().nodes.iter().any(|n| is_full(n.id) && ctx.is_live(n.id))
+        && !p.log.has_quorum(&ctx.process, |id| ctx.is_healthy(id))
 }
 
 /// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be

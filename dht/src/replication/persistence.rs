@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::context::journal::{Journal, StreamKind};
 use crate::partition::Partition;
 use messages::storage::WalRecord;
-use paxos::{ElectionDelay, Index, LogSnapshot, SyncPoint};
+use paxos::{ElectionDelay, Index, LogSnapshot, Outbox, SyncPoint};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
@@ -75,6 +75,19 @@ impl Replicas {
         true
     }
 
+    /// Frees the records of a member that lags and has no room for them beside a snapshot. It keeps its votes, like a
+    /// damaged replica. Returns false if those still have to be written, or if the records are in use.
+    pub(crate) fn drop_records(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
+        if self.get(id).is_none_or(|p| p.log.has_unwritten_state() || p.log.is_leader() || p.is_stopped) {
+            return false;
+        }
+        let Some(mut p) = self.remove(ctx, id) else { return false };
+        p.log.resign(&mut Outbox::default());
+        self.end_election(id);
+        self.damaged.insert(id, p.log);
+        true
+    }
+
     /// The memory-only nodes that are members of a local replica.
     pub(crate) fn memory_only_members(&self) -> BTreeSet<NodeId> {
         let logs = self.iter().map(|p| &p.log).chain(self.damaged.values());
@@ -109,7 +122,7 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
+    pub(super) fn handle_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         let Some(p) = self.all.get_mut(id) else { return };
         if p.log.is_leader() {
             self.drive(ctx, id, |p, ctx, out| p.log.on_synced(&ctx.process, point, out));

@@ -19,7 +19,7 @@ pub(crate) fn answer(
     target: &StaleTarget,
     age_max: Option<Duration>,
 ) -> StaleAnswer {
-    let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process));
+    let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process) && !p.is_stopped);
     let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !p.records.is_restoring()) else {
         return StaleAnswer::NoReplica;
     };

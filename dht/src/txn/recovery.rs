@@ -118,7 +118,7 @@ impl TxnRecovery {
         let timeout = ctx.config.lock_wait_timeout;
         p.reject_blocked(
             ctx,
-            Time(ctx.now.0.saturating_sub(u64::try_from(timeout.as_micros()).unwrap_or(0))),
+            Time(ctx.now.0.saturating_sub(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))),
         );
         let blocking = p.blocking_txns();
         let locks: BTreeSet<TxId> = p.records.locks().map(|(_, l)| l.tx).collect();

@@ -26,7 +26,7 @@ fn damage_snapshot(h: &mut Hosts, volume: u16, partition: PartitionId) {
     let is_in_snapshot = |h: &mut Hosts, (path, bit): &(PathBuf, u64)| {
         let copy = h.copy(volume);
         copy.flip_bit(path, *bit);
-        replay(copy).is_ok_and(|replay| replay.summary().damaged == [partition])
+        replay(copy).is_ok_and(|mut replay| replay.summary().damaged == [partition])
     };
     let found = find_bits(h, volume, "key ").into_iter().find(|place| is_in_snapshot(h, place));
     let (path, bit) = found.expect("the partition has a snapshot with a key");

@@ -16,6 +16,7 @@ mod power_cuts;
 mod removal;
 mod restarts;
 mod restores;
+mod sick_nodes;
 mod slow_disks;
 mod support;
 mod upgrades;

@@ -1,0 +1,89 @@
+//! What each member is fit for: voting, leading, and holding further replicas.
+
+use super::Context;
+use ring::members::Impairment;
+use ring::{Load, NodeId};
+
+/// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
+/// requests that it serves, so that replacing a failed node never costs a second one.
+pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
+
+/// How well a member would lead, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LeaderRank {
+    Fit,
+    /// It is degraded, or has just restarted.
+    Doubtful,
+    DiskFull,
+    /// It is stopping, or its disk is too slow.
+    Unwilling,
+    Unresponsive,
+}
+
+impl Context {
+    /// What is wrong with the disk of this node or of another member.
+    pub(crate) fn impairment(&self, id: NodeId) -> Option<Impairment> {
+        if id != self.me.id {
+            self.members.get(id)?.info.impairment()
+        } else if self.is_disk_gone {
+            Some(Impairment::DiskGone)
+        } else if self.is_disk_stalled() {
+            Some(Impairment::DiskStalled)
+        } else {
+            self.is_disk_full.then_some(Impairment::DiskFull)
+        }
+    }
+
+    /// Whether a member is live, and its votes get synced.
+    pub(crate) fn can_vote(&self, id: NodeId) -> bool {
+        self.is_live(id) && matches!(self.impairment(id), None | Some(Impairment::DiskFull))
+    }
+
+    /// Whether a member is live and not impaired.
+    pub(crate) fn is_healthy(&self, id: NodeId) -> bool {
+        self.is_live(id) && self.impairment(id).is_none()
+    }
+
+    /// Whether a member may answer: it is neither suspected nor dead. That includes one that is not in the table.
+    pub(crate) fn is_unsuspected(&self, id: NodeId) -> bool {
+        !self.process.is_dead(id) && !self.members.is_suspected_or_dead(id)
+    }
+
+    pub(crate) fn leader_rank(&self, id: NodeId) -> LeaderRank {
+        if !self.is_responsive(id) {
+            LeaderRank::Unresponsive
+        } else if self.avoids_leading(id) || !self.can_vote(id) {
+            LeaderRank::Unwilling
+        } else if !self.is_healthy(id) {
+            LeaderRank::DiskFull
+        } else if !self.is_eligible_leader(id) || self.restarts.is_delayed(id) {
+            LeaderRank::Doubtful
+        } else {
+            LeaderRank::Fit
+        }
+    }
+
+    /// The part of this node's memory limit that is available for data.
+    pub(crate) fn data_bytes_max(&self) -> usize {
+        self.config.memory_bytes_max.saturating_sub(self.external_bytes)
+    }
+
+    /// Whether so much waits for the next sync that this node takes no further `bytes` for it. Small writes have a
+    /// share of their own, so that large ones cannot stall other partitions.
+    pub(crate) fn is_batch_full(&self, bytes: usize) -> bool {
+        let limit = self.config.wal_batch_bytes_max * if self.config.is_large(bytes) { 1 } else { 2 };
+        self.journal.as_ref().is_some_and(|j| j.batch_bytes >= limit)
+    }
+
+    /// Counts bytes that the next batch will hold.
+    pub(crate) fn count_for_batch(&mut self, bytes: usize) {
+        if let Some(journal) = &mut self.journal {
+            journal.batch_bytes += bytes;
+        }
+    }
+}
+
+/// Whether a node with this load has room for a replica. One that has not reported its load is assumed to.
+pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
+    load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
+}

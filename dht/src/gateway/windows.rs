@@ -1,0 +1,46 @@
+//! Limits the large writes that a gateway has in flight in each partition.
+//!
+//! A leader turns away what exceeds its limit on undecided entries. Sending megabytes only to have them rejected would
+//! crowd out the entries that it waits for, so large writes queue here instead, in the order of their arrival.
+
+use ring::PartitionId;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The id and size of the large writes of each partition that has any. Those within the window come first.
+#[derive(Debug, Default)]
+pub(super) struct Windows(BTreeMap<PartitionId, VecDeque<(u64, usize)>>);
+
+impl Windows {
+    /// Adds a write, and returns whether it may be sent now.
+    pub(super) fn enter(
+        &mut self,
+        partition: PartitionId,
+        op_id: u64,
+        size_bytes: usize,
+        window_bytes: usize,
+    ) -> bool {
+        let writes = self.0.entry(partition).or_default();
+        writes.push_back((op_id, size_bytes));
+        count_within(writes, window_bytes) == writes.len()
+    }
+
+    /// Removes a write that has ended, and returns those that may be sent in its place.
+    pub(super) fn leave(&mut self, partition: PartitionId, op_id: u64, window_bytes: usize) -> Vec<u64> {
+        let Some(writes) = self.0.get_mut(&partition) else { return Vec::new() };
+        let Some(at) = writes.iter().position(|(id, _)| *id == op_id) else { return Vec::new() };
+        let sent = count_within(writes, window_bytes);
+        writes.remove(at);
+        let now_sent = writes.iter().take(count_within(writes, window_bytes));
+        let released = now_sent.skip(sent - usize::from(at < sent)).map(|(id, _)| *id).collect();
+        if writes.is_empty() {
+            self.0.remove(&partition);
+        }
+        released
+    }
+}
+
+/// The number of writes that start within the window.
+fn count_within(writes: &VecDeque<(u64, usize)>, window_bytes: usize) -> usize {
+    let starts = writes.iter().scan(0, |total, (_, size)| Some(core::mem::replace(total, *total + size)));
+    starts.take_while(|start| *start < window_bytes).count()
+}

@@ -1,0 +1,69 @@
+//! A leader's limits on the entries that are proposed and not yet decided.
+//!
+//! Invariants:
+//! 1. A write is admitted if its partition is below the limit, so the largest write does not starve.
+//! 2. Small writes have a share of their own, and cheap ones never wait for expensive ones to be admitted.
+
+use super::{Caller, Partition, ProposalKey};
+use crate::context::Context;
+use paxos::Index;
+use std::collections::VecDeque;
+use store::{Action, SessionSeq};
+
+/// Smaller entries cannot make a later command expensive.
+const TRACKED_BYTES_MIN: usize = 256;
+
+/// The work that a leader's undecided entries will cause.
+#[derive(Debug, Default)]
+pub(super) struct UndecidedWork {
+    /// The estimated work of each entry that has any.
+    entries: VecDeque<(Index, usize)>,
+    total_bytes: usize,
+    /// The entries that are larger than all later ones, with their sizes.
+    largest: VecDeque<(Index, usize)>,
+}
+
+impl UndecidedWork {
+    pub(super) fn on_proposed(&mut self, index: Index, size_bytes: usize, work_bytes: usize) {
+        if work_bytes > 0 {
+            self.entries.push_back((index, work_bytes));
+            self.total_bytes += work_bytes;
+        }
+        if size_bytes >= TRACKED_BYTES_MIN {
+            while self.largest.pop_back_if(|(_, bytes)| *bytes <= size_bytes).is_some() {}
+            self.largest.push_back((index, size_bytes));
+        }
+    }
+
+    pub(super) fn on_decided(&mut self, index: Index) {
+        while let Some((_, bytes)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
+            self.total_bytes -= bytes;
+        }
+        while self.largest.pop_front_if(|(at, _)| *at <= index).is_some() {}
+    }
+}
+
+impl Partition {
+    /// The bytes that applying an action after the undecided entries will process, approximately.
+    pub(crate) fn expected_work_bytes(&self, action: &Action) -> usize {
+        self.records.action_work_bytes(action, self.undecided.largest.front().map_or(0, |(_, bytes)| *bytes))
+    }
+
+    /// Whether a write of this size and work has to wait until more is decided.
+    pub(crate) fn is_overloaded(&self, ctx: &Context, size_bytes: usize, work_bytes: usize) -> bool {
+        let limit = ctx.config.undecided_bytes_max;
+        let undecided_bytes = if self.log.is_serving() {
+            self.proposed_bytes
+        } else {
+            // These include the entries of earlier leaders.
+            self.log.undecided().map(|(_, entry)| entry.size_bytes()).sum()
+        };
+        undecided_bytes >= if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 }
+            || work_bytes > 0 && self.undecided.total_bytes >= limit
+    }
+
+    /// If an earlier attempt of this write is still undecided, lets the caller wait for that entry.
+    pub(crate) fn join_proposal(&mut self, caller: Caller, seq: SessionSeq) -> bool {
+        self.pending.join(ProposalKey::Seq(seq.session, seq.seq), caller)
+    }
+}

@@ -1,0 +1,152 @@
+//! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
+
+use super::Replicas;
+use super::backlog::Input;
+use crate::context::Context;
+use crate::partition::{Caller, Partition};
+use messages::message::{AttemptResult, PartitionOp, Rejection};
+use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};
+use ring::{NodeRef, PartitionId};
+use store::Command;
+
+/// The entries that a message carries.
+fn entries(body: &PaxosBody<Command>) -> impl Iterator<Item = &Entry<Command>> {
+    let (mut plain, mut with_ballots) = (&[][..], &[][..]);
+    if let PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } = body {
+        plain = entries;
+    } else if let PaxosBody::Promise { entries, .. } | PaxosBody::PartialPromise { entries, .. } = body {
+        with_ballots = entries;
+    }
+    plain.iter().chain(with_ballots.iter().map(|(_, entry)| entry)).map(|entry| &**entry)
+}
+
+/// The most work that an input with these entries can cause: it may decide them, and those that are undecided.
+fn work_bytes<'a>(p: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>>) -> usize {
+    let work = |e: &Entry<Command>| {
+        if let EntryPayload::Apply(command) = &e.command { p.records.work_bytes(command) } else { 0 }
+    };
+    p.log.undecided().map(|(_, entry)| entry).chain(new).map(work).sum()
+}
+
+impl Replicas {
+    /// Bytes of the inputs that wait for a time slice.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.backlog.bytes()
+    }
+
+    /// Handles an attempt from a gateway.
+    pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+        self.admit_attempt(ctx, id, caller, op, false);
+    }
+
+    fn admit_attempt(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: Caller,
+        op: PartitionOp,
+        has_waited: bool,
+    ) {
+        let (PartitionOp::Execute(seq, action), Some(p)) =
+            (&op, self.all.get_mut(id).filter(|p| p.log.is_leader()))
+        else {
+            return self.handle_attempt(ctx, id, caller, op);
+        };
+        if p.join_proposal(caller, *seq) {
+            return;
+        }
+        let (size_bytes, work_bytes) = (action.size_bytes(), p.expected_work_bytes(action));
+        let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
+        if p.is_overloaded(ctx, size_bytes, work_bytes) || ctx.is_batch_full(size_bytes) {
+            caller.respond(ctx, overloaded);
+        } else if !has_waited && self.backlog.is_paused(&ctx.config, work_bytes) {
+            let input = Input::Attempt(caller, op, ctx.now);
+            if self.backlog.push(&ctx.config, id, input, size_bytes, work_bytes).is_some() {
+                caller.respond(ctx, overloaded);
+            }
+        } else {
+            if work_bytes > 0 {
+                // A sole member applies its proposals without any further input.
+                self.backlog.charge(&ctx.config, ctx.now, work_bytes);
+            }
+            self.handle_attempt(ctx, id, caller, op);
+        }
+    }
+
+    /// Handles a Paxos message from another replica. The sender repeats one that is dropped here.
+    pub(crate) fn on_log(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        id: PartitionId,
+        message: PaxosMessage<Command>,
+    ) {
+        if let Some(work_bytes) = self.work_to_defer(ctx, id, entries(&message.body)) {
+            let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
+            self.backlog.push(&ctx.config, id, Input::Log(from, message), size_bytes, work_bytes);
+        } else {
+            self.admit_log(ctx, from, id, message);
+        }
+    }
+
+    fn admit_log(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        id: PartitionId,
+        message: PaxosMessage<Command>,
+    ) {
+        if ctx.journal.is_some()
+            && matches!(message.body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. })
+        {
+            // Entries stay in memory until they are written.
+            let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
+            if ctx.is_disk_stalled() || size_bytes > 0 && ctx.is_batch_full(size_bytes) {
+                return;
+            }
+            ctx.count_for_batch(size_bytes);
+        }
+        self.handle_log(ctx, from, id, message);
+    }
+
+    /// Handles the sync of a replica's update.
+    pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
+        let is_deferred = self.work_to_defer(ctx, id, core::iter::empty()).is_some_and(|work_bytes| {
+            self.backlog.push(&ctx.config, id, Input::Synced(point), 0, work_bytes).is_none()
+        });
+        if !is_deferred {
+            self.handle_synced(ctx, id, point);
+        }
+    }
+
+    /// The work of an input to a partition's log, if that input has to wait.
+    #[inline]
+    fn work_to_defer<'a>(
+        &'a self,
+        ctx: &Context,
+        id: PartitionId,
+        new: impl Iterator<Item = &'a Entry<Command>>,
+    ) -> Option<usize> {
+        if self.backlog.is_idle() {
+            return None;
+        }
+        let work_bytes = work_bytes(self.all.get(id)?, new);
+        (self.backlog.has_queue(id) || self.backlog.is_paused(&ctx.config, work_bytes)).then_some(work_bytes)
+    }
+
+    /// Runs waiting inputs until the slices are used up.
+    pub(super) fn run_backlog(&mut self, ctx: &mut Context) {
+        self.backlog.handle_timeout(ctx.now);
+        while let Some((id, input)) = self.backlog.pop(&ctx.config) {
+            match input {
+                Input::Log(from, message) => self.admit_log(ctx, from, id, message),
+                Input::Synced(point) => self.handle_synced(ctx, id, point),
+                // Its gateway has sent it again by now, or has given up.
+                Input::Attempt(caller, _, since) if ctx.now.since(since) >= ctx.config.attempt_timeout => {
+                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+                }
+                Input::Attempt(caller, op, _) => self.admit_attempt(ctx, id, caller, op, true),
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Time slices for expensive commands, so that they cannot stall other partitions.
+//!
+//! A patch of a few bytes may process megabytes at every replica. When such work has used up its slice, the inputs
+//! that would cause more of it wait here, in one queue per partition. The node turns to its other inputs for as long
+//! as the slice took, and then serves the queues in turn. Inputs wait instead of decided entries, so a replica's
+//! records always match its log.
+//!
+//! Invariants:
+//! 1. A partition's waiting inputs keep their order.
+//! 2. Light and heavy work have separate slices, so a patch of a small document does not wait for large ones.
+//! 3. One input causes a bounded amount of work, because leaders limit what is undecided and what a message carries.
+
+use crate::config::Config;
+use crate::partition::Caller;
+use core::time::Duration;
+use messages::message::PartitionOp;
+use paxos::{PaxosMessage, SyncPoint};
+use ring::{NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, VecDeque};
+use store::Command;
+
+/// A slice that is not used up within this time starts over.
+const SLICE_DURATION: Duration = Duration::from_millis(20);
+/// The bounds of the pause after a slice.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Work is light if this many inputs like it fit into a slice.
+const LIGHT_INPUTS_PER_SLICE: usize = 16;
+
+/// An input to one partition.
+#[derive(Debug)]
+pub(super) enum Input {
+    Log(NodeRef, PaxosMessage<Command>),
+    /// An attempt, and when it arrived.
+    Attempt(Caller, PartitionOp, Time),
+    Synced(SyncPoint),
+}
+
+#[derive(Debug)]
+struct Waiting {
+    input: Input,
+    size_bytes: usize,
+    work_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Slice {
+    began: Time,
+    work_bytes: usize,
+    is_used_up: bool,
+    /// The end of the pause. It is set at the first timeout after the slice, which shows how long the slice took.
+    resume_at: Option<Time>,
+}
+
+/// The slices of one node, and the inputs that wait for the next one.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// For light and for heavy work.
+    slices: [Slice; 2],
+    queues: BTreeMap<PartitionId, VecDeque<Waiting>>,
+    /// The partitions with a queue, the one that was served last at the end.
+    turns: VecDeque<PartitionId>,
+    bytes: usize,
+}
+
+fn slice_of(config: &Config, work_bytes: usize) -> usize {
+    usize::from(work_bytes >= config.slice_work_bytes / LIGHT_INPUTS_PER_SLICE)
+}
+
+impl Backlog {
+    /// Bytes of the waiting inputs.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether no input has to wait, whatever its work.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.turns.is_empty() && !self.slices.iter().any(|s| s.is_used_up)
+    }
+
+    pub(super) fn has_queue(&self, id: PartitionId) -> bool {
+        self.queues.contains_key(&id)
+    }
+
+    /// Whether an input with this much work has to wait for the next slice.
+    pub(super) fn is_paused(&self, config: &Config, work_bytes: usize) -> bool {
+        work_bytes > 0 && self.slices[slice_of(config, work_bytes)].is_used_up
+    }
+
+    /// Counts the work that an input has caused.
+    pub(super) fn charge(&mut self, config: &Config, now: Time, work_bytes: usize) {
+        let slice = &mut self.slices[slice_of(config, work_bytes)];
+        if !slice.is_used_up && (slice.work_bytes == 0 || now.since(slice.began) >= SLICE_DURATION) {
+            (slice.began, slice.work_bytes) = (now, 0);
+        }
+        slice.work_bytes += work_bytes;
+        slice.is_used_up = slice.work_bytes >= config.slice_work_bytes;
+    }
+
+    /// Queues an input, or returns it if too much is waiting.
+    pub(super) fn push(
+        &mut self,
+        config: &Config,
+        id: PartitionId,
+        input: Input,
+        size_bytes: usize,
+        work_bytes: usize,
+    ) -> Option<Input> {
+        if self.bytes >= config.undecided_bytes_max {
+            return Some(input);
+        }
+        let size_bytes = size_bytes + size_of::<Waiting>();
+        let queue = self.queues.entry(id).or_default();
+        if queue.is_empty() {
+            self.turns.push_back(id);
+        }
+        queue.push_back(Waiting { input, size_bytes, work_bytes });
+        self.bytes += size_bytes;
+        None
+    }
+
+    /// The next input that may run.
+    pub(super) fn pop(&mut self, config: &Config) -> Option<(PartitionId, Input)> {
+        let may_run =
+            |id: &PartitionId| self.queues[id].front().is_some_and(|w| !self.is_paused(config, w.work_bytes));
+        let id = self.turns.remove(self.turns.iter().position(may_run)?)?;
+        let queue = self.queues.get_mut(&id)?;
+        let waiting = queue.pop_front()?;
+        if queue.is_empty() {
+            self.queues.remove(&id);
+        } else {
+            self.turns.push_back(id);
+        }
+        self.bytes -= waiting.size_bytes;
+        Some((id, waiting.input))
+    }
+
+    /// Starts and ends the pauses.
+    pub(super) fn handle_timeout(&mut self, now: Time) {
+        for slice in self.slices.iter_mut().filter(|s| s.is_used_up) {
+            let pause = now.since(slice.began).clamp(PAUSE_MIN, PAUSE_MAX);
+            if *slice.resume_at.get_or_insert(now + pause) <= now {
+                *slice = Slice::default();
+            }
+        }
+    }
+
+    pub(super) fn next_timeout(&self, now: Time) -> Option<Time> {
+        self.slices.iter().filter(|s| s.is_used_up).map(|s| s.resume_at.unwrap_or(now)).min()
+    }
+}

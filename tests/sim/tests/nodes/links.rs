@@ -1,0 +1,108 @@
+//! Network faults that last: nodes that cannot receive or send, and single links that are broken.
+
+use messages::{Event, Reply};
+use sim::hosts::Hosts;
+
+/// Demands that each of these hosts writes to every partition within half a second, again and again.
+fn assert_serve(h: &mut Hosts, hosts: &[u16]) {
+    for round in 0..10 {
+        let writes = hosts.iter().flat_map(|host| (0..48).map(move |key| (*host, format!("key {key}"))));
+        let pending: Vec<_> = writes.map(|(host, key)| (host, h.put(host, &key))).collect();
+        h.advance_ms(500);
+        for (host, id) in pending {
+            let reply = h.take(id);
+            assert!(
+                matches!(reply, Some(Some(Reply::Changed { .. }))),
+                "host {host}, round {round}: {reply:?}"
+            );
+        }
+        h.advance_ms(700);
+    }
+}
+
+fn led(h: &Hosts, host: u16) -> usize {
+    h.node(host).partitions().filter(|p| p.log.is_leader()).count()
+}
+
+fn rings() -> impl Iterator<Item = Hosts> {
+    (1..=3).flat_map(|seed| [Hosts::ring(seed, 3), Hosts::durable_ring(seed, 3)]).map(|mut h| {
+        h.write(1, "first");
+        h.advance_ms(1500);
+        h
+    })
+}
+
+#[test]
+fn the_others_serve_beside_a_node_that_cannot_receive_or_cannot_send() {
+    for (from, to) in [(&[1, 2][..], &[3][..]), (&[3], &[1, 2])] {
+        for mut h in rings() {
+            assert!(led(&h, 3) > 0);
+            h.cut(from, to);
+            h.advance_ms(4500);
+            assert_serve(&mut h, &[1, 2]);
+            assert_eq!(led(&h, 3), 0);
+            let (healthy, sick) = (h.status(1), h.status(3));
+            assert_eq!((healthy.members_lost, healthy.tolerated_failures), (1, 0));
+            assert_eq!(sick.partitions_without_quorum, sick.partitions);
+            h.heal();
+            h.until("the node leads again", |h| h.is_fully_replicated(3) && led(h, 3) > 0);
+        }
+    }
+}
+
+#[test]
+fn every_node_serves_while_one_link_is_broken() {
+    for is_one_way in [false, true] {
+        for mut h in rings() {
+            let _ = if is_one_way { h.cut(&[1], &[2]) } else { h.separate(&[1], &[2]) };
+            h.advance_ms(4500);
+            assert_serve(&mut h, &[1, 2, 3]);
+            let (one, two) = (h.status(1).node, h.status(2).node);
+            assert_eq!(h.status(3).availability.relayed_links, [(one.min(two), one.max(two))]);
+            h.heal();
+            h.advance_ms(2500);
+            assert_eq!(h.status(3).availability.relayed_links, []);
+            assert!(h.events(1).contains(&Event::LinkRelayed { to: two, via: None }));
+        }
+    }
+}
+
+#[test]
+fn another_relay_takes_over_from_one_that_dies() {
+    let mut h = Hosts::durable_ring(1, 5);
+    h.separate(&[1], &[2]);
+    h.advance_ms(4500);
+    let relay = |e: &Event| if let Event::LinkRelayed { via, .. } = e { *via } else { None };
+    let via = h.events(1).iter().find_map(relay).expect("the link is relayed");
+    h.cluster.crash(via.id);
+    h.advance_ms(3000);
+    assert_serve(&mut h, &[1, 2]);
+}
+
+#[test]
+fn a_node_that_restarts_behind_a_broken_link_serves() {
+    let mut h = Hosts::durable_ring(1, 3);
+    h.write(1, "first");
+    h.separate(&[1], &[2]);
+    h.cut_power(2);
+    h.advance_ms(5000);
+    h.restart(&[2]);
+    h.advance_ms(4500);
+    assert_serve(&mut h, &[1, 2, 3]);
+}
+
+#[test]
+fn a_follower_that_was_cut_off_deposes_no_leader() {
+    let mut h =
+        Hosts::with(1, dht::Config { partitions: 1, ..sim::hosts::durable_config() }).formed_durable(3);
+    h.write(1, "first");
+    h.advance_ms(2000);
+    let [leader, follower, _] = h.roles();
+    let ballot = h.log(leader).promised();
+    h.isolate(follower);
+    h.advance_ms(10_000);
+    h.heal();
+    h.advance_ms(3000);
+    assert!(h.leads(leader) && h.log(follower).leader().is_some());
+    assert_eq!(h.log(follower).promised(), ballot);
+}

@@ -1,0 +1,89 @@
+//! Replicas that do not fit into the memory of the node that should take them.
+
+use dht::Config;
+use messages::{Reply, Request};
+use sim::hosts::Hosts;
+use store::{Change, Condition, Key, Value};
+
+const MEMORY_BYTES: usize = 1 << 20;
+
+fn config(replication_factor: u8) -> Config {
+    Config {
+        partitions: 64,
+        replication_factor,
+        memory_bytes_max: MEMORY_BYTES,
+        shed_above_per_mille: 1000,
+        snapshot_chunk_bytes_max: 4 << 10,
+        ..Config::default()
+    }
+}
+
+fn data_bytes(h: &Hosts, host: u16) -> usize {
+    h.node(host).partitions().map(|p| p.records.bytes()).sum()
+}
+
+/// Writes until host 1 has used this share of its memory, and returns the keys.
+fn fill(h: &mut Hosts, percent: usize) -> Vec<String> {
+    let mut keys = Vec::new();
+    while data_bytes(h, 1) < MEMORY_BYTES * percent / 100 {
+        keys.push(format!("key {}", keys.len()));
+        let change = Change::Put { value: Value::string(&"x".repeat(2000)), condition: Condition::Always };
+        let reply = h.call(1, Request::Change { key: Key::new(keys[keys.len() - 1].as_bytes()), change });
+        assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+    }
+    h.advance_ms(2000);
+    keys
+}
+
+#[test]
+fn the_replacement_of_a_dead_node_fills_no_other_and_status_says_why() {
+    let mut h = Hosts::with(1, config(3)).formed(4);
+    fill(&mut h, 72);
+    h.crash(4);
+    h.advance_ms(15_000);
+    for host in 1..=3 {
+        let (bytes, status) = (data_bytes(&h, host), h.status(host));
+        assert!((MEMORY_BYTES * 78 / 100..=MEMORY_BYTES * 87 / 100).contains(&bytes), "{bytes} bytes");
+        assert_eq!((status.partitions_awaited, status.tolerated_failures), (0, 0));
+        assert!(!status.is_fully_replicated && !status.availability.replicas_refused.is_empty());
+    }
+    h.write(1, "small");
+
+    h.start(5, &[1], false);
+    h.until("the new node has taken the rest", |h| h.is_fully_replicated(4));
+}
+
+#[test]
+fn a_leave_fails_and_its_node_stays_if_the_others_have_no_room() {
+    let mut h = Hosts::with(1, config(3)).formed(4);
+    fill(&mut h, 72);
+    assert_eq!(h.call(4, Request::Leave), Reply::Left { is_clean: false });
+    h.until("the node is a member again", |h| h.node(4).phase() == messages::api::Phase::Member);
+    h.until("it has its replicas back", |h| h.is_fully_replicated(4));
+}
+
+#[test]
+fn a_last_copy_is_never_refused() {
+    let mut h = Hosts::with(1, config(1)).formed(2);
+    let keys = fill(&mut h, 48);
+    h.leave(2);
+    assert!(data_bytes(&h, 1) > MEMORY_BYTES * 87 / 100);
+    assert!(keys.iter().all(|key| h.has(1, key)));
+}
+
+#[test]
+fn a_lagging_member_drops_its_records_to_make_room_for_a_snapshot() {
+    let config = Config { partitions: 1, log_bytes_max: 4 << 10, ..config(3) };
+    let mut h = Hosts::with(1, config).formed_durable(3);
+    fill(&mut h, 70);
+    let [leader, lagging, _] = h.roles();
+    h.isolate(lagging);
+    (0..200).for_each(|n| h.write(leader, &format!("later {n}")));
+    h.heal();
+    h.step_until("the stale records are dropped", |h| h.replica(lagging).is_none());
+    h.until("the member has caught up", |h| h.has_applied(lagging, "later 199"));
+    h.advance_ms(100);
+    h.cut_power(lagging);
+    h.restart(&[lagging]);
+    assert!(h.has_applied(lagging, "later 199"));
+}
