@@ -14,6 +14,8 @@ use survey::Survey;
 
 const RECOVERY_WARNING: &str = "Recovery can lose acknowledged writes, also on other nodes. If the other nodes have a quorum, \
     do not recover: start this node with an empty directory, and retire its old id with 'kvnode remove'.";
+const REMOVAL_NOTE: &str = "recovery undoes the node's removal in this directory only. It stops again if it meets a member that has it \
+    as removed, so stop those members first, and do not start them with their directories again";
 const RESUMED_NOTE: &str =
     "an interrupted run was finished first: the files from before it are in the preceding set-aside folder";
 
@@ -41,7 +43,8 @@ enum DataCommand {
         long_about = "Last resort: rebuild a data directory from what is still readable.\n\nThe node forgets the votes \
         in the unreadable parts, so this can lose acknowledged writes. If the other nodes have a quorum, start this one with \
         an empty directory instead, and retire its old id with 'kvnode remove'.\n\nThis also makes a node accept a directory \
-        that it has refused as an old copy. The original files are moved to DIR/set-aside-N and never deleted, so the disk \
+        that it has refused as an old copy, and undoes its removal, for when a minority has removed the majority by mistake. \
+        The original files are moved to DIR/set-aside-N and never deleted, so the disk \
         needs space for a second copy of the data. It is safe to interrupt and repeat. Run it as the user that runs the node.",
         after_help = "Examples:\n  kvnode data recover /var/lib/kvnode --dry-run\n  kvnode data recover /var/lib/kvnode --yes"
     )]
@@ -71,6 +74,7 @@ impl Data {
                     "this was a dry run; recovery would keep what is listed below. {RECOVERY_WARNING}"
                 );
                 let mut output = survey.output(&text);
+                output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
                 output.json["executed"] = false.into();
                 Ok(output)
             }
@@ -99,6 +103,7 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
         confirm(&format!("{kept} are readable. {RECOVERY_WARNING}"))?;
     }
     let mut output = survey.output(&format!("recovered {kept}; the node can be started"));
+    output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
     let sizes = WalSizes::for_capacity(dir.free_bytes().map_err(|e| diagnose(&e))?);
     let original =
         dir.install(node, survey.replay.into_recovered(), sizes.segment_bytes).map_err(|e| diagnose(&e))?;

@@ -14,7 +14,8 @@ use service::status;
     long_about = "Force recovery of partitions that have lost their quorum.\n\nThe keys of a partition without a quorum \
     are unavailable until the lost nodes return. If they never will, this command restarts the partition from the data on the \
     reachable nodes. Acknowledged writes that only the lost nodes had are lost, even if those nodes return later. \
-    Durable members that are down must first be retired with 'kvnode remove'. \
+    Durable members that are down must first be removed with 'kvnode remove' at the same node; this command makes those \
+    removals final, and the members stop if they return. \
     Without --yes, this is a dry run.",
     after_help = "Examples:\n  kvnode salvage\n  kvnode salvage --yes --timeout 1m"
 )]
@@ -43,7 +44,7 @@ impl Salvage {
             (0, _) => "every partition has a quorum: nothing to salvage".to_owned(),
             (n, false) if !r.absent.is_empty() => format!(
                 "{n} partitions, {share:.2} % of the key space, have no quorum, but these durable members could return: {}. \
-                 Start them. If their disks are lost for good: kvnode remove ID for each, then kvnode salvage --yes",
+                 Start them. If their disks are lost for good: at this node, kvnode remove ID for each, then kvnode salvage --yes",
                 status::node_list(&r.absent)
             ),
             (n, false) => format!(

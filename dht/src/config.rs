@@ -100,7 +100,7 @@ pub struct Config {
     pub reports_transactions: bool,
     /// How long a durable member may be down before another durable node takes over its replicas.
     pub replace_after: Duration,
-    /// Whether an empty durable node creates a ring only after every join address has said that it has no data.
+    /// Whether a node creates no ring while a join address may be in one.
     pub waits_for_seeds: bool,
     /// Checkpoints start when the WAL exceeds 1.5 times the live data plus this.
     pub wal_slack_bytes: usize,
@@ -129,10 +129,15 @@ pub struct Config {
     pub peer_protocol_max: u32,
 }
 
+/// The highest feature level of the releases whose newest peer protocol this is.
+pub(crate) fn feature_level_of_protocol(protocol: u32) -> u32 {
+    protocol.saturating_sub(2).min(FEATURE_LEVEL_MAX)
+}
+
 impl Config {
     /// The newest feature level that this node supports.
     pub fn feature_level_max(&self) -> u32 {
-        self.peer_protocol_max.saturating_sub(2).min(FEATURE_LEVEL_MAX)
+        feature_level_of_protocol(self.peer_protocol_max)
     }
 
     /// Whether a write of this size has to leave room for small ones.

@@ -44,7 +44,7 @@ use crate::stale::{Components, StaleReads};
 use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
 use messages::api::backup::{BackupError, BackupRequest};
-use messages::api::{Effect, Failure, Phase, Reply, Request, RequestId};
+use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
 use messages::trace::Trace;
@@ -251,9 +251,11 @@ impl DhtNode {
             return true;
         }
         let is_dropped = ctx.peers.retired.contains(&from.id)
-            || ctx.is_ungreeted(from.id) && !matches!(message, Message::Greeting(_));
+            || (ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from))
+                && !matches!(message, Message::Greeting(_));
         if is_dropped && ctx.phase != Phase::Left {
             greetings::greet_unless_recent(ctx, from);
+            self.joining.on_dropped(ctx, from, message);
         }
         is_dropped
     }
@@ -372,6 +374,12 @@ impl DhtNode {
         self.drain_queues();
     }
 
+    /// Handles the transport's report on what it has found at an address.
+    pub fn handle_address(&mut self, now: Time, addr: SocketAddr, report: AddressReport) {
+        self.begin_input(now);
+        self.joining.on_address(&mut self.ctx, addr, report);
+    }
+
     /// Records the packet size limit of a new connection to `peer`. `None` means that all sizes get through.
     pub fn handle_packet_size(&mut self, peer: NodeRef, packet_bytes: Option<u16>) {
         self.eligibility.set_packet_limit(peer.id, packet_bytes);
@@ -411,7 +419,7 @@ impl DhtNode {
             replicas: &mut self.replicas,
             gateway: &mut self.gateway,
         });
-        self.recovery.handle_timeout(ctx);
+        self.recovery.handle_timeout(ctx, &mut self.replicas);
         self.upgrade.handle_timeout(ctx);
         if ctx.phase == Phase::Leaving || ctx.peers.is_stopping {
             let is_idle = self.tx.is_idle() && !self.gateway.has_pending_writes();

@@ -1,9 +1,11 @@
 //! The interface between the core and the process that drives it: requests, replies, effects and events.
 
+mod address;
 mod availability;
 pub mod backup;
 mod status;
 
+pub use address::AddressReport;
 pub use availability::AvailabilityStatus;
 pub use ring::members::{Degradation, Impairment};
 pub use status::{
@@ -433,7 +435,7 @@ pub enum Event {
         /// The reason.
         refusal: JoinRefusal,
     },
-    /// Split brain: another ring with data responds at an address that this ring knows.
+    /// Split brain: another ring responds at an address that this ring knows.
     ForeignRing {
         /// The node that responded.
         by: NodeRef,
@@ -481,6 +483,8 @@ pub enum Event {
     Retired,
     /// Another node was removed, or is durable and has left.
     MemberRetired(NodeId),
+    /// A member whose removal was pending is in contact again, and stays.
+    RemovalCancelled(NodeRef),
     /// This node's data directory lacks what the node once reported as synced, so it is an old copy. The node has
     /// stopped.
     Outdated {
@@ -501,7 +505,7 @@ pub enum Event {
     OldNodeRefused(NodeRef),
     /// The stored snapshot of this partition is damaged. The replica is silent until it has a new one.
     ReplicaDamaged(PartitionId),
-    /// This empty durable node creates no ring before these join addresses have said that they have no data.
+    /// This empty node creates no ring before these join addresses have said that they have no data.
     AwaitingSeeds(Vec<SocketAddr>),
     /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.
     DiskStalled(bool),

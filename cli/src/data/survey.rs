@@ -73,14 +73,17 @@ impl Survey {
         self.summary.node.as_ref().is_some_and(|node| node.is_outdated)
     }
 
-    fn is_removed(&self) -> bool {
+    pub(super) fn is_removed(&self) -> bool {
         self.summary.node.as_ref().is_some_and(|node| !node.has_left && node.retired.contains(&node.id))
     }
 
     /// The state of the directory as a word for scripts, and a sentence with what to do.
     fn state(&self) -> (&'static str, &'static str) {
         if self.is_removed() {
-            ("removed", "the node was removed from its ring: start it with an empty directory")
+            (
+                "removed",
+                "the node was removed from its ring: start it with an empty directory; if that was a mistake, see 'kvnode data recover --help'",
+            )
         } else if !self.log_damage.is_empty() {
             (
                 "damaged",
@@ -108,13 +111,14 @@ impl Survey {
 
     /// The node's own record, if recovery would yield a directory that the node can start from.
     pub(super) fn check_recoverable(&self) -> Result<&NodeRecord, Diagnostic> {
-        let (code, cause) = match &self.summary.node {
-            Some(_) if self.is_removed() => (errors::NODE_REMOVED, "the node was removed from its ring"),
-            Some(node) => return Ok(node),
-            None => (errors::DATA_DAMAGED, "no record of the node and its ring is readable"),
-        };
-        let fix = "start the node with an empty directory; if partitions then lack a quorum, see 'kvnode salvage --help'";
-        Err(Diagnostic::new(code, "the directory cannot be recovered; nothing was modified", cause, fix))
+        self.summary.node.as_ref().ok_or_else(|| {
+            Diagnostic::new(
+                errors::DATA_DAMAGED,
+                "the directory cannot be recovered; nothing was modified",
+                "no record of the node and its ring is readable",
+                "start the node with an empty directory; if partitions then lack a quorum, see 'kvnode salvage --help'",
+            )
+        })
     }
 
     /// The description, below the line `heading`. Its exit code says whether anything is wrong.

@@ -8,10 +8,12 @@
 //! 1. A partition that has a quorum is never touched.
 //! 2. The log continues at an index whose upper bits are the next recovery epoch and some random bits, so no
 //!    earlier index, version or membership recurs. Of two concurrent recoveries, the higher index wins.
-//! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum.
+//! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum. A
+//!    member whose removal is pending is retired first, so it cannot.
 //!
 //! Source: `docs/protocol.md`, on forced recovery.
 
+use crate::admin::removal;
 use crate::context::Context;
 use crate::partition::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use crate::replication::Replicas;
@@ -94,6 +96,7 @@ impl ForcedRecovery {
     pub(crate) fn on_survey_reply(
         &mut self,
         ctx: &mut Context,
+        replicas: &mut Replicas,
         from: NodeRef,
         survey: u64,
         summaries: Vec<ReplicaSummary>,
@@ -108,13 +111,13 @@ impl ForcedRecovery {
         }
         let is_awaited = |id: &NodeId| ctx.is_live(*id);
         if !s.awaited.iter().any(is_awaited) {
-            self.finish(ctx);
+            self.finish(ctx, replicas);
         }
     }
 
-    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if self.survey.as_ref().is_some_and(|s| s.deadline <= ctx.now) {
-            self.finish(ctx);
+            self.finish(ctx, replicas);
         }
     }
 
@@ -122,10 +125,13 @@ impl ForcedRecovery {
         self.survey.as_ref().map(|s| s.deadline)
     }
 
-    fn finish(&mut self, ctx: &mut Context) {
+    fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(s) = self.survey.take() else { return };
         let absent = silent_durable_members(ctx, &s);
         let is_dry_run = s.is_dry_run || !absent.is_empty();
+        if !is_dry_run {
+            removal::finalize(ctx, replicas);
+        }
         let mut report =
             RecoveryReport { unresponsive: s.awaited.len(), absent, ..RecoveryReport::default() };
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
@@ -178,6 +184,7 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
         let nodes = unknown.chain(awaited).filter(|n| n.id.is_durable() && !ctx.process.is_dead(n.id));
         silent.extend(nodes.map(|n| (n.id, n)));
     }
+    removal::pending(ctx).for_each(|n| _ = silent.remove(&n.id));
     silent.into_values().collect()
 }
 

@@ -44,6 +44,8 @@ pub(crate) struct Peers {
     older: BTreeMap<NodeId, u32>,
     /// The nodes that were removed, and the durable nodes that have left. It only grows.
     pub(crate) retired: BTreeSet<NodeId>,
+    /// The members whose removal is pending, each with the time of the command. See `admin::removal`.
+    pub(crate) pending_removals: BTreeMap<NodeId, (NodeRef, Time)>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
     pub(crate) to_greet: Vec<NodeRef>,
     pub(crate) feature_level: u32,

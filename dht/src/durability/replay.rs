@@ -231,6 +231,18 @@ impl Replay {
         }
     }
 
+    /// The node's state; `None` if nothing was written yet.
+    pub fn node(&self) -> Option<&NodeRecord> {
+        self.node.as_ref()
+    }
+
+    /// Whether the ring may have acknowledged a write.
+    pub fn may_have_data(&self) -> bool {
+        self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
+            || !self.deferred.is_empty()
+            || self.replicas.values().any(|r| r.is_damaged || r.partition.may_have_data())
+    }
+
     /// The intact replicas.
     pub fn partitions(&mut self) -> impl Iterator<Item = &Partition> {
         self.apply_deferred();
@@ -242,12 +254,14 @@ impl Replay {
     }
 
     /// The batches of a new WAL with this state, which the node's peers accept even if they remember a later one.
-    /// There are none if the node's own state is missing.
+    /// The node no longer counts itself as removed. There are none if the node's own state is missing.
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
         self.apply_deferred();
         let node = self.node.map(|mut node| {
             let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
             (node.boots, node.is_outdated) = (vec![BootMark { boot, token: 0, batch: 0 }], false);
+            let id = node.id;
+            node.retired.retain(|retired| *retired != id);
             vec![WalRecord::Node(Box::new(node))]
         });
         let count = if node.is_some() { usize::MAX } else { 0 };

@@ -8,6 +8,7 @@
 //!    knows whether it was removed, and whether its directory is older than what it once told that member.
 //! 2. The state that a durable node reports counts only after it has made that check.
 //! 3. The feature level and the set of retired nodes only grow, and are synced before they have any effect.
+//! 4. Of two processes with one id, a member listens only to the later boot, and tells the other that it is an old copy.
 
 use crate::context::Context;
 use crate::context::peers::PeerReport;
@@ -105,8 +106,14 @@ pub(crate) fn greet_unless_recent(ctx: &mut Context, to: NodeRef) {
     }
 }
 
+/// Whether a durable member is known at another address. It has moved, or this is a second process with its id.
+pub(crate) fn is_displaced(ctx: &Context, node: NodeRef) -> bool {
+    node.id.is_durable() && ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr)
+}
+
 fn greet(ctx: &mut Context, to: NodeRef) {
-    let wants_reply = !ctx.peers.is_up_to_date(to.id) && !ctx.peers.retired.contains(&to.id);
+    let is_settled = ctx.peers.is_up_to_date(to.id) && !is_displaced(ctx, to);
+    let wants_reply = !is_settled && !ctx.peers.retired.contains(&to.id);
     let peer = ctx.peers.states.entry(to.id).or_default();
     peer.greeted_at = Some(ctx.now);
     let greeting = Greeting {
@@ -153,7 +160,9 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     }
     let is_late =
         peer.report.as_ref().is_some_and(|r| (r.boot, r.revision) > (greeting.mark.boot, greeting.revision));
-    let wants_reply = greeting.wants_reply;
+    // An earlier boot that is still running learns from the reply that it has been superseded.
+    let is_superseded = peer.report.as_ref().is_some_and(|r| r.boot > greeting.mark.boot);
+    let wants_reply = greeting.wants_reply || is_superseded;
     let mut has_restarted = false;
     if greeting.is_verified && !is_late {
         has_restarted = apply_report(ctx, replicas, greeting);

@@ -10,12 +10,13 @@
 //!    key. A node leaves a larger ring for another only if it knows of no acknowledged write.
 //! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
 //! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
-//! 4. An empty durable node may have lost its disk, so it bootstraps only once every join address has said that
-//!    it has no data.
-//! 5. A ring at feature level 0 admits no durable node, and one above it no node of peer protocol 2.
+//! 4. Client operations never keep a node from being admitted, and its admission does not end them.
+//! 5. A ring at feature level 0 admits no durable node, and no ring admits a node that lacks its level.
 
 mod admission;
+mod other_rings;
 mod rejoin;
+mod seeds;
 
 use crate::context::Context;
 use crate::membership::bootstrap::{Bootstrap, knows_no_data};
@@ -24,9 +25,10 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::message::{JoinGrant, JoinRefusal, Message};
+use other_rings::Sightings;
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Profile, RingId, Space, Time};
-use std::collections::BTreeMap;
+use seeds::SeedStates;
 use std::net::SocketAddr;
 
 /// A foreign ring is forgotten after this long without contact. A live one sends several probes per second.
@@ -58,14 +60,14 @@ pub(crate) struct Joining {
     learned_seeds: Vec<SocketAddr>,
     probe_cursor: usize,
     foreign: Option<ForeignRing>,
+    sightings: Sightings,
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
     last_old_joiner: Option<NodeId>,
-    /// When each join address last said that it has no data.
-    empty_seeds: BTreeMap<SocketAddr, Time>,
+    /// Pending operations have prevented a new bootstrap, so the next node is admitted to the ring as it is.
+    keeps_ring: bool,
+    seed_states: SeedStates,
     /// Whether some join name does not resolve.
     pub(crate) has_unresolved_seeds: bool,
-    /// The join addresses that the operator was last told that this node waits for.
-    awaited_seeds: Option<Vec<SocketAddr>>,
     pub(crate) bootstrap: Bootstrap,
 }
 
@@ -105,8 +107,7 @@ impl Joining {
             return;
         }
         let may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
-        self.seeds = seeds;
-        self.seeds.retain(|a| *a != ctx.me.addr);
+        self.set_seeds(ctx, seeds);
         self.replication_factor = replication_factor;
         ctx.set_feature_level(ctx.config.feature_level_max());
         if skip_probation {
@@ -137,11 +138,13 @@ impl Joining {
 
     /// Replaces the configured join addresses after they were resolved again.
     pub(crate) fn set_seeds(&mut self, ctx: &Context, mut seeds: Vec<SocketAddr>) {
+        self.seed_states.configure(ctx, &seeds);
         seeds.retain(|a| *a != ctx.me.addr);
         self.seeds = seeds;
         for addr in self.learned_seeds.clone() {
             self.remember_seed(ctx, addr);
         }
+        self.prune_seed_states();
     }
 
     /// Adds an address at which there was or may be a ring to the join addresses.
@@ -291,11 +294,7 @@ impl Joining {
     /// Handles the refusal of a join request.
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.join_pending_until = ctx.now;
-        if refusal == JoinRefusal::NotReady && self.seeds.contains(&from.addr) {
-            self.empty_seeds.insert(from.addr, ctx.now);
-        } else {
-            self.empty_seeds.remove(&from.addr);
-        }
+        self.record_refusal(ctx, from.addr, refusal);
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         }
@@ -326,9 +325,11 @@ impl Joining {
         is_idle: bool,
     ) -> bool {
         let mut is_new = false;
-        if self.bootstrap.take_rebootstrap_due(ctx.now) && is_idle && may_abandon_ring(ctx, replicas) {
+        if self.bootstrap.take_rebootstrap_due(ctx.now) && may_abandon_ring(ctx, replicas) {
             let (waiting, _) = self.bootstrap.take_pending_joins(ctx);
-            is_new = !waiting.is_empty();
+            // A new ring would fail the pending operations. The waiting nodes ask again.
+            self.keeps_ring = !is_idle;
+            is_new = is_idle && !waiting.is_empty();
             if is_new {
                 self.rebootstrap(ctx, replicas, waiting);
             }
@@ -337,28 +338,12 @@ impl Joining {
         is_new
     }
 
-    /// Starts the probation over unless every join address has recently said that it has no data.
-    fn wait_for_seeds(&mut self, ctx: &mut Context) {
-        let period = probation_period(ctx);
-        let is_empty =
-            |addr: &SocketAddr| self.empty_seeds.get(addr).is_some_and(|at| ctx.now.since(*at) < period);
-        let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(|addr| !is_empty(addr)).collect();
-        if awaited.is_empty() && !self.has_unresolved_seeds {
-            return;
-        }
-        self.probation_until = ctx.now + period;
-        if ctx.uptime() >= period && self.awaited_seeds.as_ref() != Some(&awaited) {
-            self.awaited_seeds = Some(awaited.clone());
-            ctx.emit(Event::AwaitingSeeds(awaited));
-        }
-    }
-
     fn probe_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let now = ctx.now;
         if self.next_probe.is_none_or(|t| t > now) {
             return;
         }
-        if ctx.phase == Phase::Probation && ctx.me.id.is_durable() && ctx.config.waits_for_seeds {
+        if ctx.phase == Phase::Probation && ctx.config.waits_for_seeds {
             self.wait_for_seeds(ctx);
         }
         let mut next = now + ctx.config.rejoin_probe_interval;

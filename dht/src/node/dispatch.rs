@@ -4,6 +4,7 @@ use super::DhtNode;
 use crate::admin::forced_recovery;
 use crate::admin::inspection;
 use crate::admin::listing;
+use crate::admin::removal;
 use crate::context::GONE_AFTER;
 use crate::context::overrides::Overrides;
 use crate::gateway::{OperationResult, Waiter};
@@ -152,7 +153,7 @@ impl DhtNode {
                 forced_recovery::answer_survey(ctx, &self.replicas, from, survey)
             }
             Message::RecoverySurveyReply { survey, summaries, is_last } => {
-                self.recovery.on_survey_reply(ctx, from, survey, summaries, is_last);
+                self.recovery.on_survey_reply(ctx, &mut self.replicas, from, survey, summaries, is_last);
             }
             Message::ForceRecovery { partition, lost_membership: lost, start_index: begin } => {
                 forced_recovery::recover_partition(ctx, &mut self.replicas, partition, lost, begin);
@@ -192,6 +193,7 @@ impl DhtNode {
         self.snapshots = SnapshotTransfers::default();
         self.ctx.overrides = Overrides::default();
         self.ctx.peers.states.clear();
+        self.ctx.peers.pending_removals.clear();
         self.greetings.schedule(&self.ctx, Duration::ZERO);
     }
 
@@ -409,6 +411,7 @@ impl DhtNode {
             self.replicas.close_all_dead_sessions(ctx);
         }
         self.greetings.maintain(ctx);
+        removal::maintain(ctx);
         self.backups.maintain(ctx);
         self.replicas.request_repairs(ctx);
         let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));

@@ -1,5 +1,6 @@
 //! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
 
+use crate::admin::removal;
 use crate::context::Context;
 use crate::node::{DhtNode, health};
 use crate::partition::{Partition, recovery_epoch};
@@ -131,7 +132,7 @@ impl DhtNode {
             writes_refused: ctx.refused_writes.recent(ctx.now),
             replicas: self.replicas.iter().count(),
             operations_open: self.gateway.count(),
-            foreign_ring: self.joining.foreign_ring(ctx).map(|f| f.ring),
+            foreign_ring: self.joining.other_ring(ctx),
             recovery_epoch: self
                 .replicas
                 .iter()
@@ -157,6 +158,7 @@ impl DhtNode {
             feature_level: ctx.peers.feature_level,
             members_durable: ctx.members.live_infos().filter(|m| m.node.id.is_durable()).count(),
             absent: ctx.members.absent().map(|m| m.info.node).collect(),
+            pending_removals: removal::pending(ctx).collect(),
             partitions_volatile: ctx.partitions.all().filter(is_volatile).count(),
             partitions_recovering: self.replicas.recovering_count(),
             partitions_damaged: self.replicas.damaged.len(),

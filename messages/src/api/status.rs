@@ -40,6 +40,9 @@ pub struct RecoveryReport {
 pub enum RemoveOutcome {
     /// The node is retired for good.
     Removed(NodeRef),
+    /// Noted at this node only, because the unreachable members may still be serving as a quorum. Contact with the
+    /// node cancels the removal, and a forced recovery at this node makes it final.
+    Pending(NodeRef),
     /// Not applied: it has left or was removed before.
     AlreadyGone,
     /// Refused: it is still in contact, or was until just now.
@@ -74,6 +77,8 @@ pub struct DurabilityStatus {
     pub members_durable: usize,
     /// Durable members that are down and were not removed.
     pub absent: Vec<NodeRef>,
+    /// Members whose removal is pending at this node: see [`RemoveOutcome::Pending`].
+    pub pending_removals: Vec<NodeRef>,
     /// Partitions in which memory-only members are a quorum. A power failure can lose their writes.
     pub partitions_volatile: usize,
     /// Replicas of this node that have not caught up with a leader since its restart.
@@ -156,7 +161,7 @@ pub struct NodeStatus {
     pub replicas: usize,
     /// Operations in flight at this gateway.
     pub operations_open: usize,
-    /// Another ring with data that recently responded at an address that this ring knows (split brain).
+    /// Another ring that recently responded at an address that this ring knows (split brain).
     pub foreign_ring: Option<RingId>,
     /// The highest recovery epoch of this node's replicas. Above 0, acknowledged writes may have been lost.
     pub recovery_epoch: u64,

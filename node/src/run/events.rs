@@ -37,8 +37,8 @@ impl NodeProcess {
             }
             Event::JoinDenied { by, refusal } => self.on_denied(by, refusal)?,
             Event::ForeignRing { by, ring } => {
-                let fix = "decide which ring's data to keep, and see `kvnode dissolve --help`";
-                warn!(by = %by, ring = %ring, fix, "split brain: another ring with data responds at a known address");
+                let fix = "if it was meant to be part of this ring, see its log, decide which data to keep, and see `kvnode dissolve --help`";
+                warn!(by = %by, ring = %ring, fix, "split brain: another ring responds at a known address");
             }
             Event::MemberUp(node) => info!(member = %node, "member is up"),
             Event::MemberSuspected(node) => warn!(member = %node, "member is not responding"),
@@ -57,6 +57,9 @@ impl NodeProcess {
             Event::Retired => return Err(load::removed(self.node.id, self.settings.data_dir.as_deref())),
             Event::MemberRetired(id) => {
                 info!(member = %id, "member is retired for good: it has left or was removed")
+            }
+            Event::RemovalCancelled(node) => {
+                warn!(member = %node, "cancelled the pending removal of a member that is in contact again")
             }
             Event::Outdated { by } => {
                 warn!(by = %by, "a member remembers later writes of this node than its data directory has");
@@ -130,6 +133,16 @@ impl NodeProcess {
             .chain(self.dns_failures.lock().iter().cloned())
             .collect::<Vec<_>>()
             .join(", ");
+        if self.dir.is_none() {
+            let fix =
+                "resume or stop those nodes; for a new ring without them, start this node with --create";
+            info!(
+                silent,
+                fix, "creating no ring while a join address accepts connections but does not answer"
+            );
+            self.denied = Some(format!("no ring is created while these may be in one: {silent} ({fix})"));
+            return;
+        }
         let fix = "start those nodes; for a new ring without them, start this node once with --create";
         info!(
             silent,

@@ -136,6 +136,7 @@ impl Repair {
                     }
                     format!("node {node} is still in contact with the ring")
                 }
+                Ok(RemoveOutcome::Pending(_)) => "the unreachable members may be a quorum".to_owned(),
                 Ok(RemoveOutcome::NotReady) => "this node is not in a ring".to_owned(),
                 Err(reason) => reason,
             };

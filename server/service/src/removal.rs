@@ -91,6 +91,9 @@ impl Api {
             RemoveOutcome::Removed(member) => {
                 Ok(v1::RemoveResponse { node: Some(node(member)), ..response(true, false) })
             }
+            RemoveOutcome::Pending(member) => {
+                Ok(v1::RemoveResponse { node: Some(node(member)), ..response(true, false) })
+            }
             RemoveOutcome::AlreadyGone => Ok(response(false, true)),
             RemoveOutcome::IsLive(member) => Err(still_live(member).into()),
             RemoveOutcome::Unknown => Err(unknown(name).into()),

@@ -82,6 +82,7 @@ impl Journal {
             ),
             Event::Retired => ("bad", "this node was removed from the ring".to_owned()),
             Event::MemberRetired(id) => ("note", format!("{id} was removed from the ring")),
+            Event::RemovalCancelled(n) => ("note", format!("{} is back, so it is not removed", n.addr)),
             Event::Outdated { .. } => ("bad", "this node's data directory is an old copy".to_owned()),
             Event::FeatureLevelUnsupported { level } => {
                 ("bad", format!("this release does not support the ring's feature level {level}"))

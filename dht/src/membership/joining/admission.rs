@@ -1,13 +1,14 @@
 //! Admitting other nodes to this node's ring.
 
 use super::{Joining, may_abandon_ring, probation_period};
+use crate::config::feature_level_of_protocol;
 use crate::context::Context;
 use crate::replication::Replicas;
 use messages::api::{Event, Phase};
-use messages::message::{JoinRefusal, Message};
+use messages::message::{JoinGrant, JoinRefusal, Message};
 use rand_core::RngCore;
-use ring::choose_position;
 use ring::members::{MemberInfo, MemberState};
+use ring::{NodeRef, choose_position};
 
 impl Joining {
     /// Handles a join request.
@@ -25,14 +26,8 @@ impl Joining {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
         } else if ctx.ring.is_some() && ctx.peers.feature_level == 0 && from.id.is_durable() {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
-        } else if ctx.peers.feature_level > 0 && ctx.peers.is_legacy(from.id) {
-            if ctx.phase == Phase::Member && self.last_old_joiner.replace(from.id) != Some(from.id) {
-                ctx.emit(Event::OldNodeRefused(from));
-            }
-            // Its protocol has no better reason. This one keeps it from bootstrapping a second ring.
-            let refusal =
-                if ctx.members.has_data() { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
-            return ctx.send(from, Message::JoinDenied(refusal));
+        } else if ctx.peers.feature_level > feature_level_of_protocol(ctx.peers.protocol(from.id)) {
+            return self.refuse_old_node(ctx, from);
         }
         let admits = ctx.phase == Phase::Member || admits_while_leaving;
         let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
@@ -57,11 +52,12 @@ impl Joining {
                 ctx.members.record_contact(ctx.now, from.id);
                 end
             }
-            None if may_abandon_ring(ctx, replicas) => {
+            None if !self.keeps_ring && may_abandon_ring(ctx, replicas) => {
                 self.bootstrap.add_pending_join(ctx, info, has_ring);
                 return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
             }
             None => {
+                self.keeps_ring = false;
                 let jitter = ctx.rng.next_u64();
                 let position = choose_position(ctx.hash_ring(), &ctx.partitions, from.id, jitter);
                 (info.position, info.incarnation, info.state, info.replicas) =
@@ -74,6 +70,26 @@ impl Joining {
         self.bootstrap.send_join_accepted(ctx, from, position);
     }
 
+    /// Answers a node whose release lacks the ring's feature level, without admitting it. Its protocol has no refusal
+    /// for that.
+    fn refuse_old_node(&mut self, ctx: &mut Context, node: NodeRef) {
+        let is_member = ctx.phase == Phase::Member;
+        if is_member && self.last_old_joiner.replace(node.id) != Some(node.id) {
+            ctx.emit(Event::OldNodeRefused(node));
+        }
+        let answer = match self.bootstrap.ring_info(ctx) {
+            // From protocol 3 on, a node checks the level in a grant first, and exits with the reason.
+            Some(info) if is_member && !ctx.peers.is_legacy(node.id) => {
+                let grant = JoinGrant { info, position: 0, members: Vec::new(), founders: Vec::new() };
+                Message::JoinAcceptedAtLevel(Box::new(grant), ctx.peers.feature_level, Vec::new())
+            }
+            // This keeps it from bootstrapping a second ring.
+            _ if ctx.members.has_data() => Message::JoinDenied(JoinRefusal::FormerRing),
+            _ => Message::JoinDenied(JoinRefusal::NotReady),
+        };
+        ctx.send(node, answer);
+    }
+
     /// Remembers a node to admit or probe as soon as this node is a member of a ring.
     fn remember_pending_join(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
         if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
@@ -84,9 +100,9 @@ impl Joining {
         // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
         // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
         // merge.
-        // A durable node's probation is extended while it waits for its join addresses.
-        if (is_new || ctx.me.id.is_durable()) && has_ring && id < ctx.me.id && ctx.now < self.probation_until
-        {
+        // The probation is extended while a node waits for its join addresses.
+        let is_extended = ctx.me.id.is_durable() || self.seed_states.has_waited;
+        if (is_new || is_extended) && has_ring && id < ctx.me.id && ctx.now < self.probation_until {
             self.defer_until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
         }
     }

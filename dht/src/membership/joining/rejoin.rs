@@ -43,7 +43,7 @@ impl Joining {
         members: u32,
     ) {
         match ctx.phase {
-            Phase::Joining => self.send_join(ctx, from.addr),
+            Phase::Joining if self.may_follow_probe(ctx, from.addr) => self.send_join(ctx, from.addr),
             Phase::Probation | Phase::Member => {
                 let Some(own) = ctx.ring.filter(|r| *r != info.ring) else {
                     return self.on_probe_from_own_ring(ctx, from);
@@ -55,7 +55,12 @@ impl Joining {
                 }
                 // Of two single-node rings without data, the one with the higher id gives way.
                 let is_younger = info.has_data || own > info.ring;
-                if should_switch_ring(ctx, replicas, info) && (members > 1 || info.has_data) {
+                let may_follow = if ctx.phase == Phase::Probation {
+                    self.may_follow_probe(ctx, from.addr)
+                } else {
+                    !(info.has_data && self.is_with_seed(ctx, from.addr))
+                };
+                if may_follow && should_switch_ring(ctx, replicas, info) && (members > 1 || info.has_data) {
                     self.request_ring_switch(ctx, from.addr);
                 } else if !may_abandon_ring(ctx, replicas) {
                     if let Some(own) = self.bootstrap.ring_info(ctx) {
@@ -70,16 +75,20 @@ impl Joining {
                     // Abandon at once: a ring exists, so even if it stops responding there must be no second
                     // one.
                     self.abandon_ring(ctx, replicas);
-                    self.request_ring_switch(ctx, from.addr);
+                    if may_follow {
+                        self.request_ring_switch(ctx, from.addr);
+                    }
                 } else if ctx.phase == Phase::Probation || members > 1 || is_younger {
                     self.defer_until = ctx.now + probation_period(ctx);
-                    self.request_ring_switch(ctx, from.addr);
+                    if may_follow {
+                        self.request_ring_switch(ctx, from.addr);
+                    }
                 } else {
                     // The other ring has to give way, and may not know this node's address.
                     self.send_rejoin_probe(ctx, from, 1);
                 }
             }
-            Phase::Idle | Phase::Leaving | Phase::Left => {}
+            Phase::Idle | Phase::Joining | Phase::Leaving | Phase::Left => {}
         }
     }
 

@@ -381,6 +381,7 @@ impl Traffic {
             | Event::MemberDegraded(..)
             | Event::Retired
             | Event::MemberRetired(_)
+            | Event::RemovalCancelled(_)
             | Event::Outdated { .. }
             | Event::FeatureLevelUnsupported { .. }
             | Event::FeatureLevelRaised { .. }

@@ -69,7 +69,8 @@ fn absent_and_removed_nodes_are_remembered_for_longer_than_gossip_is() {
 
 #[test]
 fn a_member_that_was_down_during_a_removal_learns_of_it_and_passes_it_on() {
-    let mut h = ring(hosts(), 3);
+    // Two of five members are no quorum, so the removal is final.
+    let mut h = ring(Hosts::with(1, Config { replication_factor: 5, ..config() }), 5);
     let removed = h.at(3);
     h.cut_power(2);
     h.cut_power(3);
@@ -127,7 +128,7 @@ fn forced_recovery_waits_until_no_old_quorum_can_return() {
     for (blockers, node) in [2, 1].into_iter().zip(lost) {
         assert_eq!(salvage(&mut h, 3).absent.len(), blockers);
         assert_eq!(h.status(3).recovery_epoch, 0);
-        remove_when_absent(&mut h, 3, node);
+        assert!(matches!(h.remove(3, node), RemoveOutcome::Pending(_)));
     }
     assert_eq!(salvage(&mut h, 3).absent, []);
     h.write(3, "salvaged");

@@ -1,0 +1,89 @@
+//! Notices other rings at this ring's addresses that the rejoin probes do not report.
+//!
+//! A ring of an older release or with another name cannot answer a probe, and an empty one does not decline it. The
+//! transport still sees its id. Two sides that have removed each other share a ring id, and are two rings all the same.
+
+use super::{FOREIGN_RING_TTL, Joining};
+use crate::context::Context;
+use core::time::Duration;
+use messages::Message;
+use messages::api::{AddressReport, Event, Phase};
+use ring::members::{Member, MemberState};
+use ring::{NodeRef, RingId, Time};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// An empty ring that can join this one does so sooner than this.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
+/// The most addresses at which another ring is tracked.
+const SIGHTINGS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    ring: RingId,
+    first_seen: Time,
+    last_seen: Time,
+}
+
+impl Sighting {
+    fn is_lasting(&self) -> bool {
+        self.last_seen.since(self.first_seen) >= REPORT_AFTER
+    }
+
+    fn is_fresh(&self, now: Time) -> bool {
+        now.since(self.last_seen) <= FOREIGN_RING_TTL
+    }
+}
+
+/// The other rings that were seen recently, by address.
+#[derive(Debug, Default)]
+pub(super) struct Sightings(BTreeMap<SocketAddr, Sighting>);
+
+impl Joining {
+    /// Handles the transport's report on an address.
+    pub(crate) fn on_address(&mut self, ctx: &mut Context, addr: SocketAddr, report: AddressReport) {
+        match report {
+            AddressReport::Vacant => self.record_occupancy(addr, false),
+            AddressReport::Occupied => self.record_occupancy(addr, true),
+            AddressReport::OtherRing { node, ring } => {
+                let is_there = |m: &Member| m.info.node.addr == addr && m.info.state != MemberState::Left;
+                let is_known = self.seeds.contains(&addr) || ctx.members.iter().any(is_there);
+                if is_known && ctx.ring != Some(ring) {
+                    self.record_sighting(ctx, NodeRef { id: node, addr }, ring);
+                }
+            }
+        }
+    }
+
+    /// Handles a message from this ring that was dropped. Its sender may be retired, and have retired this node in turn.
+    pub(crate) fn on_dropped(&mut self, ctx: &mut Context, from: NodeRef, message: &Message) {
+        if let (Message::Greeting(greeting), Some(ring)) = (message, ctx.ring)
+            && greeting.retired.contains(&ctx.me.id)
+        {
+            self.record_sighting(ctx, from, ring);
+        }
+    }
+
+    fn record_sighting(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
+        let (all, now) = (&mut self.sightings.0, ctx.now);
+        all.retain(|addr, s| s.is_fresh(now) && (*addr != by.addr || s.ring == ring));
+        if ctx.phase != Phase::Member || all.len() >= SIGHTINGS_MAX && !all.contains_key(&by.addr) {
+            return;
+        }
+        let was_reported = all.values().any(|s| s.ring == ring && s.is_lasting());
+        let sighting = all.entry(by.addr).or_insert(Sighting { ring, first_seen: now, last_seen: now });
+        sighting.last_seen = now;
+        if sighting.is_lasting() && !was_reported && self.foreign_ring(ctx).is_none_or(|f| f.ring != ring) {
+            ctx.emit(Event::ForeignRing { by, ring });
+        }
+    }
+
+    /// Any other ring that responds at an address of this one.
+    pub(crate) fn other_ring(&self, ctx: &Context) -> Option<RingId> {
+        let has_member =
+            |addr| ctx.members.iter().any(|m| m.info.node.addr == addr && ctx.is_live(m.info.node.id));
+        let mut sightings = self.sightings.0.iter();
+        let seen = sightings.find(|(addr, s)| s.is_lasting() && s.is_fresh(ctx.now) && !has_member(**addr));
+        self.foreign_ring(ctx).map(|f| f.ring).or(seen.map(|(_, s)| s.ring))
+    }
+}

@@ -1,0 +1,124 @@
+//! What is known about the join addresses, and what a node may do because of it.
+//!
+//! The join addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from elsewhere may
+//! come from a foreign ring.
+//!
+//! Invariants:
+//! 1. A joining node follows a rejoin probe from another address only if none of its join addresses is in a ring.
+//! 2. A join address that accepts connections but is silent may be in a ring, so the node bootstraps none.
+//! 3. An empty durable node may have lost its disk, so it bootstraps only once every join address has said that it has
+//!    no data.
+
+use super::{Joining, probation_period};
+use crate::context::Context;
+use messages::api::Event;
+use messages::message::JoinRefusal;
+use ring::Time;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// The latest news from one join address.
+#[derive(Clone, Copy, Debug, Default)]
+struct SeedState {
+    /// Its last refusal of a join request, and when that arrived.
+    refusal: Option<(JoinRefusal, Time)>,
+    /// Whether it accepts connections; `None` until the transport has tried.
+    is_occupied: Option<bool>,
+}
+
+/// The configured join addresses, and the state of all join addresses.
+#[derive(Debug, Default)]
+pub(super) struct SeedStates {
+    /// Without this node's own address.
+    configured: Vec<SocketAddr>,
+    /// Whether the configuration allows this node to bootstrap a ring.
+    may_bootstrap: bool,
+    /// When the join addresses were first asked.
+    asked_since: Option<Time>,
+    states: BTreeMap<SocketAddr, SeedState>,
+    /// Whether the probation was extended for a join address.
+    pub(super) has_waited: bool,
+    /// The join addresses that the operator was last told that this node waits for.
+    reported: Option<Vec<SocketAddr>>,
+}
+
+impl SeedStates {
+    /// Sets the configured join addresses, which may include this node's own.
+    pub(super) fn configure(&mut self, ctx: &Context, seeds: &[SocketAddr]) {
+        if self.asked_since.is_none() {
+            self.asked_since = Some(ctx.now);
+            self.may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
+        }
+        self.configured = seeds.iter().copied().filter(|addr| *addr != ctx.me.addr).collect();
+    }
+
+    /// Whether the node at a join address may be in a ring; `None` if nothing is known about it.
+    fn may_be_in_ring(&self, ctx: &Context, addr: SocketAddr) -> Option<bool> {
+        let is_occupied = self.states.get(&addr)?.is_occupied;
+        self.recent_refusal(ctx, addr).map(|refusal| refusal != JoinRefusal::NotReady).or(is_occupied)
+    }
+
+    fn recent_refusal(&self, ctx: &Context, addr: SocketAddr) -> Option<JoinRefusal> {
+        let (refusal, at) = self.states.get(&addr)?.refusal?;
+        (ctx.now.since(at) < probation_period(ctx)).then_some(refusal)
+    }
+}
+
+impl Joining {
+    /// Forgets the state of the addresses that are no longer join addresses.
+    pub(super) fn prune_seed_states(&mut self) {
+        self.seed_states.states.retain(|addr, _| self.seeds.contains(addr));
+    }
+
+    /// Records the refusal of a join request.
+    pub(super) fn record_refusal(&mut self, ctx: &Context, addr: SocketAddr, refusal: JoinRefusal) {
+        if self.seeds.contains(&addr) {
+            self.seed_states.states.entry(addr).or_default().refusal = Some((refusal, ctx.now));
+        }
+    }
+
+    /// Records whether an address accepts connections.
+    pub(super) fn record_occupancy(&mut self, addr: SocketAddr, is_occupied: bool) {
+        if self.seeds.contains(&addr) {
+            self.seed_states.states.entry(addr).or_default().is_occupied = Some(is_occupied);
+        }
+    }
+
+    /// Whether a node that is not a member yet may ask to join the ring of the node at `prober`.
+    pub(super) fn may_follow_probe(&self, ctx: &Context, prober: SocketAddr) -> bool {
+        let states = &self.seed_states;
+        let is_overdue = states.asked_since.is_some_and(|at| ctx.now.since(at) >= probation_period(ctx));
+        let is_outside =
+            |addr: &SocketAddr| states.may_be_in_ring(ctx, *addr).map_or(is_overdue, |is_in| !is_in);
+        self.seeds.contains(&prober) || states.configured.iter().all(is_outside)
+    }
+
+    /// Whether this member was told only to join, and is in a ring with one of its join addresses, which `prober` is
+    /// not. It is then where it was meant to be, even if that ring has no data yet.
+    pub(super) fn is_with_seed(&self, ctx: &Context, prober: SocketAddr) -> bool {
+        let SeedStates { configured, may_bootstrap, .. } = &self.seed_states;
+        let mut members = ctx.members.iter().map(|m| m.info.node);
+        !may_bootstrap
+            && !configured.contains(&prober)
+            && members.any(|n| configured.contains(&n.addr) && ctx.is_live(n.id))
+    }
+
+    /// Starts the probation over while a join address may be in a ring.
+    pub(super) fn wait_for_seeds(&mut self, ctx: &mut Context) {
+        let (states, is_durable) = (&mut self.seed_states, ctx.me.id.is_durable());
+        let is_awaited = |addr: &SocketAddr| {
+            let is_occupied = states.states.get(addr).is_some_and(|s| s.is_occupied == Some(true));
+            (is_durable || is_occupied) && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
+        };
+        let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
+        if awaited.is_empty() && !(is_durable && self.has_unresolved_seeds) {
+            return;
+        }
+        let period = probation_period(ctx);
+        (self.probation_until, states.has_waited) = (ctx.now + period, true);
+        if ctx.uptime() >= period && states.reported.as_ref() != Some(&awaited) {
+            states.reported = Some(awaited.clone());
+            ctx.emit(Event::AwaitingSeeds(awaited));
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! What the transport finds at a peer address, apart from the messages that arrive from there.
+
+use ring::{NodeId, RingId};
+
+/// The result of contact with an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressReport {
+    /// No node of this ring is there: no connection could be made, or something else has answered.
+    Vacant,
+    /// A process accepts connections there. It may be a paused node of this ring.
+    Occupied,
+    /// The node there says that it is in a ring other than this node's.
+    OtherRing {
+        /// That node.
+        node: NodeId,
+        /// Its ring.
+        ring: RingId,
+    },
+}
