@@ -6,6 +6,7 @@
 //! 3. A node with join addresses never creates a ring merely because none of them resolved.
 //! 4. A failed write or sync ends the process with an error.
 
+mod copies;
 mod erlang_port;
 mod events;
 mod gate;
@@ -104,6 +105,8 @@ struct NodeProcess {
     wal_threads: Option<WalThreads>,
     /// Has a task while the data directory is damaged or outdated, which ends when it may be set aside.
     repairing: JoinSet<()>,
+    /// Has a task that ends with the address of another process with this node's id, if this one has to stop for it.
+    superseded: JoinSet<SocketAddr>,
     /// Background tasks. Dropping the set aborts them.
     tasks: JoinSet<()>,
     clients: JoinSet<()>,
@@ -194,6 +197,7 @@ impl NodeProcess {
             tasks.spawn(opened.cancelled_owned().then(|()| dns.run(api, discovery)));
         }
         let mode = start.mode;
+        let superseded = JoinSet::from_iter([copies::superseded(peers.watch_twins(), handle.clone())]);
         tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));
         Ok(NodeProcess {
             settings,
@@ -216,6 +220,7 @@ impl NodeProcess {
             dir,
             wal_threads,
             repairing,
+            superseded,
             tasks,
             clients,
         })
@@ -252,6 +257,7 @@ impl NodeProcess {
                     self.leave_as_gateway().await;
                     self.restart = Some(Restart { join_at: None, directory: Disposal::SetAside });
                 }
+                Some(Ok(at)) = self.superseded.join_next() => return Err(copies::id_in_use(self.node.id, at, &self.settings)),
                 cause = self.running.ended() => return Err(RunError::Internal { cause }),
                 Some(ended) = self.tasks.join_next() => ended.map_err(RunError::internal)?,
                 Some(_) = self.clients.join_next() => return Err(RunError::internal("the client listener stopped")),

@@ -128,7 +128,7 @@ pub struct StartRequest {
 
 impl StartRequest {
     /// Like [`resolve`], with this node's own address as the core is to see it.
-    async fn resolve(&self) -> (Vec<SocketAddr>, Vec<String>) {
+    pub(crate) async fn resolve(&self) -> (Vec<SocketAddr>, Vec<String>) {
         let (mut seeds, failed) = resolve(&self.hosts).await;
         seeds.iter_mut().filter(|s| is_bound(**s, self.own.0)).for_each(|s| *s = self.own.1);
         seeds.retain(|s| self.mode != StartMode::JoinOnly || *s != self.own.1);

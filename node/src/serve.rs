@@ -10,6 +10,7 @@ use config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID, lookup};
 use runtime::offload::THREAD_KEEP_ALIVE;
+use runtime::peer::PeerOptions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
 use telemetry::logging::{self, LogFormat};
@@ -121,6 +122,7 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
             ListenSetting::Auto { port } => Listen::Auto { port },
         },
         join: s.join.into_iter().map(|Host { host, port }| HostPort { host, port }).collect(),
+        peers: PeerOptions { ring_name: s.ring_name, ..PeerOptions::default() },
         data_dir: s.data_dir,
         http_listen: s.http_listen,
         advertise: s.advertise,

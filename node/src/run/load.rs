@@ -2,8 +2,8 @@
 //!
 //! Invariant: a directory that cannot be used is not modified.
 
-use super::random;
 use super::repair::Repair;
+use super::{copies, random};
 use crate::listen::Sockets;
 use crate::notify;
 use crate::run_error::RunError;
@@ -17,9 +17,10 @@ use runtime::wal::{self, WalPort, WalSizes, WalThreads};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use storage::{DataDir, Error, OsDisk, Progress, Report};
+use storage::{DataDir, Error, OsDisk, Progress, Replayed, Report};
 use telemetry::disk::DiskStats;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -38,6 +39,20 @@ pub(super) struct Loaded {
     pub(super) disk: Option<Arc<DiskStats>>,
     /// Set if the directory is damaged or outdated. The core is then that of a gateway.
     pub(super) repair: Option<Repair>,
+}
+
+/// What was read from a data directory.
+struct Stored {
+    began: Instant,
+    replay: Replay,
+    /// The node and its log; `None` if the directory is empty.
+    log: Result<Option<(NodeId, Replayed)>, Error>,
+}
+
+impl Stored {
+    fn empty(replay: Replay) -> Stored {
+        Stored { began: Instant::now(), replay, log: Ok(None) }
+    }
 }
 
 /// Locks a data directory, which is created if it is missing.
@@ -72,8 +87,20 @@ pub(super) async fn load(
             notify::send_state(&notify::loading(percent));
         }
     };
+    let loaded = async {
+        let read = spawn_blocking(move || (loader.read(&dir), loader, dir));
+        let (stored, loader, dir) = read.await.map_err(RunError::internal)?;
+        let needs_new_id = match &stored.log {
+            Ok(Some((id, _))) => copies::needs_new_id(*id, &stored.replay, settings, sockets).await?,
+            Ok(None) | Err(_) => false,
+        };
+        let open = spawn_blocking(move || {
+            if needs_new_id { loader.start_anew(&dir, Replay::default()) } else { loader.open(&dir, stored) }
+        });
+        open.await.map_err(RunError::internal)?
+    };
     tokio::select! {
-        loaded = tokio::task::spawn_blocking(move || loader.read(&dir, Replay::default())) => loaded.map_err(RunError::internal)?,
+        loaded = loaded => loaded,
         never = pages => match never {},
         never = log => never,
     }
@@ -97,14 +124,24 @@ impl Loader {
         Ok(Loaded { repair: Some(repair), ..self.without_wal(NodeKind::Gateway)? })
     }
 
-    fn read(&self, dir: &DataDir, mut replay: Replay) -> Result<Loaded, RunError> {
-        let began = Instant::now();
+    fn read(&self, dir: &DataDir) -> Stored {
+        let (began, mut replay) = (Instant::now(), Replay::default());
         let apply = |batch, end_position, Progress { read_bytes, total_bytes }| {
             self.percent.send_replace(100 * read_bytes / total_bytes.max(1));
             replay.apply(batch, end_position)
         };
-        let stored = dir.node_id().and_then(|id| id.map(|id| Ok((id, dir.replay(apply)?))).transpose());
-        let (id, replayed) = match stored {
+        let log = dir.node_id().and_then(|id| id.map(|id| Ok((id, dir.replay(apply)?))).transpose());
+        Stored { began, replay, log }
+    }
+
+    /// Empties the directory, and creates a node with a new id in it.
+    fn start_anew(&self, dir: &DataDir, replay: Replay) -> Result<Loaded, RunError> {
+        dir.reset()?;
+        self.open(dir, Stored::empty(replay))
+    }
+
+    fn open(&self, dir: &DataDir, Stored { began, replay, log }: Stored) -> Result<Loaded, RunError> {
+        let (id, replayed) = match log {
             Ok(Some((id, replayed))) => (id, Some(replayed)),
             Ok(None) => (NodeId::new(NodeKind::Durable, random()?), None),
             Err(damage @ Error::Damaged(_)) => {
@@ -130,8 +167,7 @@ impl Loader {
             Ok(core) => core,
             Err(RestoreError::HasLeft) => {
                 info!(dir = %path, former = %id, "the node of this data directory has left its ring: starting as a new node");
-                dir.reset()?;
-                return self.read(dir, Replay::succeeding(id));
+                return self.start_anew(dir, Replay::succeeding(id));
             }
             Err(RestoreError::Outdated) => return self.gateway(Repair::outdated(dir, id, summary.node)),
             Err(RestoreError::Removed) => return Err(removed(id, Some(dir.path()))),
@@ -175,7 +211,11 @@ fn log_findings(report: &Report) {
 pub(super) fn removed(id: NodeId, dir: Option<&Path>) -> RunError {
     let fix = match dir {
         Some(dir) => {
-            format!("to add this machine as a new node, move {} away and start it with --join", dir.display())
+            let dir = dir.display();
+            format!(
+                "to add this machine as a new node, move {dir} away and start it with --join; if the removal was a mistake, \
+                 see 'kvnode data recover --help'"
+            )
         }
         None => "start the node again to add it as a new member".to_owned(),
     };

@@ -34,7 +34,11 @@ async fn node_at(id: u64, at: SocketAddr, options: PeerOptions) -> Node {
     let listener = TcpListener::bind(at).await.unwrap();
     let me = NodeRef { id: NodeId(id), addr: listener.local_addr().unwrap() };
     let (sender, inputs) = mpsc::unbounded_channel();
-    let on_input: PeerInputHandler = Rc::new(move |input| drop(sender.send(input)));
+    let on_input: PeerInputHandler = Rc::new(move |input| {
+        if !matches!(input, PeerInput::Address(..)) {
+            drop(sender.send(input));
+        }
+    });
     let peers = Peers::new(me, options);
     let acceptor = tokio::task::spawn_local(serve_peers(listener, Arc::clone(&peers), Rc::clone(&on_input)));
     Node { me, transport: Transport::new(Arc::clone(&peers), on_input), peers, inputs, acceptor }

@@ -50,6 +50,16 @@ pub struct Welcome {
     #[prost(uint32, tag = "6")]
     pub protocol: u32,
 }
+/// Further fields of both Hello and Welcome. They are encoded after either, and older releases skip them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Identity {
+    /// Empty if the sender was given no ring name.
+    #[prost(string, tag = "16")]
+    pub ring_name: ::prost::alloc::string::String,
+    /// When the sender's process started, by its own clock.
+    #[prost(uint64, tag = "17")]
+    pub started_unix_ms: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum HandshakeRefusal {

@@ -15,9 +15,11 @@
 
 mod address;
 mod handshake;
+mod identity;
 mod size;
 
 pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, offered_protocols};
+pub use identity::Identity;
 pub use size::size_estimate;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -88,6 +88,13 @@ pub const SETTINGS: &[Setting] = &[
         "Host names or addresses of nodes in the ring to join; without any, the node bootstraps a new ring",
     ),
     setting(
+        "ring-name",
+        &["KVNODE_RING_NAME"],
+        "NAME",
+        "",
+        "Name of the ring that this node is meant for; nodes with different names refuse each other, and one without a name joins any ring",
+    ),
+    setting(
         "data-dir",
         &["KVNODE_DATA_DIR"],
         "DIR",
@@ -213,7 +220,7 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_CREATE"],
             "",
             "false",
-            "Bootstrap a ring unless a join address answers or an existing ring reclaims this node within about a second; \
+            "Bootstrap a ring unless a join address admits this node or an existing ring reclaims it within about a second; \
              with --data-dir, only if the directory is empty, so do not leave it set",
         )
     },

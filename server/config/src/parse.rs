@@ -209,6 +209,15 @@ pub(super) fn zone(text: &str) -> Result<Option<ring::Zone>, String> {
     name.map(ring::Zone::try_from).transpose().map_err(|e| format!("\"{text}\" is not valid: {e}"))
 }
 
+/// A ring's name, or none for an empty text.
+pub(super) fn ring_name(text: &str) -> Result<Option<String>, String> {
+    const BYTES_MAX: usize = 253;
+    if text.len() > BYTES_MAX || !text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/".contains(c)) {
+        return Err(format!("\"{text}\" is not a name of up to {BYTES_MAX} letters, digits and - _ . : /"));
+    }
+    Ok(Some(text.to_owned()).filter(|name| !name.is_empty()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -27,6 +27,8 @@ pub struct Settings {
     pub advertise: Option<SocketAddr>,
     /// The join addresses (seeds).
     pub join: Vec<Host>,
+    /// The name of the ring that the node is meant for.
+    pub ring_name: Option<String>,
     /// The data directory. `None` keeps the data in memory only.
     pub data_dir: Option<PathBuf>,
     /// The client address to bind. `None` means the peer address with port 8000.
@@ -164,6 +166,7 @@ impl Settings {
             listen: checked(layers, "listen", |t| parse::listen(t, PEER_PORT))?,
             advertise: checked(layers, "advertise", advertised)?,
             join: checked(layers, "join", hosts)?,
+            ring_name: checked(layers, "ring-name", parse::ring_name)?,
             data_dir: path("data-dir"),
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
             http_advertise: checked(layers, "http-advertise", advertised)?,
@@ -385,6 +388,7 @@ mod tests {
             ("listen", "somewhere"),
             ("join", "a/b"),
             ("zone", "two words"),
+            ("ring-name", "two words"),
             ("max-memory", "lots"),
             ("max-memory", "50"),
             ("max-memory", "0.5"),

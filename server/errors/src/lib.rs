@@ -272,6 +272,8 @@ catalogue! {
     JOIN_UNRESOLVED = "KV-JOIN-002", Unavailable, 502, Join, NotDone;
     /// The ring at the join address has a different id or replication factor.
     RING_CONFLICT = "KV-JOIN-003", FailedPrecondition, 409, Conflict, NotDone;
+    /// Another running process has this node's id, because one data directory is a copy of the other.
+    NODE_ID_IN_USE = "KV-JOIN-004", FailedPrecondition, 409, Conflict, NotDone;
     /// The file is not a backup.
     NOT_A_BACKUP = "KV-BAK-001", InvalidArgument, 400, Storage, NotDone;
     /// The backup has a format that needs a newer release.

@@ -15,6 +15,7 @@
 //! 4. Large frames use a bounded share of the node's memory (`frame_budget`).
 //! 5. A message is written only to a connection whose protocol version has it.
 //! 6. No address excludes a durable id for good: such a node can return at any address.
+//! 7. Nodes with different ring names exchange no message.
 
 mod accept;
 mod connect;
@@ -24,18 +25,23 @@ mod frame_budget;
 mod handshake;
 mod link;
 mod transport;
+mod twins;
 mod writer;
 
 pub use accept::serve_peers;
 pub use handshake::{PACKETS_FIX, PeerError};
 pub use transport::{Peers, Transport};
+pub use twins::{Twin, find_twin};
 
 use crate::node_tls::NodeTls;
 use core::time::Duration;
+use messages::api::AddressReport;
 use messages::{Message, Trace};
 use ring::{NodeRef, RingId};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 /// However small a node is, it decodes the largest transaction that a client can send through another node.
 const DECODED_BYTES_MIN: usize = 64 << 20;
@@ -62,6 +68,8 @@ pub enum PeerInput {
     Lost(NodeRef),
     /// The largest packet size that reaches this node has changed; `None` if there is no restriction.
     PacketSize(NodeRef, Option<u16>),
+    /// What a connection has shown about an address.
+    Address(SocketAddr, AddressReport),
 }
 
 /// Receives the transport's input, on the transport's thread.
@@ -100,9 +108,14 @@ pub struct PeerOptions {
     pub connections_max: usize,
     /// The TLS configuration; `None` for plaintext.
     pub secure: Option<Arc<NodeTls>>,
+    /// A peer with another ring name is refused.
+    pub ring_name: Option<String>,
+    /// When this process started. Of two with one node id, the later gives way.
+    pub started_at: SystemTime,
 }
 
 impl Default for PeerOptions {
+    #[allow(clippy::disallowed_methods, reason = "the start time only breaks a tie, and any order would do")]
     fn default() -> PeerOptions {
         PeerOptions {
             frame_bytes_max: 64 << 20,
@@ -120,6 +133,8 @@ impl Default for PeerOptions {
             unacknowledged_max: Duration::from_millis(1500),
             connections_max: 4096,
             secure: None,
+            ring_name: None,
+            started_at: SystemTime::now(),
         }
     }
 }

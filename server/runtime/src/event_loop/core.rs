@@ -1,10 +1,12 @@
 //! The interface through which the event loop drives a sans-IO core.
 
 use dht::DhtNode;
+use messages::api::AddressReport;
 use messages::storage::WriteBatch;
 use messages::tx::report::TxReport;
 use messages::{Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
+use std::net::SocketAddr;
 
 /// A state machine that consumes inputs and emits effects. [`DhtNode`] documents each method.
 ///
@@ -21,6 +23,9 @@ pub trait Core {
 
     /// The connection to a node broke or could not be made.
     fn handle_connection_lost(&mut self, _now: Time, _peer: NodeRef) {}
+
+    /// Reports what a connection has shown about an address.
+    fn handle_address(&mut self, _now: Time, _addr: SocketAddr, _report: AddressReport) {}
 
     /// Reports the protocol version that a handshake with a peer has negotiated.
     fn handle_peer_protocol(&mut self, _peer: NodeRef, _protocol: u32) {}
@@ -98,6 +103,10 @@ impl Core for DhtNode {
 
     fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         DhtNode::handle_connection_lost(self, now, peer);
+    }
+
+    fn handle_address(&mut self, now: Time, addr: SocketAddr, report: AddressReport) {
+        DhtNode::handle_address(self, now, addr, report);
     }
 
     fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {

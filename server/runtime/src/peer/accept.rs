@@ -9,7 +9,8 @@ use crate::offload::{is_large, run_blocking_if_large};
 use crate::task;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;
-use proto::peer::{HandshakeRejection, Hello, Welcome, offered_protocols};
+use messages::api::AddressReport;
+use proto::peer::{HandshakeRejection, Hello, Identity, Welcome, offered_protocols};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -86,6 +87,17 @@ async fn serve_connection(
     }
 }
 
+/// Answers the handshake of a peer with this node's identity, and refuses the connection.
+pub(super) async fn decline(stream: TcpStream, from: SocketAddr, peers: Arc<Peers>) {
+    let handshake = async {
+        let Some(mut stream) = accept_tls(stream, from, &peers).await? else { return Ok(None) };
+        accept_handshake(&mut stream, from, &peers, false).await
+    };
+    if let Ok(Err(e)) = timeout(peers.options.handshake_timeout, handshake).await {
+        debug!(%from, "peer connection closed: {e}");
+    }
+}
+
 /// Performs the TLS handshake if TLS is configured; `None` if TLS is required and the peer does not use it.
 async fn accept_tls(
     mut socket: TcpStream,
@@ -130,7 +142,7 @@ async fn accept_handshake(
         result: Err(why),
     };
     let hello = match read_handshake(stream).await {
-        Ok(body) => Hello::decode(body),
+        Ok(body) => Hello::decode(body.clone()).and_then(|hello| Ok((hello, Identity::decode(body)?))),
         Err(HandshakeError::Io(e)) => return Err(e),
         Err(HandshakeError::Malformed(e)) => Err(e),
         Err(HandshakeError::Foreign(received)) if received.first() == Some(&tls::FIRST_BYTE) => {
@@ -156,7 +168,7 @@ async fn accept_handshake(
             return Ok(None);
         }
     };
-    let hello = match hello {
+    let (hello, identity) = match hello {
         Ok(hello) => hello,
         Err(e) => {
             if peers.may_log(from.ip(), "handshake") {
@@ -166,9 +178,19 @@ async fn accept_handshake(
             return Ok(None);
         }
     };
-    let answer =
-        if has_slot { hello.respond(peers.me, peers.ring()) } else { refusal(HandshakeRejection::Busy) };
-    write_handshake(stream, &answer.encode()).await?;
+    let answer = if let Some((ours, theirs)) = peers.identity.name_conflict(&identity) {
+        if peers.may_log(from.ip(), "ring name") {
+            warn!(peer = %hello.sender, ours, theirs = ?theirs, "refused a node with another ring name");
+        }
+        refusal(HandshakeRejection::WrongNode)
+    } else if peers.note_twin(hello.sender, hello.ring, &identity).is_some() {
+        refusal(HandshakeRejection::WrongNode)
+    } else if has_slot {
+        hello.respond(peers.me, peers.ring())
+    } else {
+        refusal(HandshakeRejection::Busy)
+    };
+    write_handshake(stream, &peers.identity.append_to(answer.encode())).await?;
     match answer.result {
         Ok(protocol) => {
             echo_mtu_probe(stream, hello.packet_bytes).await?;
@@ -236,6 +258,9 @@ async fn read_frames(
                 // The remainder would otherwise keep the whole large allocation alive.
                 (frame_permit, buffer) = (None, BytesMut::from(&buffer[..]));
             }
+        }
+        if let Some(ring) = ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
+            on_input(PeerInput::Address(sender.addr, AddressReport::OtherRing { node: sender.id, ring }));
         }
         if !messages.is_empty() {
             on_input(PeerInput::Messages { from: sender, ring, messages, traces });

@@ -8,10 +8,11 @@
 //! Invariants:
 //! 1. A connection in use has carried a full-size packet in each direction.
 
-use super::handshake::perform_handshake;
+use super::handshake::{check_welcome, perform_handshake};
 use super::{PeerError, Peers};
 use core::time::Duration;
-use proto::peer::{Hello, offered_protocols};
+use messages::api::AddressReport;
+use proto::peer::{Hello, Identity, Welcome, offered_protocols};
 use ring::{NodeId, NodeRef};
 use socket2::SockRef;
 use std::io;
@@ -54,18 +55,20 @@ fn head_bytes(addr: SocketAddr) -> u16 {
 }
 
 /// Connects to the node `expected` at `addr`. `mtu_limit` is the limit previously found for that path.
+/// `report` is told at once when the address accepts a connection, and if its node is in another ring.
 pub(super) async fn connect(
     addr: SocketAddr,
     peers: &Arc<Peers>,
     expected: NodeId,
     mtu_limit: Option<u16>,
+    report: &dyn Fn(AddressReport),
 ) -> Result<PeerConnection, PeerError> {
     if mtu_limit.is_some()
-        && let Ok(connection) = attempt(addr, peers, expected, mtu_limit).await
+        && let Ok(connection) = attempt(addr, peers, expected, mtu_limit, report).await
     {
         return Ok(connection);
     }
-    match attempt(addr, peers, expected, None).await {
+    match attempt(addr, peers, expected, None, report).await {
         Err(PeerError::Packets { .. }) => probe_mtu(addr, peers, expected).await,
         other => other,
     }
@@ -75,7 +78,7 @@ pub(super) async fn connect(
 pub(super) async fn wait_for_full_mtu(addr: SocketAddr, peers: &Arc<Peers>, expected: NodeId) {
     loop {
         sleep(MTU_RECHECK_INTERVAL).await;
-        if attempt(addr, peers, expected, None).await.is_ok() {
+        if attempt(addr, peers, expected, None, &drop).await.is_ok() {
             return;
         }
     }
@@ -90,7 +93,7 @@ async fn probe_mtu(
     let mut tries = JoinSet::new();
     for size in core::iter::once(None).chain(MTU_CANDIDATES.map(Some)) {
         let peers = Arc::clone(peers);
-        tries.spawn_local(async move { attempt(addr, &peers, expected, size).await });
+        tries.spawn_local(async move { attempt(addr, &peers, expected, size, &drop).await });
     }
     let mut best: Result<PeerConnection, PeerError> = Err(PeerError::Packets { addr, passing: None });
     let mut until = Instant::now() + peers.options.handshake_timeout;
@@ -145,9 +148,38 @@ async fn connect_tls(
             tls::Error::NoTls
         }
         Ok(Err(e)) => secure.explain(&e).unwrap_or_else(|| tls::Error::Other(e.to_string())),
-        Err(_) => tls::Error::Other("the handshake timed out".to_owned()),
+        Err(_) => return Err(PeerError::Silent { addr, cause: "the TLS handshake timed out".to_owned() }),
     };
     Err(PeerError::Security { addr, cause })
+}
+
+fn hello(peers: &Peers, expected: NodeId, packet_bytes: usize) -> Hello {
+    Hello {
+        protocol: offered_protocols(peers.me.id),
+        ring: peers.ring(),
+        sender: peers.me,
+        expected,
+        packet_bytes: u32::try_from(packet_bytes).unwrap_or(0),
+    }
+}
+
+async fn handshake(
+    stream: &mut MaybeTlsStream,
+    hello: &Hello,
+    addr: SocketAddr,
+    peers: &Peers,
+) -> Result<(Welcome, Identity), PeerError> {
+    let limit = peers.options.handshake_timeout;
+    timeout(limit, perform_handshake(stream, hello, addr, peers)).await.map_err(|_| PeerError::Silent {
+        addr,
+        cause: format!("no response within {} ms", limit.as_millis()),
+    })?
+}
+
+/// Asks the process at `addr` who it is, and closes the connection.
+pub(super) async fn ask_identity(addr: SocketAddr, peers: &Peers) -> Result<(Welcome, Identity), PeerError> {
+    let mut stream = connect_tls(socket(addr, peers, None).await?, addr, peers, None).await?;
+    handshake(&mut stream, &hello(peers, NodeId::ANY, 0), addr, peers).await
 }
 
 async fn attempt(
@@ -155,33 +187,24 @@ async fn attempt(
     peers: &Peers,
     expected: NodeId,
     mtu_limit: Option<u16>,
+    report: &dyn Fn(AddressReport),
 ) -> Result<PeerConnection, PeerError> {
-    let options = &peers.options;
     let stream = socket(addr, peers, mtu_limit).await?;
+    report(AddressReport::Occupied);
     // If the MSS is unavailable, the probe is empty and tests nothing.
     let segment = SockRef::from(&stream).tcp_mss().unwrap_or(0);
     let packet_bytes = usize::try_from(segment).unwrap_or(0).min(PACKET_BYTES_MAX);
     let mut stream = connect_tls(stream, addr, peers, mtu_limit).await?;
-    let hello = Hello {
-        protocol: offered_protocols(peers.me.id),
-        ring: peers.ring(),
-        sender: peers.me,
-        expected,
-        packet_bytes: u32::try_from(packet_bytes).unwrap_or(0),
-    };
-    let handshake =
-        timeout(options.handshake_timeout, perform_handshake(&mut stream, &hello, addr, peers.secure()))
-            .await;
-    let (sender, protocol) = handshake.map_err(|_| {
-        let cause = format!("no response within {} ms", options.handshake_timeout.as_millis());
-        PeerError::Silent { addr, cause }
-    })??;
-    if sender == peers.me.id && addr != peers.me.addr {
-        return Err(PeerError::Refused { addr, why: "it is this node itself" });
+    let hello = hello(peers, expected, packet_bytes);
+    let answer = handshake(&mut stream, &hello, addr, peers).await?;
+    let sender = answer.0.sender.id;
+    if let Some(ring) = answer.0.ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
+        report(AddressReport::OtherRing { node: sender, ring });
     }
+    let protocol = check_welcome(&hello, &answer, addr, peers)?;
     match timeout(PACKET_WAIT, send_mtu_probe(&mut stream, packet_bytes)).await {
         Ok(Ok(())) => {}
-        Ok(Err(e)) => return Err(PeerError::Silent { addr, cause: e.to_string() }),
+        Ok(Err(e)) => return Err(PeerError::Closed { addr, cause: e.to_string() }),
         Err(_) => return Err(PeerError::Packets { addr, passing: None }),
     }
     Ok(PeerConnection { stream, peer: NodeRef { id: sender, addr }, protocol, packet_bytes, mtu_limit })

@@ -1,12 +1,11 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 
-use crate::node_tls::NodeTls;
+use super::Peers;
 use bytes::Bytes;
-use proto::peer::{HandshakeRejection, Hello, PeerWireError, Welcome};
+use proto::peer::{HandshakeRejection, Hello, Identity, PeerWireError, Welcome};
 use ring::NodeId;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A handshake message is a few dozen bytes, so anything longer than this is invalid.
@@ -32,7 +31,15 @@ pub enum PeerError {
         /// The operating system's error.
         cause: String,
     },
-    /// The connection closed or timed out during the handshake.
+    /// The connection closed during the handshake.
+    #[error("{addr} accepted the connection but did not complete the kvnode handshake: {cause}")]
+    Closed {
+        /// The peer's overlay address.
+        addr: SocketAddr,
+        /// What happened instead.
+        cause: String,
+    },
+    /// The handshake timed out.
     #[error("{addr} accepted the connection but did not complete the kvnode handshake: {cause}")]
     Silent {
         /// The peer's overlay address.
@@ -79,6 +86,28 @@ pub enum PeerError {
         /// The node that listens there.
         real: NodeId,
     },
+    /// The node there has another ring name.
+    #[error("{addr} has the ring name {theirs:?}, but this node has {ours:?}")]
+    RingName {
+        /// The peer's overlay address.
+        addr: SocketAddr,
+        /// Its ring name.
+        theirs: String,
+        /// This node's ring name.
+        ours: String,
+    },
+    /// Another process with this node's id listens at the address.
+    #[error("another process with this node's id runs at {addr}")]
+    Twin {
+        /// The peer's overlay address.
+        addr: SocketAddr,
+    },
+    /// The address leads back to this process.
+    #[error("{addr} is this node itself")]
+    Itself {
+        /// The address.
+        addr: SocketAddr,
+    },
     /// The path drops full-size packets.
     #[error("{}", packets_text(.addr, *.passing))]
     Packets {
@@ -119,7 +148,10 @@ impl PeerError {
     pub(super) fn kind(&self) -> &'static str {
         match self {
             PeerError::Connect { .. } => "connect",
-            PeerError::Silent { .. } => "silent",
+            PeerError::Closed { .. } | PeerError::Silent { .. } => "silent",
+            PeerError::RingName { .. } => "ring name",
+            PeerError::Twin { .. } => "twin",
+            PeerError::Itself { .. } => "itself",
             PeerError::NotKvnode { .. } => "not kvnode",
             PeerError::Malformed { .. } => "malformed",
             PeerError::Version { .. } => "version",
@@ -130,13 +162,37 @@ impl PeerError {
         }
     }
 
+    /// Whether a node of this ring may be running at the address all the same.
+    pub(super) fn may_hide_member(&self) -> bool {
+        match self {
+            PeerError::Connect { .. }
+            | PeerError::Closed { .. }
+            | PeerError::NotKvnode { .. }
+            | PeerError::RingName { .. }
+            | PeerError::Itself { .. } => false,
+            PeerError::Silent { .. }
+            | PeerError::Malformed { .. }
+            | PeerError::Version { .. }
+            | PeerError::WrongNode { .. }
+            | PeerError::Twin { .. }
+            | PeerError::Packets { .. }
+            | PeerError::Security { .. }
+            | PeerError::Refused { .. } => true,
+        }
+    }
+
     /// The suggested fix.
     pub fn fix(&self) -> &'static str {
         match self {
             PeerError::Connect { .. } => {
                 "check that a node runs there and that the address and port are right"
             }
-            PeerError::Silent { .. } => {
+            PeerError::RingName { .. } => "give all nodes of one ring the same --ring-name, and check --join",
+            PeerError::Twin { .. } => {
+                "one data directory is a copy of the other: start one node with an empty directory"
+            }
+            PeerError::Itself { .. } => "name this node in --join by the address that it advertises",
+            PeerError::Closed { .. } | PeerError::Silent { .. } => {
                 "check that a node runs there and that this is its overlay address (port 14195 by default); a published \
                  container port accepts connections even while the node behind it is down"
             }
@@ -233,23 +289,23 @@ async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> Ha
     HandshakeError::Foreign(head)
 }
 
-/// Performs the connecting side of the handshake, and returns the peer's id and the protocol version.
+/// Performs the connecting side of the handshake, and returns the answer.
 pub(super) async fn perform_handshake(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     hello: &Hello,
     addr: SocketAddr,
-    secure: Option<&Arc<NodeTls>>,
-) -> Result<(NodeId, u32), PeerError> {
+    peers: &Peers,
+) -> Result<(Welcome, Identity), PeerError> {
     // A rejected client certificate is reported only after the TLS handshake.
-    let silent = |e: io::Error| match secure.and_then(|s| s.explain(&e)) {
+    let broken = |e: io::Error| match peers.secure().and_then(|s| s.explain(&e)) {
         Some(cause) => PeerError::Security { addr, cause },
-        None => PeerError::Silent { addr, cause: e.to_string() },
+        None => PeerError::Closed { addr, cause: e.to_string() },
     };
-    write_handshake(stream, &hello.encode()).await.map_err(silent)?;
+    write_handshake(stream, &peers.identity.append_to(hello.encode())).await.map_err(broken)?;
     let body = read_handshake(stream).await.map_err(|e| match e {
-        HandshakeError::Io(e) => silent(e),
+        HandshakeError::Io(e) => broken(e),
         HandshakeError::Foreign(received) if received.is_empty() => {
-            PeerError::Silent { addr, cause: "it closed the connection".to_owned() }
+            PeerError::Closed { addr, cause: "it closed the connection".to_owned() }
         }
         HandshakeError::Foreign(received) if ONLY_TLS.starts_with(&received) => {
             PeerError::Security { addr, cause: tls::Error::OnlyTls }
@@ -257,9 +313,26 @@ pub(super) async fn perform_handshake(
         HandshakeError::Foreign(received) => PeerError::NotKvnode { addr, answered: preview(&received) },
         HandshakeError::Malformed(cause) => PeerError::Malformed { addr, cause },
     })?;
-    let welcome = Welcome::decode(body).map_err(|cause| PeerError::Malformed { addr, cause })?;
+    let malformed = |cause| PeerError::Malformed { addr, cause };
+    Ok((Welcome::decode(body.clone()).map_err(malformed)?, Identity::decode(body).map_err(malformed)?))
+}
+
+/// Returns the protocol version, if the answer to `hello` allows a connection.
+pub(super) fn check_welcome(
+    hello: &Hello,
+    (welcome, identity): &(Welcome, Identity),
+    addr: SocketAddr,
+    peers: &Peers,
+) -> Result<u32, PeerError> {
+    if let Some((ours, theirs)) = peers.identity.name_conflict(identity) {
+        return Err(PeerError::RingName { addr, theirs: theirs.to_owned(), ours: ours.to_owned() });
+    } else if peers.note_twin(welcome.sender, welcome.ring, identity).is_some() {
+        return Err(PeerError::Twin { addr });
+    } else if welcome.sender == peers.me && addr != peers.me.addr {
+        return Err(PeerError::Itself { addr });
+    }
     match welcome.result {
-        Ok(protocol) if protocol >= hello.protocol.0 => Ok((welcome.sender.id, protocol)),
+        Ok(protocol) if protocol >= hello.protocol.0 => Ok(protocol),
         Ok(_) | Err(HandshakeRejection::Version) => {
             Err(PeerError::Version { addr, theirs: welcome.protocol, ours: hello.protocol })
         }
@@ -269,6 +342,8 @@ pub(super) async fn perform_handshake(
         Err(HandshakeRejection::Malformed) => {
             Err(PeerError::Refused { addr, why: "it could not parse the handshake" })
         }
-        Err(HandshakeRejection::Busy) => Err(PeerError::Refused { addr, why: "it has too many connections" }),
+        Err(HandshakeRejection::Busy) => {
+            Err(PeerError::Refused { addr, why: "it is starting, or has too many connections" })
+        }
     }
 }

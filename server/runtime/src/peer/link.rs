@@ -16,6 +16,7 @@ use bytes::Buf;
 use core::cell::RefCell;
 use core::future::pending;
 use core::time::Duration;
+use messages::api::AddressReport;
 use messages::{Message, Trace};
 use proto::peer::size_estimate;
 use ring::members::Gossip;
@@ -270,6 +271,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     let mut failing_since: Option<Instant> = None;
     let mut gone = Departed::default();
     let (mut mtu_limit, mut is_mtu_restored) = (None, false);
+    let mut has_stranger = false;
     while let Some(expected) = link.next_receiver(options.idle_after).await {
         if gone.contains(expected) {
             let dropped = link.retain(&peers, |id| !gone.contains(id));
@@ -277,7 +279,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
             continue;
         }
         let before = mtu_limit.filter(|_| !core::mem::take(&mut is_mtu_restored));
-        match connect(link.addr, &peers, expected, before).await {
+        match connect_and_report(&link, &peers, &on_input, expected, before, &mut has_stranger).await {
             Ok(connection) => {
                 let (since, peer) = (Instant::now(), connection.peer);
                 failing_since = None;
@@ -330,6 +332,29 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     }
 }
 
+/// Connects, and tells the core what is at the address. `has_stranger` says that the last connection was accepted by
+/// something that is no member, so that another accepted connection means nothing before its handshake.
+async fn connect_and_report(
+    link: &Link,
+    peers: &Arc<Peers>,
+    on_input: &PeerInputHandler,
+    expected: NodeId,
+    mtu_limit: Option<u16>,
+    has_stranger: &mut bool,
+) -> Result<PeerConnection, PeerError> {
+    let (report, had_stranger) = (|report| on_input(PeerInput::Address(link.addr, report)), *has_stranger);
+    let report_early = |found| {
+        if found != AddressReport::Occupied || !had_stranger {
+            report(found);
+        }
+    };
+    let result = connect(link.addr, peers, expected, mtu_limit, &report_early).await;
+    let is_occupied = result.as_ref().err().is_none_or(PeerError::may_hide_member);
+    *has_stranger = !is_occupied && !matches!(result, Err(PeerError::Connect { .. }));
+    report(if is_occupied { AddressReport::Occupied } else { AddressReport::Vacant });
+    result
+}
+
 /// Logs a problem with an address if it has changed, at most once a minute per kind.
 fn report(link: &Link, peers: &Peers, problem: &PeerError) {
     if !peers.record_problem(link.addr, Some(problem)) || !peers.may_log(link.addr.ip(), problem.kind()) {
@@ -337,7 +362,11 @@ fn report(link: &Link, peers: &Peers, problem: &PeerError) {
     }
     match problem {
         PeerError::WrongNode { .. } | PeerError::Connect { .. } => info!(peer = %link.addr, "{problem}"),
-        PeerError::Silent { .. }
+        PeerError::Closed { .. }
+        | PeerError::Silent { .. }
+        | PeerError::RingName { .. }
+        | PeerError::Twin { .. }
+        | PeerError::Itself { .. }
         | PeerError::NotKvnode { .. }
         | PeerError::Malformed { .. }
         | PeerError::Version { .. }

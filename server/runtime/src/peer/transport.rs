@@ -2,12 +2,14 @@
 
 use super::frame_budget::FrameBudget;
 use super::link::{self, Link};
+use super::twins::Twin;
 use super::{PeerError, PeerInputHandler, PeerOptions};
 use crate::memory_budget::MemoryBudget;
 use crate::node_tls::NodeTls;
 use core::time::Duration;
 use messages::{Message, Trace};
 use parking_lot::Mutex;
+use proto::peer::Identity;
 use ring::{NodeId, NodeRef, RingId};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -15,7 +17,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::UNIX_EPOCH;
 use telemetry::metrics::Traffic;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Problems remembered, one per address.
@@ -32,6 +36,9 @@ const FLUSHES_PER_CLEANUP: u32 = 1024;
 pub struct Peers {
     pub(super) me: NodeRef,
     pub(super) options: PeerOptions,
+    pub(super) identity: Identity,
+    /// The other process with this node's id that was in contact last.
+    pub(super) twin: watch::Sender<Option<Twin>>,
     ring: AtomicU64,
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
@@ -47,8 +54,12 @@ impl Peers {
     /// Creates the shared state for the node `me`.
     pub fn new(me: NodeRef, options: PeerOptions) -> Arc<Peers> {
         let memory_budget = Arc::default();
+        let started = options.started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let started_unix_ms = u64::try_from(started.as_millis()).unwrap_or(u64::MAX);
         Arc::new(Peers {
             me,
+            identity: Identity { ring_name: options.ring_name.clone(), started_unix_ms },
+            twin: watch::Sender::new(None),
             inbound: FrameBudget::new(options.inbound_bytes_max, &memory_budget),
             outbound: FrameBudget::new(options.outbound_bytes_max, &memory_budget),
             options,

@@ -1,0 +1,93 @@
+//! Keeps two copies of one data directory, as from a machine image, from both serving.
+//!
+//! The members of a ring tell a copy that it is one. A directory without other members has nobody to do so, and the
+//! process looks for a twin itself: at its join addresses before it starts, and in every handshake afterwards.
+//!
+//! Invariant: only a directory without data and without other members is emptied.
+
+use crate::listen::Sockets;
+use crate::run_error::RunError;
+use crate::seeds::{StartMode, StartRequest};
+use crate::settings::RunSettings;
+use core::time::Duration;
+use dht::Replay;
+use errors::{Diagnostic, NODE_ID_IN_USE};
+use messages::api::Phase;
+use messages::storage::FEATURE_LEVEL_MAX;
+use messages::{Reply, Request};
+use ring::{NodeId, NodeRef};
+use runtime::handle::NodeHandle;
+use runtime::peer::{Peers, Twin, find_twin};
+use std::net::SocketAddr;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::info;
+
+/// A twin that started later and still serves after this time will not give way.
+const LATER_TWIN_WAIT: Duration = Duration::from_secs(3);
+/// Handshakes that are further apart than this may be with different processes.
+const TWIN_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
+
+/// Whether the directory of the node `id` is to be emptied, so that the process starts as a new node. Fails if it has
+/// data and a twin serves.
+pub(super) async fn needs_new_id(
+    id: NodeId,
+    replay: &Replay,
+    settings: &RunSettings,
+    sockets: &Sockets,
+) -> Result<bool, RunError> {
+    let Some(node) = replay.node() else { return Ok(false) };
+    let is_refused = node.is_outdated || node.retired.contains(&id) || node.feature_level > FEATURE_LEVEL_MAX;
+    if is_refused || node.has_left || node.ring.as_ref().is_some_and(|ring| !ring.members.is_empty()) {
+        return Ok(false);
+    }
+    let (has_ring, has_data) = (node.ring.is_some(), replay.may_have_data());
+    let (hosts, own) = (settings.join.clone(), (sockets.bound, sockets.addr));
+    let start = StartRequest { hosts, mode: StartMode::JoinOnly, replication_factor: None, own };
+    let (others, unresolved) = start.resolve().await;
+    let joins_others = !others.is_empty() || !unresolved.is_empty();
+    if has_ring && !has_data && joins_others && !settings.create {
+        // Kept, this ring would accept writes while the one at the join addresses is down.
+        info!(former = %id, "the data directory has only an empty ring of its own: joining as a new node");
+        return Ok(true);
+    }
+    let peers = Peers::new(NodeRef { id, addr: sockets.addr }, settings.peers.clone());
+    match find_twin(&sockets.overlay, &peers, &others).await {
+        None => Ok(false),
+        Some(twin) if has_data => Err(id_in_use(id, twin.addr, settings)),
+        Some(twin) => {
+            info!(former = %id, at = %twin.addr, "another process has the id in this empty data directory: starting as a new node");
+            Ok(true)
+        }
+    }
+}
+
+/// Completes with a twin's address when this process has to stop for it.
+pub(super) async fn superseded(mut twins: watch::Receiver<Option<Twin>>, handle: NodeHandle) -> SocketAddr {
+    let mut seen: Option<(Instant, Instant)> = None;
+    while twins.changed().await.is_ok() {
+        // One that does not serve yet gives way by itself.
+        let Some(twin) = twins.borrow_and_update().filter(|twin| twin.is_serving) else { continue };
+        let first = seen.filter(|(_, last)| last.elapsed() < TWIN_FORGOTTEN_AFTER).map(|(first, _)| first);
+        let first = first.unwrap_or_else(Instant::now);
+        seen = Some((first, Instant::now()));
+        let Ok(Reply::Status(status)) = handle.request(Request::Status).await else { break };
+        let is_alone = status.members_alive <= 1 && status.members_lost == 0;
+        if is_alone && (twin.is_earlier || status.phase != Phase::Member || first.elapsed() > LATER_TWIN_WAIT)
+        {
+            return twin.addr;
+        }
+    }
+    core::future::pending().await
+}
+
+/// The error of a node that stops for its twin at `addr`.
+pub(super) fn id_in_use(id: NodeId, addr: SocketAddr, settings: &RunSettings) -> RunError {
+    let dir = settings.data_dir.as_ref().map_or("the data directory".into(), |dir| dir.to_string_lossy());
+    let cause =
+        format!("the node at {addr} is also {id}, so {dir} is a copy of its directory, or the original");
+    let fix = format!(
+        "to add this machine as a new node, move {dir} away and start it again; to keep this copy instead, stop the other node"
+    );
+    Diagnostic::new(NODE_ID_IN_USE, "another process has this node's id", cause, fix).into()
+}

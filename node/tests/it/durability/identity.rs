@@ -1,0 +1,93 @@
+//! Copies of one data directory, and other rings at a durable node's addresses.
+
+use super::process::Process;
+use crate::encryption::{Folder, address};
+use proto::peer::{HandshakeRejection, Hello, Welcome};
+use ring::{NodeId, NodeRef, RingId};
+use std::io::{self, Write};
+use std::net::TcpListener;
+use std::{fs, thread};
+
+fn copy(folder: &Folder, from: &str, to: &str) {
+    fs::create_dir(folder.path(to)).unwrap();
+    for entry in fs::read_dir(folder.path(from)).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), folder.path(to).join(entry.file_name())).unwrap();
+    }
+}
+
+/// Runs a lone node once, and copies its directory to `a`, `b` and `c`. Returns its id.
+fn image(folder: &Folder, last: u8, has_data: bool) -> String {
+    let node = Process::spawn(folder, "image", last, &[], &[]);
+    node.wait_ready();
+    if has_data {
+        node.ok(&["put", "k", "v"]);
+    }
+    let id = node.id();
+    node.terminate();
+    node.exits_with(0);
+    ["a", "b", "c"].into_iter().for_each(|name| copy(folder, "image", name));
+    id
+}
+
+#[test]
+fn machines_from_an_image_without_data_form_one_ring() {
+    let folder = Folder::new("image-empty");
+    let id = image(&folder, 11, false);
+    let ring = Process::ring(&folder, [12, 13, 14]);
+    assert!(ring.iter().all(|node| node.id() != id));
+}
+
+#[test]
+fn a_copy_with_data_does_not_start_while_its_twin_serves() {
+    let (folder, at) = (Folder::new("image-data"), [16, 17]);
+    let id = image(&folder, 15, true);
+    let first = Process::spawn(&folder, "a", at[1], &at, &[]);
+    first.wait_ready();
+    let log = Process::spawn(&folder, "b", at[0], &at, &[]).exits_with(12);
+    assert!(log.contains("KV-JOIN-004") && !log.contains("joined the ring"), "{log}");
+    assert_eq!((first.id(), first.ok(&["get", "k"])), (id, "v\n".to_owned()));
+}
+
+#[test]
+fn of_two_copies_that_serve_the_later_one_stops_at_first_contact() {
+    let folder = Folder::new("image-late");
+    image(&folder, 18, true);
+    let first = Process::spawn(&folder, "a", 20, &[19, 20], &[]);
+    first.wait_ready();
+    // It has no join address at which it could find the first before it serves.
+    assert!(Process::spawn(&folder, "b", 19, &[], &[]).exits_with(12).contains("KV-JOIN-004"));
+    first.ok(&["put", "k", "w"]);
+}
+
+#[test]
+fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
+    let (folder, at) = (Folder::new("live-copy"), [21, 22, 23]);
+    let [original, other, _third] = Process::ring(&folder, at);
+    other.ok(&["put", "k", "v"]);
+    // The copy must not be older than what the idle original last reports.
+    thread::sleep(core::time::Duration::from_secs(2));
+    copy(&folder, "a", "copy");
+    let twin = Process::spawn(&folder, "copy", 24, &at, &[]);
+    other.wait_status("one of the two is a fourth node", |s| s["durability"]["members_durable"] == 4);
+    assert_ne!(original.id(), twin.id());
+    assert_ne!(original.has_set_aside(), twin.has_set_aside());
+}
+
+#[test]
+fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
+    let listener = TcpListener::bind((address(26), 14195)).unwrap();
+    let (sender, ring) = (NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() }, RingId(7));
+    let refusal =
+        Welcome { protocol: (2, 2), ring: Some(ring), sender, result: Err(HandshakeRejection::Version) };
+    let body = refusal.encode();
+    let answer = [&Hello::MAGIC[..], &u32::try_from(body.len()).unwrap().to_le_bytes(), &body].concat();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.write_all(&answer).and_then(|()| io::copy(&mut stream, &mut io::sink()));
+        }
+    });
+    let folder = Folder::new("older-ring");
+    let node = Process::spawn(&folder, "a", 25, &[25, 26], &["--create"]);
+    node.wait_status("the other ring is a finding", |s| s["foreign_ring"] == ring.to_string());
+    node.wait_log("split brain");
+}
