@@ -6,7 +6,7 @@
 #
 # Needs cargo and protoc (Debian's protobuf-compiler), and that nothing else has port 2379 of localhost, which the tests ask.
 # Building them takes a minute or two the first time. Left out are those that make users and roles, add members, or set alarms and
-# move the leader by hand: none of that is here (docs/etcd.md).
+# move the leader by hand: none of that is here (docs/reference/etcd.md).
 set -euo pipefail
 version=0.16.1
 root=$(readlink -f "$(dirname "$0")/..")

@@ -1,4 +1,4 @@
-//! Load tests of real processes, compared with a plain gRPC server and etcd. `docs/speed.md` has their results.
+//! Load tests of real processes, compared with a plain gRPC server and etcd. `docs/performance.md` has their results.
 //!
 //!     cargo run --release -p kvnode-benches -- --help
 

@@ -11,7 +11,7 @@
 //! 3. The gateway acknowledges a sequence number to the session only when all operations up to it have ended.
 //!    None of them is ever retried.
 //!
-//! Source: Lee et al. 2015 (RIFL); `docs/protocol.md`, on client sessions.
+//! Source: Lee et al. 2015 (RIFL); `docs/design/protocol.md`, on client sessions.
 
 mod acks;
 pub(crate) mod limits;

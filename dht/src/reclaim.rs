@@ -8,7 +8,7 @@
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
 //!    a quiet one its history.
 //!
-//! Source: `docs/protocol.md`, "Memory".
+//! Source: `docs/design/protocol.md`, "Memory".
 
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, Waiter};

@@ -1,6 +1,6 @@
 //! Queries of collections, and their results.
 //!
-//! Source: `docs/protocol.md`, "Collections".
+//! Source: `docs/design/protocol.md`, "Collections".
 
 use paxos::Index;
 use serde::{Deserialize, Serialize};

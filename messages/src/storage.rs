@@ -7,7 +7,7 @@
 //! 1. A batch is atomic: after a crash, all of its records exist or none.
 //! 2. Batches are numbered from 1 without gaps, and the next one is issued only when the last is synced.
 //!
-//! Source: `docs/protocol.md`, "Durability".
+//! Source: `docs/design/protocol.md`, "Durability".
 
 use crate::greeting::BootMark;
 use crate::message::RingInfo;

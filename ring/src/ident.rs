@@ -6,7 +6,7 @@
 //! 2. An id encodes its node's [`NodeKind`]. An id in a log or a message therefore shows whether
 //!    that node can return from a restart, without any contact with it.
 //!
-//! Source: `docs/protocol.md`.
+//! Source: `docs/design/protocol.md`.
 
 use core::fmt;
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@
 //!
 //! Assumes: entries are applied once, in order.
 //!
-//! Source: `docs/protocol.md`, on client sessions and transactions.
+//! Source: `docs/design/protocol.md`, on client sessions and transactions.
 
 mod backup;
 mod restore;

@@ -9,7 +9,7 @@
 //! 2. A commit decision is kept until every participant has applied it. An abort decision is kept as long as
 //!    a commit could still arrive.
 //!
-//! Source: Gray and Lamport 2006, Consensus on transaction commit; `docs/transactions.md`.
+//! Source: Gray and Lamport 2006, Consensus on transaction commit; `docs/design/transactions.md`.
 
 use crate::key::Key;
 use crate::record::{Index, Record};

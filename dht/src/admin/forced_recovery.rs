@@ -11,7 +11,7 @@
 //! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum. A
 //!    member whose removal is pending is retired first, so it cannot.
 //!
-//! Source: `docs/protocol.md`, on forced recovery.
+//! Source: `docs/design/protocol.md`, on forced recovery.
 
 use crate::admin::removal;
 use crate::context::Context;

@@ -10,7 +10,7 @@
 //!    therefore end.
 //! 3. An override is removed only if the computed members would stay well below the load at which they shed.
 //!
-//! Source: `docs/protocol.md`, "Placement".
+//! Source: `docs/design/protocol.md`, "Placement".
 
 use super::{Rebalancer, overrides};
 use crate::context::Context;

@@ -1,7 +1,7 @@
 //! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
 //! may stay.
 //!
-//! Source: `docs/protocol.md`, "Memory".
+//! Source: `docs/design/protocol.md`, "Memory".
 
 use super::Replicas;
 use crate::context::Context;

@@ -10,7 +10,7 @@
 //! 3. A transaction commits only after its lock is decided. The age of a locked key is therefore that of the last
 //!    confirmation from before the lock.
 //!
-//! Source: `docs/protocol.md`, "Stale reads".
+//! Source: `docs/design/protocol.md`, "Stale reads".
 
 use crate::context::Context;
 use crate::replication::Replicas;

@@ -9,7 +9,7 @@
 //! 2. A transaction that waits for locks takes them in ascending partition order, so there is no deadlock.
 //! 3. A transaction's id is released only when none of its locks can exist.
 //!
-//! Source: `docs/transactions.md`.
+//! Source: `docs/design/transactions.md`.
 
 mod locking;
 

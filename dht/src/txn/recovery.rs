@@ -7,7 +7,7 @@
 //!    partition.
 //! 3. An orphan is finished in every participant before its decision is dropped.
 //!
-//! Source: `docs/transactions.md`.
+//! Source: `docs/design/transactions.md`.
 
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};

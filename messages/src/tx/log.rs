@@ -8,7 +8,7 @@
 //!    same log twice takes effect once.
 //! 2. The version read of a key never changes. If a key is read again and differs, that is a conflict.
 //!
-//! Source: Scalaris' transaction log; `docs/transactions.md`.
+//! Source: Scalaris' transaction log; `docs/design/transactions.md`.
 
 use crate::api::{Failure, Reply};
 use serde::{Deserialize, Serialize};

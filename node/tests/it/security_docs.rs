@@ -1,4 +1,4 @@
-//! Runs the commands in `docs/security.md`.
+//! Runs the commands in `docs/guide/security.md`.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::loopback::address;
@@ -15,7 +15,8 @@ fn commands(page: &str, sentence: &str) -> String {
 
 #[test]
 fn five_lines_make_a_ring_with_everything_encrypted() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/security.md")).unwrap();
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/security.md")).unwrap();
     let typed = commands(&page, "A ring of three with everything encrypted, on one machine:");
     assert_eq!(typed.lines().count(), 5, "{typed}");
     let folder = std::env::temp_dir().join(format!("kvnode-manual-{}", std::process::id()));

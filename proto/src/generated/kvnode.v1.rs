@@ -114,7 +114,7 @@ pub mod backups_client {
     use tonic::codegen::http::Uri;
     /// Backup and restore of a whole ring. Every call needs the administer
     /// permission. Take, Acknowledge and the restore calls also need access to all
-    /// keys. The file format is described in docs/backup-format.md.
+    /// keys. The file format is described in docs/design/backup-format.md.
     #[derive(Debug, Clone)]
     pub struct BackupsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -411,7 +411,7 @@ pub mod backups_server {
     }
     /// Backup and restore of a whole ring. Every call needs the administer
     /// permission. Take, Acknowledge and the restore calls also need access to all
-    /// keys. The file format is described in docs/backup-format.md.
+    /// keys. The file format is described in docs/design/backup-format.md.
     #[derive(Debug)]
     pub struct BackupsServer<T> {
         inner: Arc<T>,

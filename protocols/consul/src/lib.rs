@@ -1,4 +1,4 @@
-//! The read side of Consul's HTTP API, under `/v1/` on the client port (`docs/consul.md`).
+//! The read side of Consul's HTTP API, under `/v1/` on the client port (`docs/reference/consul.md`).
 //!
 //! Invariants:
 //! 1. A request without `stale` is linearizable.

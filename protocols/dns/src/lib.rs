@@ -1,4 +1,4 @@
-//! An authoritative DNS server that publishes the registered services (`docs/dns.md`).
+//! An authoritative DNS server that publishes the registered services (`docs/reference/dns.md`).
 //!
 //! Invariants:
 //! 1. An answer about a service comes from the node's catalog, and is no older than `--dns-stale-max`. Otherwise the response is

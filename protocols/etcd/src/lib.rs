@@ -4,7 +4,7 @@
 //! 1. Errors have etcd's texts and codes, because clients match on them.
 //! 2. Each response carries the revision at which it was read. A write carries the revision that it created.
 //!
-//! Source: the field numbers and texts of etcd 3.5. `docs/etcd.md` lists the differences.
+//! Source: the field numbers and texts of etcd 3.5. `docs/reference/etcd.md` lists the differences.
 
 mod auth;
 mod cluster;

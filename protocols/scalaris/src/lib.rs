@@ -5,7 +5,7 @@
 //! node. Operations and transactions are in `service::scalaris`.
 //!
 //! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
-//! server. Differences are in `docs/scalaris.md`.
+//! server. Differences are in `docs/reference/scalaris.md`.
 
 pub mod body;
 pub mod call;

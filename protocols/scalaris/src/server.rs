@@ -7,7 +7,7 @@
 //! 2. "Not applied" and "outcome unknown" never share a response. The first is `abort` or an error whose
 //!    `data.outcome` is `not_done`; the second is `timeout` or `unknown`.
 //!
-//! Differences from Scalaris: see `docs/scalaris.md`.
+//! Differences from Scalaris: see `docs/reference/scalaris.md`.
 
 mod benchmark;
 mod cluster;

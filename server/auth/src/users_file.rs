@@ -101,7 +101,7 @@ impl UsersFile {
             unusable_file(
                 display_path,
                 format!("line {line}: {}", e.message()),
-                "see docs/security.md, or edit the file with 'kvnode user'",
+                "see docs/guide/security.md, or edit the file with 'kvnode user'",
             )
         })?;
         file.check().map_err(|cause| unusable_file(display_path, cause, "fix it with 'kvnode user'"))?;
@@ -136,7 +136,7 @@ impl UsersFile {
 
     /// Serializes the file.
     pub fn text(&self) -> Result<String, Diagnostic> {
-        let head = "# Users and permissions, for --users on every node. Written by 'kvnode user'; see docs/security.md.\n";
+        let head = "# Users and permissions, for --users on every node. Written by 'kvnode user'; see docs/guide/security.md.\n";
         toml::to_string(self).map(|t| format!("{head}{t}")).map_err(|e| {
             Diagnostic::new(errors::INTERNAL, "cannot serialize the users file", e.to_string(), "report it")
         })

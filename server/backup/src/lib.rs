@@ -5,7 +5,7 @@
 //! 2. A length from a file is checked before anything is allocated for it.
 //! 3. A file that [`verify`] accepts has exactly the bytes that were written.
 //!
-//! Source: `docs/backup-format.md`.
+//! Source: `docs/design/backup-format.md`.
 
 mod block;
 mod error;

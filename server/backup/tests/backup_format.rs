@@ -75,7 +75,7 @@ fn blocks(mut file: &[u8]) -> Vec<Vec<BackupEntry>> {
     blocks.map(|block| Block::from_bytes(block.bytes().clone()).unwrap().entries().unwrap()).collect()
 }
 
-/// A block as `docs/backup-format.md` describes it.
+/// A block as `docs/design/backup-format.md` describes it.
 fn framed(kind: u8, stored: &[u8], stored_bytes: usize, content_bytes: usize) -> Vec<u8> {
     let length = |n: usize| u32::try_from(n).unwrap().to_le_bytes();
     let crc = crc32fast::hash(stored).to_le_bytes();

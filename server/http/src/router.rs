@@ -89,7 +89,7 @@ impl Router {
                 errors::NOT_GRPC,
                 format!("{} accepts only gRPC calls; nothing was applied", request.uri().path()),
                 "the request's content type is not application/grpc",
-                "use a gRPC client; with 'curl', use the Scalaris JSON-RPC API (see docs/scalaris.md)",
+                "use a gRPC client; with 'curl', use the Scalaris JSON-RPC API (see docs/reference/scalaris.md)",
             ));
         }
         if route.needs_auth && request.method() != Method::OPTIONS {

@@ -11,7 +11,7 @@
 //! 4. A failed write or sync is never retried.
 //! 5. Bytes from the disk reach no assertion, and allocate at most in proportion to the size of their file.
 //!
-//! Source: `docs/storage-format.md`; Rebello et al. 2020, Can applications recover from fsync failures?;
+//! Source: `docs/design/storage-format.md`; Rebello et al. 2020, Can applications recover from fsync failures?;
 //! Alagappan et al. 2018, Protocol-aware recovery for consensus-based storage.
 
 pub mod codec;

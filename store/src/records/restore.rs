@@ -8,7 +8,7 @@
 //! 2. Between `Begin` and `Finish`, only the steps of that restore change keys and leases.
 //! 3. `Begin` discards no client's key or lease.
 //!
-//! Source: `docs/protocol.md`, "Backup and restore".
+//! Source: `docs/design/protocol.md`, "Backup and restore".
 
 use super::{Records, change_tracker};
 use crate::backup::BackupEntry;

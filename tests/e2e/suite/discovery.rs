@@ -1,4 +1,4 @@
-//! Runs the commands in `docs/discovery.md` as they are written.
+//! Runs the commands in `docs/guide/discovery.md` as they are written.
 
 use harness::binary::{kvnode, scratch, workspace};
 use harness::poll::ensure;
@@ -16,7 +16,7 @@ pub(crate) fn missing() -> Option<String> {
 /// Runs the page's first command block and checks the output that it documents for each `dig`.
 pub(crate) fn manual() -> Res<()> {
     let failed = |e: std::io::Error| e.to_string();
-    let text = std::fs::read_to_string(workspace().join("docs/discovery.md")).map_err(failed)?;
+    let text = std::fs::read_to_string(workspace().join("docs/guide/discovery.md")).map_err(failed)?;
     let rest = text.split_once("```sh\n").ok_or("the manual has no commands")?.1;
     let commands = rest.split_once("```").ok_or("the commands have no end")?.0;
     let documented_output =

@@ -3,7 +3,7 @@
     etcd_scenarios.py quorum ETCD_URL KVNODE_URL PID...    pauses the processes, which takes the quorum from both servers
     etcd_scenarios.py users ETCD_URL KVNODE_URL NAME=TOKEN...    the users of kvnode, which this script also creates in etcd
 
-Every difference must be listed below with kvnode's outcome, and in docs/etcd.md.
+Every difference must be listed below with kvnode's outcome, and in docs/reference/etcd.md.
 """
 
 import base64

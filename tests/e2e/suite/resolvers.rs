@@ -1,4 +1,4 @@
-//! Real Unbound, dnsmasq and HAProxy in front of a ring, with the configurations of `docs/dns.md`.
+//! Real Unbound, dnsmasq and HAProxy in front of a ring, with the configurations of `docs/reference/dns.md`.
 //!
 //! They run in a private network without a default route, so no root or upstream server is reachable.
 
@@ -65,9 +65,11 @@ fn start_ring() -> Res<Ring> {
 
 /// Writes `base` and the manual's configuration for `program` to a file, and returns its path.
 fn configure(program: &str, base: &str) -> Res<String> {
-    let manual = std::fs::read_to_string(workspace().join("docs/dns.md")).map_err(|e| e.to_string())?;
+    let manual =
+        std::fs::read_to_string(workspace().join("docs/reference/dns.md")).map_err(|e| e.to_string())?;
     let block = manual.split_once(&format!("```{program}\n")).and_then(|(_, rest)| rest.split_once("```"));
-    let (snippet, _) = block.ok_or_else(|| format!("docs/dns.md has no configuration for {program}"))?;
+    let (snippet, _) =
+        block.ok_or_else(|| format!("docs/reference/dns.md has no configuration for {program}"))?;
     let path = format!("/run/{program}.conf");
     let text = format!("{base}{}", snippet.replace("10.2.1.", "10.77.0."));
     std::fs::write(&path, text).map_err(|e| format!("cannot write {path}: {e}"))?;

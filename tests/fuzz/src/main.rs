@@ -1,4 +1,4 @@
-//! Fuzzes the decoder that `DECODER` names. `docs/security.md` has the command.
+//! Fuzzes the decoder that `DECODER` names. `docs/design/testing.md` has the command.
 //!
 //! Collecting coverage takes longer than most decoders take to run. So each libFuzzer input is expanded into
 //! [`INPUTS`] inputs: itself, and mutations seeded by its first bytes. If one of them reaches new code, libFuzzer

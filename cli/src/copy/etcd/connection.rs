@@ -153,7 +153,7 @@ impl Connection {
             ),
             _ => (
                 errors::REQUEST_MALFORMED,
-                "check 'kvnode status' at the destination, and the limits in docs/etcd.md",
+                "check 'kvnode status' at the destination, and the limits in docs/reference/etcd.md",
             ),
         };
         Diagnostic::new(code, format!("the {} refused a request", self.side), text, fix)

@@ -4,7 +4,7 @@
 //! transaction. A key that was only read is read again; if it has changed, the client gets the current value and
 //! the transaction can no longer commit.
 //!
-//! Source: `docs/scalaris.md`; Scalaris, `src/transactions/rdht_tx*.erl`.
+//! Source: `docs/reference/scalaris.md`; Scalaris, `src/transactions/rdht_tx*.erl`.
 
 use super::lists::{self, Equality};
 use super::log::{Entry, Log};

@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_metric_and_no_other() {
-        let text = include_str!("../../../../docs/metrics.md");
+        let text = include_str!("../../../../docs/reference/metrics.md");
         let rows: Vec<&str> = text.lines().filter(|l| l.starts_with("| `kvnode_")).collect();
         let expected: Vec<String> = METRICS
             .iter()
@@ -339,6 +339,11 @@ mod tests {
                     .replace("|  |", "| |")
             })
             .collect();
-        assert_eq!(rows, expected, "docs/metrics.md must have these rows:\n{}", expected.join("\n"));
+        assert_eq!(
+            rows,
+            expected,
+            "docs/reference/metrics.md must have these rows:\n{}",
+            expected.join("\n")
+        );
     }
 }

@@ -108,7 +108,7 @@ impl Setup {
 
 pub(crate) fn prometheus() -> Res<()> {
     let mut setup = Setup::start()?;
-    setup.configure("docs/discovery.md", "scrape_configs:", "global: {scrape_interval: 1s}\n")?;
+    setup.configure("docs/guide/discovery.md", "scrape_configs:", "global: {scrape_interval: 1s}\n")?;
     let args = [
         "--config.file",
         CONFIG_FILE,
@@ -130,7 +130,7 @@ pub(crate) fn prometheus() -> Res<()> {
 pub(crate) fn traefik() -> Res<()> {
     let mut setup = Setup::start()?;
     let base = "global: {checkNewVersion: false, sendAnonymousUsage: false}\nentryPoints: {web: {address: '127.0.0.1:8080'}}\n";
-    setup.configure("docs/consul.md", "providers:", base)?;
+    setup.configure("docs/reference/consul.md", "providers:", base)?;
     let traefik = Daemon::start("traefik", Command::new("traefik").args(["--configFile", CONFIG_FILE]))?;
     // Traefik balances by round robin, so these requests reach every instance.
     let routed = || {

@@ -185,7 +185,7 @@ fn no_node_is_asked_for_votes_once_a_read_is_answered() {
 }
 
 #[test]
-#[ignore = "takes minutes: docs/simulation.md has the command"]
+#[ignore = "takes minutes: docs/design/testing.md has the command"]
 fn a_thousand_nodes_join_within_a_minute() {
     print(&[10, 100, 300, 1000]);
 }
