@@ -7,7 +7,8 @@
 //! Invariants:
 //! 1. A write is reported as not applied only if every attempt was rejected. If an attempt is unaccounted for
 //!    at the deadline, the outcome is unknown.
-//! 2. A write keeps its sequence number across leaders. It gets a new one only if every attempt was rejected.
+//! 2. A write keeps its sequence number across leaders. It gets a new one only if every attempt was rejected, or
+//!    if its result says that it changed nothing.
 //! 3. The gateway acknowledges a sequence number to the session only when all operations up to it have ended.
 //!    None of them is ever retried.
 //!
@@ -17,6 +18,7 @@ mod acks;
 pub(crate) mod limits;
 mod operation;
 mod sessions;
+mod truncated;
 
 use crate::context::{Context, OwnEntry};
 use crate::partition::Partition;
@@ -125,12 +127,7 @@ impl Gateway {
 
     /// Whether any write is pending.
     pub(crate) fn has_pending_writes(&self) -> bool {
-        let is_change = |o: &PendingOperation| {
-            matches!(
-                o.operation,
-                GatewayOp::Execute(_) | GatewayOp::TryExecute(_) | GatewayOp::ExecuteWithSeq(..)
-            )
-        };
+        let is_change = |o: &PendingOperation| o.operation.action().is_some() && o.waiter != Waiter::Ack;
         self.pending.iter().flatten().any(is_change)
     }
 
@@ -261,6 +258,9 @@ impl Gateway {
             }
             GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
                 let action = action.clone();
+                if needs_seq && self.is_held_back(ctx, session.partition) {
+                    return self.back_off(ctx, op_id);
+                }
                 let allocated = if needs_seq { self.sessions.get(session).next_seq(op_id) } else { None };
                 let Some(o) = self.get(op_id) else { return };
                 o.seq = o.seq.or(allocated);
@@ -412,8 +412,11 @@ impl Gateway {
                 }
             }
             AttemptResult::ReadIndex(index) => self.follower_reads.push_back((op_id, index)),
-            AttemptResult::Applied(_)
-            | AttemptResult::Read { .. }
+            AttemptResult::Applied(answer) => {
+                self.sessions.set_leader(partition, Some(from));
+                self.on_applied(ctx, op_id, answer);
+            }
+            AttemptResult::Read { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Backup(_) => {
@@ -462,7 +465,7 @@ impl Gateway {
         if let OwnEntry::OpenSession { leader: Some(leader), .. } = entry {
             self.sessions.set_leader(partition, Some(leader));
         }
-        self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
+        self.on_applied(ctx, op_id, answer);
     }
 
     fn complete(&mut self, ctx: &mut Context, op_id: u64, result: OperationResult) {
@@ -480,9 +483,9 @@ impl Gateway {
             let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
             // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
             session.complete(t.session, t.seq);
-            if let OperationResult::Answered(AttemptResult::Applied(answer)) = &result {
-                self.acks.on_answer(ctx.now, o.partition, t, answer);
-            }
+        }
+        if o.seq.is_some() || o.waiter == Waiter::Ack {
+            self.acks.on_end(ctx.now, &o, &result);
         }
         while self.timeouts.front().is_some_and(|t| !self.is_pending(t.1)) {
             self.timeouts.pop_front();

@@ -13,6 +13,7 @@ mod blocked;
 mod freshness;
 mod query;
 mod reads;
+mod results;
 
 use crate::context::{Context, OwnEntry};
 use backup::Holds;
@@ -393,7 +394,7 @@ impl Partition {
                     let what = BlockedOp::Execute(*seq, action.clone());
                     self.pending.blocked.push(BlockedRequest { caller, tx: *tx, since: ctx.now, op: what });
                 } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
-                    caller.respond(ctx, AttemptResult::Applied(answer.clone()));
+                    caller.respond_applied(ctx, command, &answer);
                 }
             }
         }

@@ -4,7 +4,7 @@
 //! meaning of a command never changes: new behaviour needs a new command.
 
 use crate::change::{Change, ChangeRefusal};
-use crate::collection::{Edit, EditResult, LeaseId, StoreError};
+use crate::collection::{Edit, EditResult, LeaseId, StoreError, TxnResult};
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
@@ -192,18 +192,71 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
-    /// Approximate bytes of the keys and values in it.
+    /// An upper bound of the encoded keys and values in it.
     pub fn size_bytes(&self) -> usize {
         match self {
             CommandResult::Done { value, .. } | CommandResult::Refused { value, .. } => {
                 value.as_ref().map_or(0, |v| v.as_bytes().len())
             }
             CommandResult::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
-            CommandResult::Conflict(keys) => keys.iter().map(|k| k.as_bytes().len()).sum(),
+            CommandResult::Conflict(keys) => keys.iter().map(|k| 4 + k.as_bytes().len()).sum(),
             CommandResult::Locked(_)
             | CommandResult::Aborted
             | CommandResult::Committed
             | CommandResult::Closed => 0,
+        }
+    }
+
+    /// Approximate memory that it keeps alive. A value counts in full, though a record may share it.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        if let CommandResult::Edited(edited) = self {
+            size_of::<EditResult>() + edited.iter().flat_map(|e| &e.txn).map(TxnResult::heap_bytes).sum::<usize>()
+        } else if let CommandResult::Conflict(keys) = self {
+            self.size_bytes() + size_of::<Key>() * keys.capacity()
+        } else {
+            self.size_bytes()
+        }
+    }
+
+    /// The same outcome without keys and values, for a result that is too large to keep or to send.
+    ///
+    /// It has a form that applying the action never yields, which [`CommandResult::is_truncated`] recognises. So it
+    /// needs no encoding of its own, and is true for a release that does not know it.
+    pub fn truncated(&self) -> CommandResult {
+        match self {
+            CommandResult::Done { version, .. } => CommandResult::Done { version: *version, value: None },
+            CommandResult::Refused { refusal, version, value: Some(_) } => {
+                CommandResult::Refused { refusal: refusal.clone(), version: (*version).max(1), value: None }
+            }
+            CommandResult::Edited(edited) => {
+                let without_txn = |e: &EditResult| EditResult { revision: e.revision, txn: None };
+                CommandResult::Edited(Box::new(edited.as_ref().as_ref().map(without_txn).map_err(|e| *e)))
+            }
+            CommandResult::Conflict(_) => CommandResult::Conflict(Vec::new()),
+            CommandResult::Refused { value: None, .. }
+            | CommandResult::Locked(_)
+            | CommandResult::Aborted
+            | CommandResult::Committed
+            | CommandResult::Closed => self.clone(),
+        }
+    }
+
+    /// Whether this result of `action` has lost its keys and values.
+    pub fn is_truncated(&self, action: &Action) -> bool {
+        match self {
+            CommandResult::Done { value, .. } => {
+                value.is_none() && matches!(action, Action::Change { change, .. } if change.returns_value())
+            }
+            CommandResult::Refused { version, value, .. } => value.is_none() && *version > 0,
+            CommandResult::Edited(edited) => {
+                matches!(**edited, Ok(EditResult { txn: None, .. }))
+                    && matches!(action, Action::Edit { edit: Edit::Txn(_), .. })
+            }
+            CommandResult::Conflict(keys) => keys.is_empty(),
+            CommandResult::Locked(_)
+            | CommandResult::Aborted
+            | CommandResult::Committed
+            | CommandResult::Closed => false,
         }
     }
 }

@@ -17,6 +17,8 @@ pub mod restore;
 pub mod sessions;
 pub mod snapshot;
 mod snapshot_progress;
+#[cfg(test)]
+mod testing;
 pub mod transaction;
 pub mod value;
 mod varint;

@@ -31,6 +31,12 @@ use std::collections::BTreeMap;
 
 /// Approximate memory overhead of a record: its tree slot, two reference counts and allocator overhead.
 const RECORD_BYTES: usize = 100;
+/// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
+const TTL_BYTES: usize = 200;
+/// Approximate memory of a decision or a commit ID.
+const OUTCOME_BYTES: usize = 64;
+/// An idle partition keeps the last result of each session. This much is part of a replica's fixed overhead.
+const IDLE_BYTES: usize = 4 << 10;
 
 /// The state of one partition.
 #[derive(Debug, Default)]
@@ -142,9 +148,18 @@ impl Records {
         self.locks.is_empty()
     }
 
-    /// Approximate memory use of keys, locks and collections.
+    /// Approximate memory use of keys, TTLs, locks, collections, cached results, decisions and commit IDs.
     pub fn bytes(&self) -> usize {
-        self.bytes + self.collections.bytes()
+        let for_retries =
+            self.sessions.results_bytes() + OUTCOME_BYTES * (self.decisions.len() + self.commits.len());
+        self.bytes
+            + self.collections.bytes()
+            + TTL_BYTES * self.expiring.len()
+            + for_retries.saturating_sub(IDLE_BYTES)
+    }
+
+    fn violate(&mut self, invariant: &'static str) {
+        self.violation.get_or_insert(invariant);
     }
 
     /// The plain keys in order, without those of collections.
@@ -251,8 +266,8 @@ impl Records {
             self.decisions.retain(|(t, n), _| *t != seq.session || *n > acked_up_to);
         }
         let answer = self.execute(index, seq, action);
-        if !matches!(answer, CommandResult::Locked(_)) {
-            self.sessions.record_result(seq, &answer);
+        if !matches!(answer, CommandResult::Locked(_)) && !self.sessions.record_result(seq, &answer) {
+            self.violate("a sequence number was applied twice");
         }
         answer
     }

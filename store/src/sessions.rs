@@ -4,14 +4,43 @@
 //! 1. A sequence number is applied once. Retries get the cached result until the gateway acknowledges it.
 //! 2. No operation at or below the acknowledged sequence number is applied.
 //! 3. A closed session never reopens, because its ID is the index of the entry that opened it.
+//! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result that does
+//!    not fit is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no data depends on it.
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
+
+#[cfg(test)]
+mod tests;
 
 use crate::command::{CommandResult, SessionSeq};
 use crate::record::Index;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The memory for the cached results of one partition. The largest result of a transaction's range reads fits.
+pub const RESULTS_BYTES_MAX: usize = 32 << 20;
+/// A result up to this size is always cached whole. It takes little more than the entry that caused it.
+pub const SMALL_RESULT_BYTES: usize = 512;
+/// A refusal is cached without a larger value. Otherwise each one could keep another version of a document alive.
+const REFUSED_VALUE_BYTES_MAX: usize = 4 << 10;
+/// The memory of a cached result without keys and values.
+const SLOT_BYTES: usize = 64;
+/// A session whose results come and go in batches of this size does not reallocate.
+const SPARE_SLOTS: usize = 64;
+
+/// The memory that a session needs for this result, if the partition has room for it.
+pub fn cached_bytes(result: &CommandResult) -> usize {
+    SLOT_BYTES + if is_large_refusal(result) { 0 } else { result.heap_bytes() }
+}
+
+fn is_large_refusal(result: &CommandResult) -> bool {
+    matches!(result, CommandResult::Refused { .. }) && result.size_bytes() > REFUSED_VALUE_BYTES_MAX
+}
+
+fn total_bytes(results: &[(u64, CommandResult)]) -> usize {
+    results.iter().map(|(_, result)| cached_bytes(result)).sum()
+}
 
 /// One gateway's client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +52,7 @@ pub struct ClientSession {
     /// The gateway has acknowledged all results up to this sequence number.
     pub acked_up_to: u64,
     /// The cached results above that, sorted by sequence number.
-    results: Vec<(u64, CommandResult)>,
+    pub(crate) results: Vec<(u64, CommandResult)>,
 }
 
 impl ClientSession {
@@ -48,6 +77,7 @@ pub(crate) enum SeqStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientSessions {
     open: BTreeMap<Index, ClientSession>,
+    results_bytes: usize,
 }
 
 impl ClientSessions {
@@ -62,7 +92,14 @@ impl ClientSessions {
 
     /// Closes a session.
     pub(crate) fn close(&mut self, session: Index) {
-        self.open.remove(&session);
+        if let Some(closed) = self.open.remove(&session) {
+            self.results_bytes -= total_bytes(&closed.results);
+        }
+    }
+
+    /// Approximate memory of all cached results.
+    pub fn results_bytes(&self) -> usize {
+        self.results_bytes
     }
 
     /// The session with this ID, if it is open.
@@ -75,9 +112,20 @@ impl ClientSessions {
         self.open.iter().map(|(i, t)| (*i, t))
     }
 
-    /// Restores the sessions from a snapshot.
-    pub(crate) fn from_snapshot(sessions: Vec<(Index, ClientSession)>) -> ClientSessions {
-        ClientSessions { open: sessions.into_iter().collect() }
+    /// Restores the sessions from a snapshot, whose sender may not have bounded their results. Returns `None` if a
+    /// session has two results for one sequence number, or one that is acknowledged.
+    pub(crate) fn from_snapshot(sessions: Vec<(Index, ClientSession)>) -> Option<ClientSessions> {
+        let mut all = ClientSessions::default();
+        for (index, mut session) in sessions {
+            let (results, acked_up_to) = (core::mem::take(&mut session.results), session.acked_up_to);
+            all.open.insert(index, session);
+            for (seq, result) in results {
+                if seq <= acked_up_to || !all.record_result(&SessionSeq { session: index, seq, acked_up_to }, &result) {
+                    return None;
+                }
+            }
+        }
+        Some(all)
     }
 
     /// Drops the results that the gateway acknowledges, then looks up the sequence number.
@@ -86,7 +134,10 @@ impl ClientSessions {
         if seq.acked_up_to > session.acked_up_to {
             session.acked_up_to = seq.acked_up_to;
             let gone = session.results.partition_point(|(n, _)| *n <= seq.acked_up_to);
-            session.results.drain(..gone);
+            self.results_bytes -= session.results.drain(..gone).map(|(_, r)| cached_bytes(&r)).sum::<usize>();
+            if session.results.capacity() > 4 * session.results.len().max(SPARE_SLOTS) {
+                session.results.shrink_to(2 * session.results.len());
+            }
         }
         if seq.seq <= session.acked_up_to {
             return SeqStatus::Stale;
@@ -97,11 +148,16 @@ impl ClientSessions {
         }
     }
 
-    /// Caches the result of an applied operation.
-    pub(crate) fn record_result(&mut self, seq: &SessionSeq, answer: &CommandResult) {
-        let Some(session) = self.open.get_mut(&seq.session) else { return };
-        if let Err(at) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) {
-            session.results.insert(at, (seq.seq, answer.clone()));
-        }
+    /// Caches the result of an applied operation. Returns false if the session is closed or has a result for it.
+    #[must_use]
+    pub(crate) fn record_result(&mut self, seq: &SessionSeq, answer: &CommandResult) -> bool {
+        let Some(session) = self.open.get_mut(&seq.session) else { return false };
+        let Err(at) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) else { return false };
+        let bytes = cached_bytes(answer);
+        let fits = bytes <= SMALL_RESULT_BYTES || self.results_bytes + bytes <= RESULTS_BYTES_MAX;
+        let cached = if fits && !is_large_refusal(answer) { answer.clone() } else { answer.truncated() };
+        self.results_bytes += cached_bytes(&cached);
+        session.results.insert(at, (seq.seq, cached));
+        true
     }
 }

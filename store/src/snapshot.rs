@@ -272,7 +272,10 @@ impl IncomingSnapshot {
         }
         let metadata = chunk.metadata?;
         let mut records = core::mem::take(&mut self.records);
-        records.sessions = ClientSessions::from_snapshot(metadata.sessions);
+        match ClientSessions::from_snapshot(metadata.sessions) {
+            Some(sessions) => records.sessions = sessions,
+            None => records.violation = Some("a session has a result twice, or one that is acknowledged"),
+        }
         records.locks = metadata.locks.into_iter().collect();
         records.decisions = metadata.decisions.into_iter().collect();
         records.commits = metadata.commits.into_iter().collect();

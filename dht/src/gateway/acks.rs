@@ -1,59 +1,149 @@
-//! Acknowledges large responses, so that replicas do not keep them in this gateway's client session.
+//! Bounds and acknowledges the results that replicas cache in this gateway's client sessions.
 //!
-//! A session caches each response until the gateway's next write to that partition acknowledges it, which may
-//! be never. A response can hold megabytes of values that have since been deleted. After a large one the
-//! gateway therefore sends an empty commit.
+//! A session caches each result until a later write of the gateway to that partition is applied. That may be never,
+//! or the writes may be refused because memory is full. Once its results are large, the gateway therefore sends an
+//! empty commit, which a full node accepts, until one has been applied.
+//!
+//! Acknowledgements are cumulative, so one operation that waits holds back those of all later ones. When too much is
+//! held back, new operations in that partition wait as well.
 
-use super::{Gateway, GatewayOp, SessionKey, Waiter};
+use super::{Gateway, GatewayOp, OperationResult, PendingOperation, SessionKey, Waiter};
 use crate::context::Context;
 use core::time::Duration;
+use messages::message::AttemptResult;
+use paxos::Index;
 use ring::{PartitionId, Time};
-use std::collections::BTreeMap;
-use store::{Action, CommandResult, SessionSeq};
+use std::collections::{BTreeMap, VecDeque};
+use store::sessions::{SMALL_RESULT_BYTES, cached_bytes};
+use store::{Action, Change, Condition, Edit, SessionSeq};
 
-/// Smaller responses wait for the next write.
+/// Results of a smaller total wait for the next write.
 const LARGE_BYTES: usize = 4 << 10;
-/// One acknowledgement covers a partition's responses of this time.
+/// Small results are not tracked while a session has fewer unacknowledged ones than this.
+const UNTRACKED_MAX: u64 = 16;
+/// One acknowledgement covers a partition's results of this time.
 const DELAY: Duration = Duration::from_millis(200);
+/// The pause after an operation without a result, during which its partition may recover.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The large responses that are still to be acknowledged.
+/// The results that one session may still cache.
+#[derive(Debug, Default)]
+struct Unacked {
+    session: Index,
+    /// The sequence number and size of each, in the order of their arrival.
+    results: VecDeque<(u64, usize)>,
+    bytes: usize,
+    /// The highest of those sequence numbers.
+    latest: u64,
+    /// When to send the next acknowledgement.
+    due: Option<Time>,
+    is_sending: bool,
+}
+
+/// The results that are still to be acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Acks {
-    /// The latest one of each partition.
-    pending: BTreeMap<PartitionId, SessionSeq>,
+    partitions: BTreeMap<PartitionId, Unacked>,
     pub(super) due: Option<Time>,
 }
 
 impl Acks {
-    pub(super) fn on_answer(
-        &mut self,
-        now: Time,
-        partition: PartitionId,
-        seq: SessionSeq,
-        answer: &CommandResult,
-    ) {
-        if answer.size_bytes() >= LARGE_BYTES {
-            let latest = self.pending.entry(partition).or_insert(seq);
-            *latest = seq.max(*latest);
-            self.due.get_or_insert(now + DELAY);
+    /// Records how an operation has ended.
+    pub(super) fn on_end(&mut self, now: Time, o: &PendingOperation, result: &OperationResult) {
+        let (mut acked_up_to, mut bytes, mut delay) = (0, 0, RETRY_DELAY);
+        if let (Some(seq), OperationResult::Answered(AttemptResult::Applied(answer))) = (o.seq, result) {
+            (acked_up_to, bytes, delay) = (seq.acked_up_to, cached_bytes(answer), DELAY);
+            if bytes <= SMALL_RESULT_BYTES && seq.seq - acked_up_to <= UNTRACKED_MAX {
+                bytes = 0;
+            }
+        } else if matches!(result, OperationResult::Unknown(_)) && o.operation.action().is_some_and(may_return_data) {
+            bytes = LARGE_BYTES;
+        }
+        if let Some(seq) = o.seq.filter(|_| bytes > 0) {
+            let unacked = self.partitions.entry(o.partition).or_default();
+            if unacked.session < seq.session {
+                *unacked = Unacked { session: seq.session, ..Unacked::default() };
+            }
+            if unacked.session == seq.session {
+                unacked.results.push_back((seq.seq, bytes));
+                (unacked.bytes, unacked.latest) = (unacked.bytes + bytes, unacked.latest.max(seq.seq));
+            }
+        }
+        let Some(unacked) = self.partitions.get_mut(&o.partition) else { return };
+        unacked.is_sending &= o.waiter != Waiter::Ack;
+        if o.seq.is_some_and(|seq| seq.session == unacked.session) {
+            while let Some((_, bytes)) = unacked.results.pop_front_if(|(seq, _)| *seq <= acked_up_to) {
+                unacked.bytes -= bytes;
+            }
+        }
+        if unacked.results.is_empty() {
+            self.partitions.remove(&o.partition);
+        } else if unacked.bytes < LARGE_BYTES {
+            unacked.due = None;
+        } else if !unacked.is_sending {
+            let at = *unacked.due.get_or_insert(now + delay);
+            self.due = Some(self.due.map_or(at, |due| due.min(at)));
         }
     }
 }
 
+/// Whether the result of an action may hold keys or values.
+fn may_return_data(action: &Action) -> bool {
+    match action {
+        Action::Change { change, .. } => !matches!(
+            change,
+            Change::Put { condition: Condition::Always, .. }
+                | Change::PutFor { condition: Condition::Always, .. }
+                | Change::Delete { condition: Condition::Always }
+        ),
+        Action::Edit { edit, .. } => matches!(edit, Edit::Txn(_)),
+        Action::Commit { keys, .. } | Action::Lock { keys, .. } => !keys.is_empty(),
+        Action::Decide { .. }
+        | Action::Abort { .. }
+        | Action::Resolve { .. }
+        | Action::Restore { .. }
+        | Action::RaiseRevision { .. } => false,
+    }
+}
+
 impl Gateway {
+    /// Whether a new operation has to wait, because its entry would leave too many results unacknowledged.
+    pub(super) fn is_held_back(&mut self, ctx: &Context, partition: PartitionId) -> bool {
+        let bytes_max = ctx.config.value_bytes_max.max(LARGE_BYTES);
+        let Some(unacked) = self.acks.partitions.get(&partition).filter(|u| u.bytes > bytes_max) else {
+            return false;
+        };
+        let session = self.sessions.get(SessionKey { partition, for_decisions: false });
+        let acked_up_to = session.acked_up_to(unacked.session);
+        let left = unacked.results.iter().filter(|(seq, _)| *seq > acked_up_to).map(|(_, bytes)| bytes);
+        session.is_open_as(unacked.session) && left.sum::<usize>() > bytes_max
+    }
+
     pub(super) fn send_acks(&mut self, ctx: &mut Context) {
         if self.acks.due.is_none_or(|at| at > ctx.now) {
             return;
         }
-        for (partition, seq) in core::mem::take(&mut self.acks.pending) {
-            if self.sessions.get(SessionKey { partition, for_decisions: false }).has_in_flight_up_to(seq) {
-                // Acknowledgements are cumulative.
-                self.acks.pending.insert(partition, seq);
-            } else {
-                let empty = Action::Commit { keys: Vec::new(), op: None };
-                self.begin(ctx, Waiter::Ack, partition, GatewayOp::Execute(empty));
+        let mut ready = Vec::new();
+        self.acks.partitions.retain(|&partition, unacked| {
+            let session = self.sessions.get(SessionKey { partition, for_decisions: false });
+            if !session.is_open_as(unacked.session) {
+                return false;
             }
+            if unacked.due.take_if(|at| *at <= ctx.now).is_some() {
+                let latest = SessionSeq { session: unacked.session, seq: unacked.latest, acked_up_to: 0 };
+                if session.has_in_flight_up_to(latest) {
+                    unacked.due = Some(ctx.now + DELAY);
+                } else {
+                    unacked.is_sending = true;
+                    ready.push(partition);
+                }
+            }
+            true
+        });
+        self.acks.due = self.acks.partitions.values().filter_map(|unacked| unacked.due).min();
+        for partition in ready {
+            let empty = Action::Commit { keys: Vec::new(), op: None };
+            self.begin(ctx, Waiter::Ack, partition, GatewayOp::Execute(empty));
         }
-        self.acks.due = (!self.acks.pending.is_empty()).then(|| ctx.now + DELAY);
     }
 }

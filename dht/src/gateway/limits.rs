@@ -6,6 +6,14 @@ use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
 
+/// Room in a peer message for its headers, and for those of an entry or a result.
+const HEADER_BYTES: usize = 1 << 10;
+
+/// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
+pub(crate) fn payload_bytes_max(config: &Config) -> usize {
+    config.message_bytes_max.saturating_sub(config.batch_bytes_max).saturating_sub(HEADER_BYTES)
+}
+
 /// The reason to reject a request on this collection, if there is one.
 pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
     let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };

@@ -55,12 +55,12 @@ pub(crate) enum GatewayOp {
 }
 
 impl GatewayOp {
-    /// Bytes of keys and values that the operation writes.
-    pub(super) fn size_bytes(&self) -> usize {
+    /// The action that it applies, if any.
+    pub(super) fn action(&self) -> Option<&Action> {
         match self {
             GatewayOp::Execute(action)
             | GatewayOp::TryExecute(action)
-            | GatewayOp::ExecuteWithSeq(_, action) => action.size_bytes(),
+            | GatewayOp::ExecuteWithSeq(_, action) => Some(action),
             GatewayOp::Read(_)
             | GatewayOp::ReadAfterLock(_)
             | GatewayOp::TxnStatus(_)
@@ -68,8 +68,13 @@ impl GatewayOp {
             | GatewayOp::FollowerRead(..)
             | GatewayOp::FinishTxn(..)
             | GatewayOp::Backup(..)
-            | GatewayOp::OpenSession(_) => 0,
+            | GatewayOp::OpenSession(_) => None,
         }
+    }
+
+    /// Bytes of keys and values that the operation writes.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.action().map_or(0, Action::size_bytes)
     }
 }
 

@@ -31,9 +31,15 @@ impl GatewaySession {
     /// Assigns the next sequence number, if the session is open.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
         let index = self.index?;
+        let acked_up_to = self.acked_up_to(index);
         self.last += 1;
         self.in_flight.push_back((self.last, operation));
-        Some(SessionSeq { session: index, seq: self.last, acked_up_to: 0 })
+        Some(SessionSeq { session: index, seq: self.last, acked_up_to })
+    }
+
+    /// Whether the session with this ID is the open one.
+    pub(super) fn is_open_as(&self, index: Index) -> bool {
+        self.index == Some(index)
     }
 
     /// The sequence number up to which all operations have ended.

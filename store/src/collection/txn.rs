@@ -226,17 +226,26 @@ pub struct TxnResult {
 }
 
 impl TxnResult {
-    /// Approximate size of the returned keys and values.
+    /// An upper bound of the encoded size of its results.
     pub fn size_bytes(&self) -> usize {
+        self.weigh(32, 8)
+    }
+
+    /// Approximate memory of its results.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.weigh(size_of::<TxnOpResult>(), 40)
+    }
+
+    /// The size of the returned items, with these overheads added.
+    fn weigh(&self, per_result: usize, per_item: usize) -> usize {
+        let of_items = |items: &[CollectionItem]| items.iter().map(|i| per_item + i.size_bytes()).sum();
         let result_bytes = |done: &TxnOpResult| match done {
-            TxnOpResult::Range(r) => r.items.iter().map(CollectionItem::size_bytes).sum(),
-            TxnOpResult::Put { previous: before } => before.as_ref().map_or(0, CollectionItem::size_bytes),
-            TxnOpResult::Deleted { previous: before, .. } => {
-                before.iter().map(CollectionItem::size_bytes).sum()
-            }
-            TxnOpResult::Txn(t) => t.size_bytes(),
+            TxnOpResult::Range(r) => of_items(&r.items),
+            TxnOpResult::Put { previous } => of_items(previous.as_slice()),
+            TxnOpResult::Deleted { previous, .. } => of_items(previous),
+            TxnOpResult::Txn(t) => t.weigh(per_result, per_item),
         };
-        self.results.iter().map(result_bytes).sum()
+        self.results.iter().map(|done| per_result + result_bytes(done)).sum()
     }
 }
 

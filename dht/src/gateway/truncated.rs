@@ -1,0 +1,40 @@
+//! Results that arrive without their keys and values, because they were too large to cache or to send.
+//!
+//! Invariant: a client never gets a truncated result. An operation that changed nothing runs again, and any other
+//! has an unknown outcome.
+
+use super::{Gateway, OperationResult, SLOT_BITS, SessionKey};
+use crate::context::Context;
+use messages::message::AttemptResult;
+use store::{Action, CommandResult, Edit};
+
+impl Gateway {
+    /// Ends an operation with the result of its entry, unless it has to run again.
+    pub(super) fn on_applied(&mut self, ctx: &mut Context, op_id: u64, answer: CommandResult) {
+        let Some(o) = self.get(op_id) else { return };
+        let Some(action) = o.operation.action().filter(|action| answer.is_truncated(action)) else {
+            return self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
+        };
+        let is_read_only = matches!(action, Action::Edit { edit: Edit::Txn(txn), .. } if txn.is_read_only());
+        if is_read_only || matches!(answer, CommandResult::Refused { .. } | CommandResult::Conflict(_)) {
+            self.run_again(ctx, op_id);
+        } else {
+            let waited = ctx.now.since(o.began);
+            self.complete(ctx, op_id, OperationResult::Unknown(waited));
+        }
+    }
+
+    /// Gives an operation a new sequence number, and a new id so that replies for the old number are ignored.
+    fn run_again(&mut self, ctx: &mut Context, op_id: u64) {
+        self.generation = self.generation.checked_add(1).unwrap_or(1);
+        let new_id = op_id & !(u64::from(u32::MAX) << SLOT_BITS) | u64::from(self.generation) << SLOT_BITS;
+        let Some(o) = self.get(op_id) else { return };
+        (o.id, o.attempt) = (new_id, 0);
+        o.unanswered.clear();
+        let session = SessionKey { partition: o.partition, for_decisions: false };
+        if let Some(seq) = o.seq.take() {
+            self.sessions.get(session).complete(seq.session, seq.seq);
+        }
+        self.back_off(ctx, new_id);
+    }
+}

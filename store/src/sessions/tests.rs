@@ -1,0 +1,106 @@
+use super::*;
+use crate::collection::KeyRange;
+use crate::patch::Patch;
+use crate::testing::{SESSION, TestLog, blob, change, key, put, put_op, range_op, txn};
+use crate::{Action, Change, Command, Condition, Data, IncomingSnapshot, Intent, ObservedState, Value};
+
+/// A log whose gateway acknowledges nothing, like one that an earlier release may have written.
+fn unacknowledged() -> TestLog {
+    TestLog { acks: false, ..TestLog::new() }
+}
+
+fn cached(log: &TestLog) -> usize {
+    log.records.sessions().iter().map(|(_, session)| session.size_bytes()).sum()
+}
+
+#[test]
+fn refusals_carry_the_value_but_keep_no_large_one_alive() {
+    let document = Value::encode(&Data::Object([("text".to_owned(), blob(1 << 20).decode())].into()));
+    let refused = [
+        Change::Patch { patch: Patch::Operations(Value::int(1)), condition: Condition::Always },
+        Change::TestAndSet { old: Value::int(1), new: Value::int(2) },
+        Change::Put { value: Value::int(1), condition: Condition::Absent },
+        Change::Delete { condition: Condition::Version(1) },
+        Change::AddOnNumber { by: Value::int(1) },
+        Change::AddDelOnList { add: Value::int(1), remove: Value::int(1) },
+    ];
+    let mut log = unacknowledged();
+    log.execute(put("k", document.clone()));
+    for action in refused.map(|refused| change("k", refused)) {
+        let command = log.command(action.clone());
+        let first = log.apply(&command);
+        assert!(matches!(&first, CommandResult::Refused { value: Some(v), .. } if *v == document));
+        assert!(!first.is_truncated(&action));
+        assert!(log.apply(&command).is_truncated(&action));
+    }
+    assert_eq!(cached(&log), 0);
+}
+
+#[test]
+fn a_retry_gets_a_small_result_whole() {
+    let mut log = unacknowledged();
+    log.execute(put("k", blob(2000)));
+    for name in ["k", "missing"] {
+        let action = change(name, Change::TestAndSet { old: Value::int(1), new: Value::int(2) });
+        let command = log.command(action.clone());
+        let first = log.apply(&command);
+        assert!(!first.is_truncated(&action));
+        assert_eq!(log.apply(&command), first);
+    }
+}
+
+#[test]
+fn every_kind_of_result_is_counted_and_bounded_until_it_is_acknowledged() {
+    let long = |n: u8| crate::Key::new(&[n; 60_000]);
+    let stale = (0..16).map(|n| (long(n), ObservedState::Version(1), Intent::Keep)).collect();
+    let kinds = [
+        txn(vec![range_op(KeyRange::all())]),
+        txn(vec![put_op("k", blob(1 << 20))]),
+        Action::Commit { keys: stale, op: None },
+        change("sum", Change::AddOnNumber { by: Value::int(0) }),
+        change("small", Change::Delete { condition: Condition::Absent }),
+    ];
+    for action in kinds {
+        let mut log = TestLog::new();
+        log.execute(txn(vec![put_op("k", blob(1 << 20))]));
+        log.execute(put("sum", Value::encode(&Data::Int(num_bigint::BigInt::from(1) << 500_000))));
+        log.execute(put("small", blob(4000)));
+        log.acks = false;
+        let mut returned = 0;
+        while returned < RESULTS_BYTES_MAX + (2 << 20) {
+            let result = log.execute(action.clone());
+            assert!(!result.is_truncated(&action), "the first reply is always whole");
+            returned += result.size_bytes();
+        }
+        assert!((RESULTS_BYTES_MAX * 9 / 10..=RESULTS_BYTES_MAX).contains(&cached(&log)));
+        let uncounted = log.records.bytes() - log.records.collections().bytes();
+        assert!(uncounted >= cached(&log));
+        let last = log.command(action.clone());
+        log.apply(&last);
+        let data = log.records.collections().clone();
+        assert!(log.apply(&last).is_truncated(&action));
+        assert_eq!(*log.records.collections(), data, "a retry is not applied again");
+
+        log.acks = true;
+        log.execute(Action::Commit { keys: Vec::new(), op: None });
+        assert_eq!(log.records.sessions().results_bytes(), SLOT_BYTES);
+        log.apply(&Command::CloseSession { session: SESSION });
+        assert_eq!((log.records.sessions().results_bytes(), log.records.violation()), (0, None));
+    }
+}
+
+#[test]
+fn the_results_in_a_snapshot_of_an_earlier_release_are_bounded_on_arrival() {
+    let refusal = CommandResult::Refused {
+        refusal: crate::ChangeRefusal::Exists,
+        version: 2,
+        value: Some(blob(1 << 20)),
+    };
+    let results = vec![(1, refusal), (2, CommandResult::Conflict(vec![key("k")]))];
+    let mut log = TestLog::new();
+    log.records.sessions.open.get_mut(&SESSION).unwrap().results = results;
+    log.records.begin_snapshot(1);
+    let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
+    let records = IncomingSnapshot::default().receive(chunk).unwrap();
+    assert_eq!(records.sessions().get(SESSION).unwrap().size_bytes(), 5);
+}
