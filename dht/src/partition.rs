@@ -10,6 +10,7 @@
 
 mod backup;
 mod blocked;
+mod expiry;
 mod freshness;
 mod query;
 mod reads;
@@ -17,7 +18,7 @@ mod results;
 
 use crate::context::{Context, OwnEntry};
 use backup::Holds;
-use core::time::Duration;
+use expiry::Expiry;
 use freshness::Freshness;
 use messages::backup::BackupOp;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
@@ -27,7 +28,6 @@ use query::ParkedWatch;
 use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
-use store::expiry::{Expiring, ExpiryTimers};
 use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
 
 /// The sender of an attempt, to whom the reply goes.
@@ -45,6 +45,18 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// The caller of a read that the leader makes for itself. No operation has its id, so a reply is dropped.
+    fn nobody(me: NodeRef) -> Caller {
+        Caller {
+            node: me,
+            operation: 0,
+            attempt: 0,
+            waits_for_locks: false,
+            promise_count: 0,
+            is_traced: false,
+        }
+    }
+
     pub(crate) fn respond(self, ctx: &mut Context, outcome: AttemptResult) {
         let (operation, attempt) = (self.operation, self.attempt);
         ctx.send(self.node, Message::AttemptReply { operation, attempt, result: outcome });
@@ -97,6 +109,8 @@ impl ProposalKey {
             | Command::Expire { .. }
             | Command::ExpireLease { .. }
             | Command::Compact { .. }
+            | Command::CheckpointKeyAges { .. }
+            | Command::CheckpointLeases { .. }
             | Command::OverridePlacement { .. } => None,
         }
     }
@@ -137,7 +151,7 @@ pub struct Partition {
     /// When this replica was last known to be current.
     pub(crate) freshness: Freshness,
     /// The expiry timers, which only the leader has.
-    expiry: Option<Box<ExpiryTimers>>,
+    expiry: Expiry,
     /// Whether entries were proposed and not sent yet.
     pub(crate) has_unsent: bool,
     /// The trace context of the first traced operation among the unsent entries.
@@ -179,7 +193,7 @@ impl Partition {
             records,
             pending: PendingRequests::default(),
             freshness: Freshness::default(),
-            expiry: None,
+            expiry: Expiry::default(),
             has_unsent: false,
             trace: None,
             sent_since_tick: false,
@@ -226,17 +240,6 @@ impl Partition {
         }
         let short = usize::try_from(retained).unwrap_or(0).saturating_mul(self.entry_bytes);
         self.large_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
-    }
-
-    /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
-    /// the full TTL.
-    pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
-        let (version, ttl_ms) = self.records.expiring().get(key)?;
-        let expiring = Expiring::Key(key.clone(), *version);
-        Some(match self.expiry.as_ref().filter(|_| self.log.is_serving()) {
-            Some(expiry) => expiry.remaining(ctx.running_time, &expiring).unwrap_or_default(),
-            None => Duration::from_millis(*ttl_ms),
-        })
     }
 
     /// The number of pending operations, excluding parked watches.
@@ -398,6 +401,7 @@ impl Partition {
                 }
             }
         }
+        self.start_timers(ctx);
         self.notify_watches(ctx);
     }
 
@@ -415,7 +419,7 @@ impl Partition {
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
-        (self.expiry, self.proposed_bytes) = (None, 0);
+        (self.expiry, self.proposed_bytes) = (Expiry::default(), 0);
         let pending = core::mem::take(&mut self.pending);
         pending.holds.reject(ctx);
         let refused =

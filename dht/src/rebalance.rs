@@ -196,6 +196,7 @@ impl Rebalancer {
                 transfers.start_sending(ctx, replicas, id, *n);
             }
         }
+        replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         // A node that is still receiving its snapshot cannot become a member.
         let is_healthy = |n: NodeId| ctx.is_responsive(n) && !transfers.is_sending(id, n);
@@ -246,7 +247,11 @@ impl Rebalancer {
     ) {
         let is_recent =
             self.transfer_started.get(&id).is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT);
-        if !is_recent && ctx.is_responsive(to) && replicas.transfer_leadership(ctx, id, to) {
+        if !is_recent
+            && ctx.is_responsive(to)
+            && replicas.checkpoint_for_handover(ctx, id)
+            && replicas.transfer_leadership(ctx, id, to)
+        {
             self.transfer_started.insert(id, ctx.now);
         }
     }

@@ -97,7 +97,7 @@ impl Transactions {
     ) {
         self.last_job += 1;
         let conflicts = tx_request.conflicts;
-        let mut coordinator = Coordinator::new(ctx.partitions, tx_request, ctx.config.value_bytes_max);
+        let mut coordinator = Coordinator::new(ctx.partitions, tx_request, &ctx.config);
         let sessions = coordinator.sessions();
         let outputs = coordinator.begin();
         let job = TxJob { coordinator, request: Some(id), began, conflicts, recorder, trace: ctx.trace };

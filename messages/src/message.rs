@@ -425,7 +425,9 @@ impl Message {
                 | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::Overloaded), .. }
                 | Message::Log { message: PaxosMessage { body: PaxosBody::PartialPromise { .. }, .. }, .. }
         );
-        if needs_version_4 || self.members().iter().any(|m| m.health.is_some()) {
+        let has_metadata_part =
+            matches!(self, Message::SnapshotChunk { chunk, .. } if chunk.has_metadata_part());
+        if needs_version_4 || has_metadata_part || self.members().iter().any(|m| m.health.is_some()) {
             return 4;
         }
         let is_new = matches!(

@@ -59,13 +59,13 @@ impl BackupEntry {
         }
     }
 
-    /// Approximate size on the wire.
+    /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
         self.routing_key().as_bytes().len()
             + match self {
-                BackupEntry::Lease { .. } => 24,
-                BackupEntry::Key { value, .. } => 24 + value.as_bytes().len(),
-                BackupEntry::Item { item, .. } => item.size_bytes(),
+                BackupEntry::Lease { .. } => 32,
+                BackupEntry::Key { value, .. } => 32 + value.as_bytes().len(),
+                BackupEntry::Item { item, .. } => 16 + item.size_bytes(),
             }
     }
 

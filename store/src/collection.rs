@@ -19,6 +19,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod work;
 
 use history::KeyHistory;
 pub use history::KeyVersion;
@@ -30,6 +31,7 @@ pub use txn::{
 
 use crate::key::Key;
 use crate::record::Index;
+use crate::ttl::LeaseCheckpoint;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -134,8 +136,16 @@ pub struct Lease {
     pub granted: Index,
     /// The lease expires if it is not renewed for this long.
     pub ttl_s: u64,
+    /// The remaining time as last logged, unless the lease was renewed since.
+    pub remaining_ms: Option<u64>,
     /// The keys attached to the lease.
     pub keys: BTreeSet<Key>,
+}
+
+impl Lease {
+    fn new(granted: Index, ttl_s: u64) -> Lease {
+        Lease { granted, ttl_s, remaining_ms: None, keys: BTreeSet::new() }
+    }
 }
 
 /// Limits on the history that a collection retains.
@@ -163,6 +173,8 @@ pub struct Collection {
     bytes: usize,
     /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
     released: Index,
+    /// The first invariant that an edit or a snapshot has violated.
+    pub(crate) violation: Option<&'static str>,
 }
 
 impl Collection {
@@ -227,7 +239,7 @@ impl Collection {
                 if self.leases.contains_key(lease) {
                     return Err(StoreError::LeaseExists);
                 }
-                self.leases.insert(*lease, Lease { granted: index, ttl_s: *ttl_s, keys: BTreeSet::new() });
+                self.leases.insert(*lease, Lease::new(index, *ttl_s));
                 self.bytes += KEY_BYTES;
             }
             Edit::Revoke { lease } => {
@@ -254,12 +266,34 @@ impl Collection {
         }
     }
 
+    /// Records the remaining time of a lease, if it still exists.
+    pub(crate) fn checkpoint_lease(&mut self, checkpoint: &LeaseCheckpoint) {
+        if let Some(lease) =
+            self.leases.get_mut(&checkpoint.lease).filter(|l| l.granted == checkpoint.granted)
+        {
+            lease.remaining_ms = checkpoint.remaining_ms;
+        }
+    }
+
+    fn violate(&mut self, invariant: &'static str) {
+        self.violation.get_or_insert(invariant);
+    }
+
+    fn release_bytes(&mut self, bytes: usize) {
+        match self.bytes.checked_sub(bytes) {
+            Some(left) => self.bytes = left,
+            None => self.violate("a collection freed more bytes than it counted"),
+        }
+    }
+
     fn revoke_lease(&mut self, index: Index, lease: LeaseId) -> bool {
         let Some(Lease { keys, .. }) = self.leases.remove(&lease) else { return false };
-        self.bytes = self.bytes.saturating_sub(KEY_BYTES);
+        self.release_bytes(KEY_BYTES);
         let mut pending = PendingRevision { index, keys: Vec::new() };
         for key in keys {
-            self.delete(&mut pending, key);
+            if self.delete(&mut pending, key).is_none_or(|deleted| deleted.lease != lease) {
+                self.violate("a lease lists a key that is not attached to it");
+            }
         }
         self.commit_revision(pending);
         true
@@ -276,6 +310,9 @@ impl Collection {
     /// Appends the revision to the change log, if it changed any key.
     fn commit_revision(&mut self, pending: PendingRevision) {
         if !pending.keys.is_empty() {
+            if pending.index <= self.revision {
+                self.violate("a revision is not above the one before it");
+            }
             self.revision = pending.index;
             self.bytes += CHANGE_BYTES * pending.keys.len();
             self.changes.push_back((pending.index, pending.keys.into()));
@@ -306,9 +343,15 @@ impl Collection {
             self.bytes += KEY_BYTES + key.as_bytes().len();
             Default::default()
         });
+        if history.last().is_some_and(|last| last.mod_revision >= pending.index) {
+            self.violation.get_or_insert("a key changed twice in one revision");
+        }
         if let Some(before) = history.live() {
-            self.live -= 1;
-            self.live_bytes = self.live_bytes.saturating_sub(key.as_bytes().len() + before.size_bytes());
+            let live_bytes = self.live_bytes.checked_sub(key.as_bytes().len() + before.size_bytes());
+            match self.live.checked_sub(1).zip(live_bytes) {
+                Some(left) => (self.live, self.live_bytes) = left,
+                None => _ = self.violation.get_or_insert("a collection has more live keys than it counted"),
+            }
             if before.lease != lease
                 && let Some(l) = self.leases.get_mut(&before.lease)
             {
@@ -320,6 +363,8 @@ impl Collection {
             self.live_bytes += key.as_bytes().len() + size;
             if let Some(l) = self.leases.get_mut(&lease) {
                 l.keys.insert(key.clone());
+            } else if lease != LeaseId::NONE {
+                self.violation.get_or_insert("a key was attached to a lease that does not exist");
             }
         }
         history.push(version);
@@ -338,7 +383,7 @@ impl Collection {
         include_previous: bool,
         bytes_max: usize,
     ) -> Result<Vec<RevisionEvents>, StoreError> {
-        if after + 1 < self.compacted {
+        if after.saturating_add(1) < self.compacted {
             return Err(StoreError::Compacted(self.compacted));
         }
         let from = self.changes.partition_point(|(r, _)| *r <= after);
@@ -392,16 +437,17 @@ impl Collection {
             && let Some((_, keys)) = self.changes.pop_front_if(|(r, _)| *r < self.compacted)
         {
             left = left.saturating_sub(keys.len());
-            self.bytes = self.bytes.saturating_sub(CHANGE_BYTES * keys.len());
+            let mut freed = CHANGE_BYTES * keys.len();
             for key in keys {
                 let Some(history) = self.histories.get_mut(&key) else { continue };
-                self.bytes = self.bytes.saturating_sub(history.purge(self.compacted));
+                freed += history.purge(self.compacted);
                 if history.is_empty() {
-                    self.bytes = self.bytes.saturating_sub(KEY_BYTES + key.as_bytes().len());
+                    freed += KEY_BYTES + key.as_bytes().len();
                     self.histories.remove(&key);
                     gone.push(key);
                 }
             }
+            self.release_bytes(freed);
         }
         gone
     }

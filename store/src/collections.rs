@@ -6,6 +6,7 @@
 use crate::collection::{Collection, Edit, EditResult, KeyVersion, LeaseId, StoreError};
 use crate::key::Key;
 use crate::record::Index;
+use crate::ttl::LeaseCheckpoint;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub struct KeyHistoryChunk {
 }
 
 impl KeyHistoryChunk {
+    /// An upper bound of its encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
         let versions: usize = self.versions.iter().map(KeyVersion::size_bytes).sum();
         24 + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
@@ -36,6 +38,9 @@ pub struct CollectionMetadata {
     pub(crate) compacted: Index,
     /// For each lease: its ID, the index of the entry that granted it, and its TTL in seconds.
     pub(crate) leases: Vec<(LeaseId, Index, u64)>,
+    /// The logged remaining times of leases, which only metadata in parts can carry.
+    #[serde(skip)]
+    pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
 }
 
 /// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
@@ -70,6 +75,8 @@ pub struct Collections {
     /// The highest revision of any dropped collection.
     pub(crate) dropped: Index,
     totals: Totals,
+    /// The first invariant that any collection has violated.
+    pub(crate) violation: Option<&'static str>,
 }
 
 impl Collections {
@@ -103,6 +110,7 @@ impl Collections {
         if let Some(collection) = self.all.get_mut(name) {
             self.totals.subtract(collection);
             collection.release();
+            self.violation = self.violation.or(collection.violation);
             self.totals.add(collection);
         }
     }
@@ -139,6 +147,13 @@ impl Collections {
         self.change(index, name, on_changed, |c| c.expire(index, lease.0, lease.1));
     }
 
+    /// Records the remaining times of leases.
+    pub(crate) fn checkpoint_leases(&mut self, name: &Key, leases: &[LeaseCheckpoint]) {
+        if let Some(collection) = self.all.get_mut(name) {
+            leases.iter().for_each(|lease| collection.checkpoint_lease(lease));
+        }
+    }
+
     /// Compacts the history before revision `first`, and drops the collection if nothing is left.
     pub(crate) fn compact(&mut self, index: Index, name: &Key, first: Index, on_changed: impl FnMut(&Key)) {
         self.change(index, name, on_changed, |c| c.compact(first));
@@ -146,7 +161,8 @@ impl Collections {
 
     /// Removes and returns all collections. New ones start at `revision`.
     pub(crate) fn clear(&mut self, revision: Index) -> BTreeMap<Key, Collection> {
-        core::mem::replace(self, Collections { dropped: revision, ..Collections::default() }).all
+        let empty = Collections { dropped: revision, violation: self.violation, ..Collections::default() };
+        core::mem::replace(self, empty).all
     }
 
     pub(crate) fn change<T>(
@@ -166,6 +182,7 @@ impl Collections {
         if collection.needs_purge() {
             collection.purge().iter().for_each(on_changed);
         }
+        self.violation = self.violation.or(collection.violation);
         if collection.is_droppable() {
             self.dropped = dropped.max(collection.revision());
             self.all.remove(name);
@@ -188,6 +205,7 @@ impl Collections {
         for metadata in all_metadata {
             let mut collection = before.remove(&metadata.name).unwrap_or_default();
             collection.finish_snapshot(&metadata);
+            self.violation = self.violation.or(collection.violation);
             self.totals.add(&collection);
             self.all.insert(metadata.name, collection);
         }

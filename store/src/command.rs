@@ -3,15 +3,22 @@
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
 
+#[cfg(test)]
+mod tests;
+
 use crate::change::{Change, ChangeRefusal};
 use crate::collection::{Edit, EditResult, LeaseId, StoreError, TxnResult};
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
+use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::value::Value;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
+
+/// The most bytes that a command's fixed fields encode to, those of its action included.
+const HEADER_BYTES: usize = 80;
 
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -88,6 +95,18 @@ pub enum Command {
     OverridePlacement {
         /// The members in slot order. If there are none, the computed placement applies again.
         members: Vec<NodeId>,
+    },
+    /// Records how long the keys with a TTL have lived, in place of an earlier such record. Needs feature level 2.
+    CheckpointKeyAges {
+        /// The ages, by ascending version.
+        ages: Vec<KeyAge>,
+    },
+    /// Records the remaining times of leases, or that they were renewed. Needs feature level 2.
+    CheckpointLeases {
+        /// The collection.
+        collection: Key,
+        /// The leases.
+        leases: Vec<LeaseCheckpoint>,
     },
 }
 
@@ -210,7 +229,8 @@ impl CommandResult {
     /// Approximate memory that it keeps alive. A value counts in full, though a record may share it.
     pub(crate) fn heap_bytes(&self) -> usize {
         if let CommandResult::Edited(edited) = self {
-            size_of::<EditResult>() + edited.iter().flat_map(|e| &e.txn).map(TxnResult::heap_bytes).sum::<usize>()
+            size_of::<EditResult>()
+                + edited.iter().flat_map(|e| &e.txn).map(TxnResult::heap_bytes).sum::<usize>()
         } else if let CommandResult::Conflict(keys) = self {
             self.size_bytes() + size_of::<Key>() * keys.capacity()
         } else {
@@ -267,36 +287,50 @@ impl Command {
         if let Command::Execute { action, .. } = self { action.amplification_bytes() } else { 0 }
     }
 
-    /// Approximate size in the log and on the wire.
+    /// An upper bound of its encoded size, which it exceeds by a small factor at most.
     pub fn size_bytes(&self) -> usize {
-        match self {
-            Command::Execute { action, .. } => 48 + action.size_bytes(),
-            Command::Expire { keys } => 48 + 48 * keys.len(),
-            Command::OpenSession { .. }
-            | Command::CloseSession { .. }
-            | Command::FinishTxn { .. }
-            | Command::ForgetDecision { .. }
-            | Command::ForgetCommits { .. }
-            | Command::ExpireLease { .. }
-            | Command::Compact { .. }
-            | Command::OverridePlacement { .. } => 48,
-        }
+        HEADER_BYTES
+            + match self {
+                Command::Execute { action, .. } => action.size_bytes(),
+                Command::Expire { keys } => keys.iter().map(|(key, _)| expired_key_bytes(key)).sum(),
+                Command::ExpireLease { collection, .. } | Command::Compact { collection, .. } => {
+                    collection.as_bytes().len()
+                }
+                Command::OverridePlacement { members } => 10 * members.len(),
+                Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
+                Command::CheckpointLeases { collection, leases } => {
+                    collection.as_bytes().len() + LeaseCheckpoint::BYTES * leases.len()
+                }
+                Command::OpenSession { .. }
+                | Command::CloseSession { .. }
+                | Command::FinishTxn { .. }
+                | Command::ForgetDecision { .. }
+                | Command::ForgetCommits { .. } => 0,
+            }
     }
 }
 
+/// The size of an [`Action::Commit`] or an [`Action::Lock`] of these keys.
+pub fn intents_bytes(keys: &[(Key, ObservedState, Intent)]) -> usize {
+    keys.iter().map(|(key, _, intent)| 32 + key.as_bytes().len() + intent.size_bytes()).sum()
+}
+
+/// What one key adds to the size of [`Command::Expire`].
+pub(crate) fn expired_key_bytes(key: &Key) -> usize {
+    16 + key.as_bytes().len()
+}
+
 impl Action {
-    /// Bytes of keys and values that it carries.
+    /// An upper bound of its encoded keys, values and lists.
     pub fn size_bytes(&self) -> usize {
-        let of_keys = |keys: &[(Key, ObservedState, Intent)]| {
-            keys.iter().map(|(k, _, i)| 32 + k.as_bytes().len() + i.size_bytes()).sum()
-        };
         match self {
             Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
             Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),
-            Action::Commit { keys, .. } | Action::Lock { keys, .. } => of_keys(keys),
+            Action::Commit { keys, .. } | Action::Lock { keys, .. } => intents_bytes(keys),
             Action::Decide { participants, .. } => 8 * participants.len(),
             Action::Restore { step, .. } => step.size_bytes(),
-            Action::Abort { .. } | Action::Resolve { .. } | Action::RaiseRevision { .. } => 0,
+            Action::RaiseRevision { collection, .. } => collection.as_bytes().len(),
+            Action::Abort { .. } | Action::Resolve { .. } => 0,
         }
     }
 

@@ -1,14 +1,24 @@
 //! Expiry timers of a partition: for leases, keys with a TTL, and the history of collections.
 //!
 //! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
-//! every timer, so nothing expires early after a failover or a stall. The exception is a forward jump of the
-//! leader's clock that is too short to detect (under a second), which counts as running time.
+//! every timer from its last logged remaining time, or in full if there is none, so nothing expires early after a
+//! failover or a stall. The exception is a forward jump of the leader's clock that is too short to detect (under a
+//! second), which counts as running time.
 //!
 //! Invariants:
 //! 1. Nothing expires before its TTL has passed since it was created or its last renewal was acknowledged.
+//! 2. If the remaining time of a lease was proposed, its next renewal is acknowledged only once that is logged too.
+//! 3. Every command is bounded in bytes, and so is one round of expiries.
 
+mod key_ages;
+#[cfg(test)]
+mod tests;
+
+use crate::command::expired_key_bytes;
+use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::{Command, Index, Key, LeaseId, Records};
 use core::time::Duration;
+use key_ages::KeyStarts;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PURGE_INTERVAL: Duration = Duration::from_millis(1);
 /// How many times a collection's revision is sampled per history retention period.
 const SAMPLES_PER_RETENTION: u32 = 8;
+/// The timers of overwritten keys and revoked leases are swept once they outnumber the others by this many.
+const STALE_TIMERS_MAX: usize = 64;
 
 /// A key or lease that expires. The index distinguishes it from later ones with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,14 +44,24 @@ pub enum Expiring {
 struct ExpiryTimer {
     deadline: Time,
     is_proposed: bool,
+    /// Whether a remaining time of this lease is logged or proposed, and no renewal after it.
+    is_checkpointed: bool,
+    /// The log index of the last renewal that was proposed.
+    renewal_index: Index,
 }
 
 /// The expiry timers of one partition at its leader.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ExpiryTimers {
     timers: BTreeMap<Expiring, ExpiryTimer>,
     /// When to check each timer. A renewal does not update this queue, so the deadline may be later.
     checks: BTreeSet<(Time, Expiring)>,
+    key_starts: KeyStarts,
+    /// The remaining times of longer TTLs are logged at this interval.
+    checkpoint_interval: Duration,
+    next_checkpoint: Option<Time>,
+    /// The last deadline of a key with such a TTL.
+    long_keys_until: Time,
     /// Samples of each collection's revision over time, for time-based compaction.
     revision_samples: BTreeMap<Key, VecDeque<(Time, Index)>>,
     /// Collections with compacted history still to purge: when to continue, and the compaction revision.
@@ -47,16 +69,42 @@ pub struct ExpiryTimers {
 }
 
 impl ExpiryTimers {
-    /// Starts a timer with the full TTL for everything in `records`.
-    pub fn start(now: Time, records: &Records) -> ExpiryTimers {
-        let mut timers = ExpiryTimers::default();
+    /// No timers.
+    pub fn new(checkpoint_interval: Duration) -> ExpiryTimers {
+        ExpiryTimers {
+            timers: BTreeMap::new(),
+            checks: BTreeSet::new(),
+            key_starts: KeyStarts::default(),
+            checkpoint_interval,
+            next_checkpoint: None,
+            long_keys_until: Time(0),
+            revision_samples: BTreeMap::new(),
+            purges: BTreeMap::new(),
+        }
+    }
+
+    /// Starts a timer for everything in `records`, whose last entry has the version `applied`.
+    pub fn start(
+        now: Time,
+        records: &Records,
+        applied: Index,
+        checkpoint_interval: Duration,
+    ) -> ExpiryTimers {
+        let mut timers = ExpiryTimers::new(checkpoint_interval);
+        if !records.expiring().is_empty() {
+            timers.key_starts = KeyStarts::resume(now, &records.key_ages, applied);
+        }
         for (key, (version, ttl_ms)) in records.expiring() {
-            timers.schedule(now, Expiring::Key(key.clone(), *version), Duration::from_millis(*ttl_ms));
+            let left_ms = ttl_ms.saturating_sub(KeyAge::lookup_ms(&records.key_ages, *version));
+            let (ttl, left) = (Duration::from_millis(*ttl_ms), Duration::from_millis(left_ms));
+            timers.run(now, Expiring::Key(key.clone(), *version), ttl, left);
         }
         for (name, collection) in records.collections().iter() {
             for (id, lease) in collection.leases() {
-                let expiring = Expiring::Lease(name.clone(), id, lease.granted);
-                timers.schedule(now, expiring, Duration::from_secs(lease.ttl_s));
+                let ttl = Duration::from_secs(lease.ttl_s);
+                let left = lease.remaining_ms.map_or(ttl, Duration::from_millis);
+                let timer = timers.run(now, Expiring::Lease(name.clone(), id, lease.granted), ttl, left);
+                timer.is_checkpointed = lease.remaining_ms.is_some();
             }
             timers.sample_revision(now, name, collection.revision(), Duration::ZERO);
             if collection.needs_purge() {
@@ -71,18 +119,55 @@ impl ExpiryTimers {
         self.checks.is_empty() && self.revision_samples.is_empty() && self.purges.is_empty()
     }
 
-    /// Starts or renews a timer.
-    pub fn schedule(&mut self, now: Time, expiring: Expiring, ttl: Duration) {
-        let at = now + ttl;
-        let timer = ExpiryTimer { deadline: at, is_proposed: false };
-        if self.timers.insert(expiring.clone(), timer).is_none() {
-            self.checks.insert((at, expiring));
+    /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease.
+    pub fn schedule(&mut self, now: Time, records: &Records, expiring: Expiring, ttl: Duration) {
+        if let Expiring::Key(_, version) = expiring {
+            self.key_starts.record(now, version);
         }
+        self.run(now, expiring, ttl, ttl);
+        let live = records.expiring().len() + records.collections().lease_count();
+        if self.timers.len() > 2 * live + STALE_TIMERS_MAX {
+            self.timers.retain(|expiring, _| still_exists(records, expiring));
+            self.checks.retain(|(_, expiring)| self.timers.contains_key(expiring));
+        }
+    }
+
+    fn run(&mut self, now: Time, expiring: Expiring, ttl: Duration, left: Duration) -> &mut ExpiryTimer {
+        let deadline = now + left;
+        if ttl > self.checkpoint_interval {
+            self.next_checkpoint.get_or_insert(now + self.checkpoint_interval);
+            if matches!(expiring, Expiring::Key(..)) {
+                self.long_keys_until = self.long_keys_until.max(deadline);
+            }
+        }
+        let timer = self.timers.entry(expiring).or_insert_with_key(|expiring| {
+            self.checks.insert((deadline, expiring.clone()));
+            ExpiryTimer { deadline, is_proposed: false, is_checkpointed: false, renewal_index: 0 }
+        });
+        (timer.deadline, timer.is_proposed) = (deadline, false);
+        timer
     }
 
     /// The remaining TTL. `None` if there is no timer, or the expiry has been proposed.
     pub fn remaining(&self, now: Time, expiring: &Expiring) -> Option<Duration> {
         self.timers.get(expiring).filter(|t| !t.is_proposed).map(|t| t.deadline.since(now))
+    }
+
+    /// Whether the next renewal of this lease has to be logged.
+    pub fn is_checkpointed(&self, lease: &Expiring) -> bool {
+        self.timers.get(lease).is_some_and(|timer| timer.is_checkpointed)
+    }
+
+    /// Records that the entry at the log index `index` says that this lease was renewed.
+    pub fn on_renewal_proposed(&mut self, lease: &Expiring, index: Index) {
+        if let Some(timer) = self.timers.get_mut(lease) {
+            (timer.is_checkpointed, timer.renewal_index) = (false, index);
+        }
+    }
+
+    /// The log index that must be applied before a renewal of this lease is acknowledged.
+    pub fn renewal_index(&self, lease: &Expiring) -> Index {
+        self.timers.get(lease).map_or(0, |timer| timer.renewal_index)
     }
 
     /// Samples a collection's revision, unless the last sample is recent.
@@ -98,38 +183,120 @@ impl ExpiryTimers {
         self.purges.entry(name.clone()).or_insert((now + PURGE_INTERVAL, first));
     }
 
-    /// When the next timer is due.
-    pub fn next_deadline(&self, retention: Duration) -> Option<Time> {
+    /// When the next compaction is due.
+    pub fn next_compaction(&self, retention: Duration) -> Option<Time> {
         let samples = self.revision_samples.values().filter_map(|a| a.front()).map(|(at, _)| *at + retention);
-        let purges = self.purges.values().map(|(at, _)| *at);
-        samples.chain(purges).chain(self.checks.first().map(|l| l.0)).min()
+        samples.chain(self.purges.values().map(|(at, _)| *at)).min()
     }
 
-    /// The commands to propose now.
-    pub fn due(&mut self, now: Time, records: &Records, retention: Duration) -> Vec<Command> {
-        let (mut keys, mut due) = (Vec::new(), Vec::new());
-        while self.checks.first().is_some_and(|l| l.0 <= now)
-            && let Some((_, expiring)) = self.checks.pop_first()
-        {
-            let Some(timer) = self.timers.get_mut(&expiring) else { continue };
-            if !still_exists(records, &expiring) {
-                self.timers.remove(&expiring);
-                continue;
+    /// When the next expiry or checkpoint may be due.
+    pub fn next_deadline(&self) -> Option<Time> {
+        self.checks.first().map(|check| check.0).into_iter().chain(self.next_checkpoint).min()
+    }
+
+    /// Whether an expiry or a checkpoint is due.
+    pub fn is_due(&mut self, now: Time, records: &Records) -> bool {
+        self.has_expired(now, records) || self.next_checkpoint.is_some_and(|at| at <= now)
+    }
+
+    /// Skips the checks of timers that were renewed or are obsolete. Returns whether the next one has expired.
+    fn has_expired(&mut self, now: Time, records: &Records) -> bool {
+        while let Some((_, expiring)) = self.checks.first().filter(|check| check.0 <= now) {
+            let deadline =
+                self.timers.get(expiring).filter(|_| still_exists(records, expiring)).map(|t| t.deadline);
+            if deadline.is_some_and(|deadline| deadline <= now) {
+                return true;
             }
-            if timer.deadline <= now {
-                (timer.is_proposed, timer.deadline) = (true, now + RETRY_INTERVAL);
-                match expiring.clone() {
-                    Expiring::Key(key, version) => keys.push((key, version)),
-                    Expiring::Lease(collection, lease, granted) => {
-                        due.push(Command::ExpireLease { collection, lease, granted });
-                    }
+            match (self.checks.pop_first(), deadline) {
+                (Some((_, expiring)), Some(deadline)) => _ = self.checks.insert((deadline, expiring)),
+                (Some((_, expiring)), None) => _ = self.timers.remove(&expiring),
+                (None, _) => {}
+            }
+        }
+        false
+    }
+
+    /// The commands that expire what was due at `at`, until they reach `bytes_max`. The rest stays due.
+    pub fn expiries(&mut self, at: Time, records: &Records, bytes_max: usize) -> Vec<Command> {
+        let (mut keys, mut due, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < bytes_max
+            && self.has_expired(at, records)
+            && let Some((_, expiring)) = self.checks.pop_first()
+            && let Some(timer) = self.timers.get_mut(&expiring)
+        {
+            (timer.is_proposed, timer.deadline) = (true, at + RETRY_INTERVAL);
+            self.checks.insert((timer.deadline, expiring.clone()));
+            match expiring {
+                Expiring::Key(key, version) => {
+                    bytes += expired_key_bytes(&key);
+                    keys.push((key, version));
+                }
+                Expiring::Lease(collection, lease, granted) => {
+                    let command = Command::ExpireLease { collection, lease, granted };
+                    bytes += command.size_bytes();
+                    due.push(command);
                 }
             }
-            self.checks.insert((timer.deadline, expiring));
         }
         if !keys.is_empty() {
             due.push(Command::Expire { keys });
         }
+        due
+    }
+
+    /// Whether the periodic checkpoint was due at `at`. If so, the next one is scheduled while there are long TTLs.
+    pub fn take_checkpoint_due(&mut self, at: Time, records: &Records) -> bool {
+        if self.next_checkpoint.take_if(|due| *due <= at).is_none() {
+            return false;
+        }
+        let mut leases = records.collections().iter().flat_map(|(_, collection)| collection.leases());
+        let has_long = self.has_long_keys(at, records)
+            || leases.any(|(_, lease)| Duration::from_secs(lease.ttl_s) > self.checkpoint_interval);
+        self.next_checkpoint = has_long.then(|| at + self.checkpoint_interval);
+        true
+    }
+
+    fn has_long_keys(&self, at: Time, records: &Records) -> bool {
+        self.long_keys_until > at && !records.expiring().is_empty()
+    }
+
+    /// The commands that log the remaining times as of `at`: of all TTLs, or `only_long` ones. The caller proposes them.
+    pub fn checkpoints(
+        &mut self,
+        at: Time,
+        records: &Records,
+        only_long: bool,
+        bytes_max: usize,
+    ) -> Vec<Command> {
+        let mut commands = Vec::new();
+        if self.has_long_keys(at, records) || !only_long && !records.expiring().is_empty() {
+            let ages = self.key_starts.ages(at, bytes_max / KeyAge::BYTES);
+            commands.extend((!ages.is_empty()).then_some(Command::CheckpointKeyAges { ages }));
+        }
+        for (name, collection) in records.collections().iter() {
+            let mut leases = Vec::new();
+            for (id, lease) in collection.leases() {
+                let ttl = Duration::from_secs(lease.ttl_s);
+                let timer = self.timers.get_mut(&Expiring::Lease(name.clone(), id, lease.granted));
+                let Some(timer) = timer.filter(|_| !only_long || ttl > self.checkpoint_interval) else {
+                    continue;
+                };
+                let left = if timer.is_proposed { Duration::ZERO } else { timer.deadline.since(at) };
+                if left < ttl {
+                    timer.is_checkpointed = true;
+                    let remaining_ms =
+                        Some(u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX));
+                    leases.push(LeaseCheckpoint { lease: id, granted: lease.granted, remaining_ms });
+                }
+            }
+            commands.extend(lease_checkpoints(name, &leases, bytes_max));
+        }
+        commands
+    }
+
+    /// The compactions to propose now.
+    pub fn compactions(&mut self, now: Time, records: &Records, retention: Duration) -> Vec<Command> {
+        let mut due = Vec::new();
         for (name, samples) in &mut self.revision_samples {
             let mut first = None;
             while let Some((_, revision)) = samples.pop_front_if(|(at, _)| *at + retention <= now) {
@@ -152,59 +319,19 @@ impl ExpiryTimers {
     }
 }
 
+/// The commands that log these checkpoints of one collection, with about `bytes_max` of them in each.
+pub fn lease_checkpoints(collection: &Key, leases: &[LeaseCheckpoint], bytes_max: usize) -> Vec<Command> {
+    let batches = leases.chunks(bytes_max.div_ceil(LeaseCheckpoint::BYTES).max(1));
+    batches
+        .map(|batch| Command::CheckpointLeases { collection: collection.clone(), leases: batch.to_vec() })
+        .collect()
+}
+
 fn still_exists(records: &Records, expiring: &Expiring) -> bool {
     match expiring {
         Expiring::Key(key, version) => records.expiring().get(key).is_some_and(|(v, _)| v == version),
         Expiring::Lease(name, id, granted) => {
             records.collections().get(name).lease(*id).is_some_and(|l| l.granted == *granted)
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Action, Change, Condition, SessionSeq, Value};
-
-    fn at(ms: u64) -> Time {
-        Time::from_micros(ms * 1000)
-    }
-
-    fn with_key() -> (Records, Expiring) {
-        let mut records = Records::default();
-        records.apply(1, &Command::OpenSession { gateway: ring::NodeId(1), nonce: 1 });
-        let (key, condition) = (Key::new(b"k"), Condition::Always);
-        let change = Change::PutFor { value: Value::int(1), condition, ttl_ms: 1000 };
-        let action = Action::Change { key: key.clone(), change, value_bytes_max: 100 };
-        records
-            .apply(2, &Command::Execute { seq: SessionSeq { session: 1, seq: 1, acked_up_to: 0 }, action });
-        (records, Expiring::Key(key, 2))
-    }
-
-    #[test]
-    fn nothing_expires_early_and_a_renewal_extends_the_deadline() {
-        let (records, expiring) = with_key();
-        let mut timers = ExpiryTimers::start(at(0), &records);
-        assert_eq!(timers.due(at(999), &records, Duration::MAX / 4), []);
-        timers.schedule(at(999), expiring, Duration::from_secs(1));
-        assert_eq!(timers.due(at(1000), &records, Duration::MAX / 4), []);
-        assert_eq!(timers.next_deadline(Duration::MAX / 4), Some(at(1999)));
-        let expire = Command::Expire { keys: vec![(Key::new(b"k"), 2)] };
-        assert_eq!(timers.due(at(1999), &records, Duration::MAX / 4), [expire]);
-    }
-
-    #[test]
-    fn compacted_history_is_purged_incrementally() {
-        let (records, name, retention) = (Records::default(), Key::new(b"c"), Duration::MAX / 4);
-        let mut timers = ExpiryTimers::default();
-        for ms in [0, 1, 2] {
-            timers.schedule_purge(at(ms), &name, 7);
-            timers.schedule_purge(at(ms), &name, 7);
-            assert_eq!(timers.due(at(ms), &records, retention), []);
-            assert_eq!(timers.next_deadline(retention), Some(at(ms + 1)));
-            let compact = Command::Compact { collection: name.clone(), first: 7 };
-            assert_eq!(timers.due(at(ms + 1), &records, retention), [compact]);
-        }
-        assert!(timers.is_empty());
     }
 }

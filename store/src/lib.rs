@@ -9,6 +9,8 @@ pub mod collection;
 pub mod collections;
 pub mod command;
 pub mod expiry;
+#[cfg(test)]
+mod golden;
 pub mod key;
 pub mod patch;
 pub mod record;
@@ -16,10 +18,12 @@ pub mod records;
 pub mod restore;
 pub mod sessions;
 pub mod snapshot;
+mod snapshot_metadata;
 mod snapshot_progress;
 #[cfg(test)]
 mod testing;
 pub mod transaction;
+pub mod ttl;
 pub mod value;
 mod varint;
 

@@ -6,13 +6,17 @@
 //!    the offset of [`crate::restore`].
 //! 3. Each sequence number of a client session is applied at most once; see [`crate::sessions`].
 //! 4. Every command respects transaction locks, even if it takes none itself.
+//! 5. Entries are applied once, in order.
 //!
-//! Assumes: entries are applied once, in order.
+//! A command or a snapshot that breaks an invariant of this crate never panics, since it would do so at every replica
+//! and at every start. It sets [`Records::violation`].
 //!
 //! Source: `docs/protocol.md`, on client sessions and transactions.
 
 mod backup;
 mod restore;
+#[cfg(test)]
+mod tests;
 mod work;
 
 use crate::change::{Change, ChangeOutcome};
@@ -24,6 +28,7 @@ use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+use crate::ttl::KeyAge;
 use backup::Pin;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -52,12 +57,16 @@ pub struct Records {
     pub(crate) removed: Index,
     /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
     pub(crate) expiring: BTreeMap<Key, (Index, u64)>,
+    /// The last logged ages of those keys. Empty if there are no such keys.
+    pub(crate) key_ages: Vec<KeyAge>,
     pub(crate) collections: Collections,
     bytes: usize,
     pub(crate) versioning: Versioning,
     pub(crate) placement_override: Vec<NodeId>,
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
     pub(crate) pins: Vec<Pin>,
+    /// The last entry that was applied to this copy of the state.
+    applied: Index,
     pub(crate) violation: Option<&'static str>,
 }
 
@@ -122,6 +131,12 @@ impl Records {
         &self.expiring
     }
 
+    /// The remaining TTL of a key in milliseconds, as last logged.
+    pub fn logged_ttl_ms(&self, key: &Key) -> Option<u64> {
+        let (version, ttl_ms) = self.expiring.get(key)?;
+        Some(ttl_ms.saturating_sub(KeyAge::lookup_ms(&self.key_ages, *version)))
+    }
+
     /// The collections of this partition.
     pub fn collections(&self) -> &Collections {
         &self.collections
@@ -158,7 +173,7 @@ impl Records {
             + for_retries.saturating_sub(IDLE_BYTES)
     }
 
-    fn violate(&mut self, invariant: &'static str) {
+    pub(crate) fn violate(&mut self, invariant: &'static str) {
         self.violation.get_or_insert(invariant);
     }
 
@@ -169,7 +184,7 @@ impl Records {
 
     /// The first invariant that a command or a snapshot has violated. The state must then not be used any more.
     pub fn violation(&self) -> Option<&'static str> {
-        self.violation
+        self.violation.or(self.collections.violation)
     }
 
     /// The gateways' client sessions.
@@ -200,9 +215,19 @@ impl Records {
 
     /// Applies the command of the entry at `index`.
     pub fn apply(&mut self, index: Index, command: &Command) -> CommandResult {
+        if index <= core::mem::replace(&mut self.applied, index) {
+            self.violate("an entry was applied twice or out of order");
+        } else if index.checked_add(self.versioning.version_offset).is_none() {
+            self.violate("the versions are exhausted");
+            return CommandResult::Aborted;
+        }
         let index = self.version_at(index);
         match command {
-            Command::Expire { .. } | Command::ExpireLease { .. } | Command::Compact { .. }
+            Command::Expire { .. }
+            | Command::ExpireLease { .. }
+            | Command::Compact { .. }
+            | Command::CheckpointKeyAges { .. }
+            | Command::CheckpointLeases { .. }
                 if self.is_restoring() =>
             {
                 CommandResult::Aborted
@@ -240,6 +265,18 @@ impl Records {
                 let on_changed = change_tracker(&mut self.outgoing, collection, index);
                 self.collections.expire(index, collection, (*lease, *granted), on_changed);
                 self.save_items(collection, index);
+                CommandResult::Done { version: index, value: None }
+            }
+            Command::CheckpointKeyAges { ages } => {
+                if !KeyAge::are_ordered(ages) || ages.last().is_some_and(|age| age.up_to >= index) {
+                    self.violate("the ages of keys are out of order, or cover later versions");
+                } else if !self.expiring.is_empty() {
+                    self.key_ages.clone_from(ages);
+                }
+                CommandResult::Done { version: index, value: None }
+            }
+            Command::CheckpointLeases { collection, leases } => {
+                self.collections.checkpoint_leases(collection, leases);
                 CommandResult::Done { version: index, value: None }
             }
             Command::OverridePlacement { members } => {
@@ -321,7 +358,7 @@ impl Records {
                     let lock = Lock { tx: *tx, version: index, intent: intent.clone() };
                     self.bytes += lock_bytes(key, &lock);
                     if let Some(before) = self.locks.insert(key.clone(), lock) {
-                        self.bytes = self.bytes.saturating_sub(lock_bytes(key, &before));
+                        self.release_bytes(lock_bytes(key, &before));
                     }
                 }
                 CommandResult::Done { version: index, value: None }
@@ -413,7 +450,7 @@ impl Records {
         let keys: Vec<Key> = self.locks.iter().filter(|(_, l)| l.tx == *tx).map(|(k, _)| k.clone()).collect();
         for key in keys {
             if let Some(lock) = self.locks.remove(&key) {
-                self.bytes = self.bytes.saturating_sub(lock_bytes(&key, &lock));
+                self.release_bytes(lock_bytes(&key, &lock));
                 if commits {
                     self.install(index, lock.version, &key, &lock.intent);
                 }
@@ -437,8 +474,11 @@ impl Records {
         for o in &mut self.outgoing {
             o.mark_changed(SnapshotCursor::Key(key.clone()), version);
         }
-        if !self.expiring.is_empty() {
-            self.expiring.remove(key);
+        if !self.locks.is_empty() && self.locks.contains_key(key) {
+            self.violate("a locked key was written");
+        }
+        if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
+            self.key_ages = Vec::new();
         }
         let old = match value {
             Some(_) => {
@@ -452,7 +492,28 @@ impl Records {
             }
         };
         if let Some(old) = old {
-            self.bytes = self.bytes.saturating_sub(record_bytes(key, &old));
+            self.release_bytes(record_bytes(key, &old));
+        }
+    }
+
+    fn release_bytes(&mut self, bytes: usize) {
+        match self.bytes.checked_sub(bytes) {
+            Some(left) => self.bytes = left,
+            None => self.violate("more bytes were freed than counted"),
+        }
+    }
+
+    /// Checks the keys and TTLs of a snapshot that was installed.
+    pub(crate) fn check_snapshot(&mut self) {
+        let has_record = |(key, (version, _)): (&Key, &(Index, u64))| {
+            self.records.get(key).is_some_and(|record| record.version == *version)
+        };
+        if self.records.values().any(|record| record.value.is_none()) {
+            self.violate("a snapshot has a record without a value");
+        } else if !self.expiring.iter().all(has_record) {
+            self.violate("a snapshot has a TTL without its record");
+        } else if !KeyAge::are_ordered(&self.key_ages) {
+            self.violate("a snapshot has ages of keys that are out of order");
         }
     }
 

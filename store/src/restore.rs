@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 /// The highest version to which a partition can be raised. It leaves space below etcd's limit of 2^63.
 pub const FIRST_VERSION_MAX: Index = 1 << 62;
+/// The highest first version of a restore. A ring that was raised to [`FIRST_VERSION_MAX`] goes on above it, and each
+/// restore of its backups starts one recovery epoch higher.
+pub const RESTORED_VERSION_MAX: Index = 3 << 61;
 
 /// Identifies one run of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +45,11 @@ pub enum RestoreStep {
     Finish,
     /// Discards what was loaded, and opens the partition.
     Cancel,
+    /// Like `Begin`, which goes no higher than [`FIRST_VERSION_MAX`], up to [`RESTORED_VERSION_MAX`]. Needs feature level 2.
+    BeginHigh {
+        /// All later versions and revisions are at least this.
+        first_version: Index,
+    },
 }
 
 impl RestoreStep {

@@ -120,7 +120,9 @@ impl ClientSessions {
             let (results, acked_up_to) = (core::mem::take(&mut session.results), session.acked_up_to);
             all.open.insert(index, session);
             for (seq, result) in results {
-                if seq <= acked_up_to || !all.record_result(&SessionSeq { session: index, seq, acked_up_to }, &result) {
+                if seq <= acked_up_to
+                    || !all.record_result(&SessionSeq { session: index, seq, acked_up_to }, &result)
+                {
                     return None;
                 }
             }

@@ -1,25 +1,34 @@
 //! Snapshots of a partition, sent in chunks while writes continue.
 //!
 //! The sender iterates over the keys in order. If a key changes after it was sent, the sender sends it again
-//! in the same stream. The last chunk carries the metadata, and the snapshot equals the sender's state at the
-//! moment when that chunk was built. The sender keeps no frozen copy, and no write waits.
+//! in the same stream. The metadata follows the keys, and the snapshot equals the sender's state at the
+//! moment when the last chunk was built. The sender keeps no frozen copy of the keys, and no write waits.
 //!
 //! Invariants:
-//! 1. After the last chunk, the receiver has exactly the sender's state at that moment.
+//! 1. After the last chunk, the receiver has the sender's state at that moment. Only a cached result that is too large
+//!    for a chunk arrives truncated.
 //! 2. Chunks are applied once and in order, so a late duplicate cannot restore old data.
+//! 3. A chunk exceeds its budget by at most one version of one key, and the limit on metadata. The exception is a
+//!    receiver that needs the metadata whole, if locks, TTLs or leases alone are above that limit.
 
-use crate::collections::{CollectionMetadata, KeyHistoryChunk};
+#[cfg(test)]
+mod tests;
+
+use crate::collection::Collection;
+use crate::collections::KeyHistoryChunk;
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::records::Records;
-use crate::restore::Versioning;
-use crate::sessions::{ClientSession, ClientSessions};
+use crate::sessions::{ClientSessions, SMALL_RESULT_BYTES};
+use crate::snapshot_metadata::{Form, PartSender, SnapshotMetadata, Table, Whole};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
-use crate::transaction::{CommitId, Decision, KeyLock};
 use core::ops::Bound;
-use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// At first, the last chunk may have the limit on metadata divided by 2 to this power. That doubles with each round of
+/// parts, so that a snapshot ends although the metadata keeps changing.
+const ROUNDS_TO_LIMIT: u32 = 3;
 
 /// Approximate bytes that still fit into a chunk.
 struct ChunkBudget(usize);
@@ -35,7 +44,7 @@ impl ChunkBudget {
 }
 
 fn record_wire_bytes(key: &Key, record: Option<&Record>) -> usize {
-    40 + key.as_bytes().len() + record.and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len())
+    24 + key.as_bytes().len() + record.and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len())
 }
 
 /// One chunk of a snapshot.
@@ -47,85 +56,49 @@ pub struct SnapshotChunk {
     pub records: Vec<(Key, Option<Record>)>,
     /// Histories of keys in collections.
     pub histories: Vec<KeyHistoryChunk>,
-    /// The rest of the partition's state. Only the last chunk has it.
-    #[serde(with = "metadata_encoding")]
+    /// The rest of the partition's state, or a part of it. The last chunk always has some.
+    #[serde(with = "crate::snapshot_metadata::encoding")]
     pub metadata: Option<Box<SnapshotMetadata>>,
 }
 
 impl SnapshotChunk {
-    /// Approximate bytes of its keys and values.
+    /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        let value = |r: &Record| r.value.as_ref().map_or(0, |v| v.as_bytes().len());
-        let records = self.records.iter().map(|(k, r)| 24 + k.as_bytes().len() + r.as_ref().map_or(0, value));
-        records.chain(self.histories.iter().map(KeyHistoryChunk::size_bytes)).sum()
-    }
-}
-
-/// The state of a partition other than its keys and values.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SnapshotMetadata {
-    sessions: Vec<(Index, ClientSession)>,
-    locks: Vec<KeyLock>,
-    decisions: Vec<((Index, u64), Decision)>,
-    commits: Vec<(CommitId, (Index, bool))>,
-    removed: Index,
-    expiring: Vec<(Key, (Index, u64))>,
-    collections: Vec<CollectionMetadata>,
-    collections_dropped: Index,
-    #[serde(skip)]
-    versioning: Versioning,
-    #[serde(skip)]
-    placement_override: Vec<NodeId>,
-}
-
-/// The metadata's encoding is frozen as that of an `Option`. A partition that was restored or raised needs one more
-/// field, and gets a third variant. One with a placement override gets a fourth.
-mod metadata_encoding {
-    use super::{NodeId, SnapshotMetadata, Versioning};
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[derive(Serialize, Deserialize)]
-    enum Encoded<M> {
-        None,
-        Some(M),
-        WithVersioning(M, Versioning),
-        WithOverride(M, Versioning, Vec<NodeId>),
+        let records = self.records.iter().map(|(key, record)| record_wire_bytes(key, record.as_ref()));
+        let histories = self.histories.iter().map(KeyHistoryChunk::size_bytes);
+        24 + records.chain(histories).chain(self.metadata.iter().map(|m| m.size_bytes())).sum::<usize>()
     }
 
-    pub(super) fn serialize<S: Serializer>(
-        metadata: &Option<Box<SnapshotMetadata>>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        match metadata {
-            None => Encoded::None,
-            Some(m) if !m.placement_override.is_empty() => {
-                Encoded::WithOverride(m, m.versioning, m.placement_override.clone())
-            }
-            Some(m) if m.versioning == Versioning::default() => Encoded::Some(m),
-            Some(m) => Encoded::WithVersioning(m, m.versioning),
-        }
-        .serialize(to)
+    /// Whether it completes its snapshot.
+    pub fn is_last(&self) -> bool {
+        self.metadata.as_ref().is_some_and(|metadata| metadata.is_last())
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Box<SnapshotMetadata>>, D::Error> {
-        Ok(match Encoded::<Box<SnapshotMetadata>>::deserialize(from)? {
-            Encoded::None => None,
-            Encoded::Some(m) => Some(m),
-            Encoded::WithVersioning(m, versioning) => Some(Box::new(SnapshotMetadata { versioning, ..*m })),
-            Encoded::WithOverride(m, versioning, placement_override) => {
-                Some(Box::new(SnapshotMetadata { versioning, placement_override, ..*m }))
-            }
-        })
+    /// Whether it has a part of the metadata, which needs peer protocol 4 and, in a WAL, feature level 2.
+    pub fn has_metadata_part(&self) -> bool {
+        self.metadata.as_ref().is_some_and(|metadata| matches!(metadata.0, Form::Part(_)))
     }
 }
 
 impl Records {
-    /// Starts sending a snapshot. The caller chooses `id`.
+    /// Starts a snapshot whose metadata is in one chunk, whatever its size. The caller chooses `id`.
     pub fn begin_snapshot(&mut self, id: u64) {
+        self.begin_bounded_snapshot(id, usize::MAX, false);
+    }
+
+    /// Starts a snapshot with at most `metadata_bytes_max` of metadata in a chunk. Unless it `may_split` the metadata,
+    /// only cached results give way.
+    pub fn begin_bounded_snapshot(&mut self, id: u64, metadata_bytes_max: usize, may_split: bool) {
         self.end_snapshot(id);
-        self.outgoing.push(OutgoingSnapshot { id, sent_up_to: None, changed: BTreeMap::new(), next: 0 });
+        self.outgoing.push(OutgoingSnapshot {
+            id,
+            sent_up_to: None,
+            changed: BTreeMap::new(),
+            next: 0,
+            metadata_bytes_max,
+            may_split,
+            parts: PartSender::default(),
+        });
     }
 
     /// Cancels an outgoing snapshot.
@@ -141,15 +114,39 @@ impl Records {
             SnapshotChunk { number: out.next, records: Vec::new(), histories: Vec::new(), metadata: None };
         out.next += 1;
         let mut budget = ChunkBudget(bytes_max);
-        let is_last = self.add_changed(&mut out, &mut chunk, &mut budget)
+        if self.add_changed(&mut out, &mut chunk, &mut budget)
             && self.add_keys(&mut out, &mut chunk, &mut budget)
-            && self.add_collections(&mut out, &mut chunk, &mut budget);
-        if is_last {
-            chunk.metadata = Some(Box::new(self.snapshot_metadata()));
-        } else {
+            && self.add_collections(&mut out, &mut chunk, &mut budget)
+        {
+            chunk.metadata = Some(Box::new(SnapshotMetadata(self.next_metadata(&mut out, budget.0))));
+        }
+        if !chunk.is_last() {
             self.outgoing.push(out);
         }
         Some(chunk)
+    }
+
+    fn next_metadata(&self, out: &mut OutgoingSnapshot, bytes_max: usize) -> Form {
+        if !out.parts.has_unsent() {
+            let (mut whole, limit, rounds) =
+                (self.whole_metadata(), out.metadata_bytes_max, out.parts.rounds);
+            let last_bytes_max = limit >> ROUNDS_TO_LIMIT.saturating_sub(rounds);
+            whole.truncate_results(limit);
+            if !out.may_split && whole.size_bytes() > limit {
+                whole.truncate_results(SMALL_RESULT_BYTES);
+            }
+            let fits = rounds == 0 && (!out.may_split || whole.size_bytes() <= last_bytes_max);
+            if fits && !whole.has_remaining_times() {
+                return Form::Whole(Box::new(whole));
+            } else if rounds > ROUNDS_TO_LIMIT {
+                // The results change faster than they can be sent.
+                whole.truncate_results(SMALL_RESULT_BYTES);
+            }
+            if let Some(last) = out.parts.begin_round(whole, last_bytes_max) {
+                return Form::Part(last);
+            }
+        }
+        Form::Part(out.parts.next_part(bytes_max))
     }
 
     /// Adds the keys that changed after they were sent. Like the next two, returns whether all of them fit.
@@ -169,9 +166,7 @@ impl Records {
                     chunk.records.push((key, record));
                 }
                 SnapshotCursor::CollectionKey(name, key) => {
-                    let history = self.collections.get(&name).history_chunk_since(&name, key, since);
-                    budget.spend(history.size_bytes());
-                    chunk.histories.push(history);
+                    add_history(&self.collections.get(&name), (&name, &key), since, out, chunk, budget);
                 }
             }
         }
@@ -214,20 +209,19 @@ impl Records {
         let from = resume_at.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
         for (name, collection) in self.collections.all.range((from, Bound::Unbounded)) {
             let after = resume_at.as_ref().filter(|b| b.0 == *name).map(|b| &b.1);
-            for history in collection.history_chunks(name, after) {
+            for key in collection.history_keys(after) {
                 if !budget.has_space() {
                     return false;
                 }
-                budget.spend(history.size_bytes());
-                out.sent_up_to = Some(SnapshotCursor::CollectionKey(name.clone(), history.key.clone()));
-                chunk.histories.push(history);
+                out.sent_up_to = Some(SnapshotCursor::CollectionKey(name.clone(), key.clone()));
+                add_history(collection, (name, key), 0, out, chunk, budget);
             }
         }
-        true
+        out.changed.is_empty()
     }
 
-    fn snapshot_metadata(&self) -> SnapshotMetadata {
-        SnapshotMetadata {
+    fn whole_metadata(&self) -> Whole {
+        Whole {
             sessions: self.sessions.iter().map(|(i, t)| (i, t.clone())).collect(),
             locks: self.locks.iter().map(|(k, l)| (k.clone(), l.clone())).collect(),
             decisions: self.decisions.iter().map(|(n, d)| (*n, d.clone())).collect(),
@@ -238,7 +232,42 @@ impl Records {
             collections_dropped: self.collections.dropped,
             versioning: self.versioning,
             placement_override: self.placement_override.clone(),
+            key_ages: self.key_ages.clone(),
         }
+    }
+
+    fn install_metadata(&mut self, metadata: Whole) {
+        match ClientSessions::from_snapshot(metadata.sessions) {
+            Some(sessions) => self.sessions = sessions,
+            None => self.violate("a snapshot has a result twice, or one that is acknowledged"),
+        }
+        self.locks = metadata.locks.into_iter().collect();
+        self.decisions = metadata.decisions.into_iter().collect();
+        self.commits = metadata.commits.into_iter().collect();
+        self.removed = metadata.removed;
+        self.versioning = metadata.versioning;
+        self.placement_override = metadata.placement_override;
+        self.expiring = metadata.expiring.into_iter().collect();
+        self.key_ages = metadata.key_ages;
+        self.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
+        self.check_snapshot();
+    }
+}
+
+/// Adds the versions of a key from revision `since` on. Those that do not fit are left for the next chunk.
+fn add_history(
+    collection: &Collection,
+    (name, key): (&Key, &Key),
+    since: Index,
+    out: &mut OutgoingSnapshot,
+    chunk: &mut SnapshotChunk,
+    budget: &mut ChunkBudget,
+) {
+    let (history, rest) = collection.history_chunk(name, key, since, budget.0);
+    budget.spend(history.size_bytes());
+    chunk.histories.push(history);
+    if let Some(revision) = rest {
+        out.mark_changed(SnapshotCursor::CollectionKey(name.clone(), key.clone()), revision);
     }
 }
 
@@ -246,6 +275,8 @@ impl Records {
 #[derive(Debug, Default)]
 pub struct IncomingSnapshot {
     records: Records,
+    /// The parts of the metadata so far.
+    table: Table,
     next: u32,
 }
 
@@ -270,20 +301,23 @@ impl IncomingSnapshot {
         for history in chunk.histories {
             self.records.collections.install_history(history);
         }
-        let metadata = chunk.metadata?;
+        let metadata = match chunk.metadata?.0 {
+            Form::Whole(whole) => Some(*whole),
+            Form::Part(part) => {
+                for (name, item) in part.changes {
+                    match item {
+                        Some(item) => self.table.insert(name, item),
+                        None => self.table.remove(&name),
+                    };
+                }
+                Whole::from_table(part.is_last.then(|| core::mem::take(&mut self.table))?)
+            }
+        };
         let mut records = core::mem::take(&mut self.records);
-        match ClientSessions::from_snapshot(metadata.sessions) {
-            Some(sessions) => records.sessions = sessions,
-            None => records.violation = Some("a session has a result twice, or one that is acknowledged"),
+        match metadata {
+            Some(metadata) => records.install_metadata(metadata),
+            None => records.violate("the parts of a snapshot's metadata do not fit together"),
         }
-        records.locks = metadata.locks.into_iter().collect();
-        records.decisions = metadata.decisions.into_iter().collect();
-        records.commits = metadata.commits.into_iter().collect();
-        records.removed = metadata.removed;
-        records.versioning = metadata.versioning;
-        records.placement_override = metadata.placement_override;
-        records.expiring = metadata.expiring.into_iter().collect();
-        records.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
         records.recount_bytes();
         Some(records)
     }

@@ -2,6 +2,7 @@
 
 use crate::key::Key;
 use crate::record::Index;
+use crate::snapshot_metadata::PartSender;
 use std::collections::BTreeMap;
 
 /// A snapshot that this replica is sending.
@@ -10,10 +11,15 @@ pub(crate) struct OutgoingSnapshot {
     pub(crate) id: u64,
     /// Everything up to this position has been sent.
     pub(crate) sent_up_to: Option<SnapshotCursor>,
-    /// Keys that changed after they were sent, each with the index of its first such change.
+    /// Keys that changed after they were sent or were sent only in part, each with the first revision to send.
     pub(crate) changed: BTreeMap<SnapshotCursor, Index>,
     /// The number of the next chunk.
     pub(crate) next: u32,
+    /// The size limit of the metadata in one chunk.
+    pub(crate) metadata_bytes_max: usize,
+    /// Whether large metadata may travel in parts.
+    pub(crate) may_split: bool,
+    pub(crate) parts: PartSender,
 }
 
 /// A position in a snapshot. Plain keys are sent before the keys of collections.

@@ -1,7 +1,9 @@
 //! A log with one client session, for unit tests.
 
 use crate::collection::{KeyRange, Op, Put, RangeQuery, Txn};
-use crate::{Action, Change, Command, CommandResult, Condition, Edit, Index, Key, LeaseId, Records, SessionSeq, Value};
+use crate::{
+    Action, Change, Command, CommandResult, Condition, Edit, Index, Key, LeaseId, Records, SessionSeq, Value,
+};
 
 /// The ID of the session.
 pub(crate) const SESSION: Index = 1;

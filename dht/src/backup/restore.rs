@@ -15,7 +15,7 @@ use rand_core::RngCore;
 use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::backup::BackupEntry;
-use store::restore::{FIRST_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
+use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
 use store::{Action, CommandResult, Key};
 
 #[derive(Debug)]
@@ -28,8 +28,10 @@ pub(super) enum RestorePhase {
 }
 
 pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
-    if first_version > FIRST_VERSION_MAX {
+    if first_version > RESTORED_VERSION_MAX {
         return Next::Reply(Err(BackupError::VersionTooHigh));
+    } else if first_version > FIRST_VERSION_MAX && ctx.peers.feature_level < 2 {
+        return Next::Reply(Err(BackupError::UpgradeNotFinished));
     }
     run(RestorePhase::Inspect { backup, first_version }, on_all_leaders(ctx, &BackupOp::Inspect))
 }
@@ -39,14 +41,32 @@ pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>)
     for entry in entries {
         if let Some(failure) = limits::check_backup_entry(&ctx.config, &entry) {
             return Next::Reply(Err(BackupError::Failed(failure)));
-        } else if entry.version() >= FIRST_VERSION_MAX {
+        } else if entry.version() >= RESTORED_VERSION_MAX {
             return Next::Reply(Err(BackupError::VersionTooHigh));
         }
         by_partition.entry(ctx.partition(entry.routing_key())).or_default().push(entry);
     }
-    let loads =
-        by_partition.into_iter().map(|(id, entries)| (id, execute(restore, RestoreStep::Load(entries))));
+    let loads = by_partition.into_iter().flat_map(|(id, entries)| {
+        let batches = split_by_size(entries, ctx.config.batch_bytes_max);
+        batches.into_iter().map(move |batch| (id, execute(restore, RestoreStep::Load(batch))))
+    });
     run(RestorePhase::LoadOrFinish, loads.collect())
+}
+
+/// Splits entries into batches of at most `bytes_max`, or of one entry.
+fn split_by_size(entries: Vec<BackupEntry>, bytes_max: usize) -> Vec<Vec<BackupEntry>> {
+    let (mut batches, mut bytes): (Vec<Vec<BackupEntry>>, usize) = (Vec::new(), 0);
+    for entry in entries {
+        bytes += entry.size_bytes();
+        match batches.last_mut().filter(|_| bytes <= bytes_max) {
+            Some(batch) => batch.push(entry),
+            None => {
+                bytes = entry.size_bytes();
+                batches.push(vec![entry]);
+            }
+        }
+    }
+    batches
 }
 
 pub(super) fn finish(ctx: &Context, restore: RestoreId) -> Next {
@@ -124,7 +144,12 @@ fn on_inspected(
         Some(_) | None => {}
     }
     let restore = RestoreId { backup, run: ctx.rng.next_u64() };
-    let operations = on_all_partitions(ctx, restore, &RestoreStep::Begin { first_version });
+    let begin = if first_version > FIRST_VERSION_MAX {
+        RestoreStep::BeginHigh { first_version }
+    } else {
+        RestoreStep::Begin { first_version }
+    };
+    let operations = on_all_partitions(ctx, restore, &begin);
     Ok(run(RestorePhase::Begin { restore, may_cancel: loading.is_empty() }, operations))
 }
 

@@ -7,6 +7,7 @@
 
 use crate::context::Context;
 use crate::context::journal::{Stream, StreamKind, snapshot_id};
+use crate::gateway::limits;
 use crate::replication::Replicas;
 
 /// What a chunk and its checkpoint cost apart from the data.
@@ -38,7 +39,7 @@ pub(super) fn rewrite_oldest(
                 return;
             };
             bytes += chunk.size_bytes();
-            let is_last = chunk.metadata.is_some();
+            let is_last = chunk.is_last();
             journal.write_chunk(stream, chunk);
             if is_last {
                 journal.write_checkpoint(stream, &mut p.log);
@@ -70,7 +71,12 @@ fn next_stream(
     let journal = ctx.journal.as_mut()?;
     let stream = journal.open_stream(partition, StreamKind::Local, unique);
     if let Some(p) = replicas.get_mut(partition) {
-        p.records.begin_snapshot(snapshot_id(stream));
+        let may_split = ctx.peers.feature_level >= 2;
+        p.records.begin_bounded_snapshot(
+            snapshot_id(stream),
+            limits::metadata_bytes_max(&ctx.config),
+            may_split,
+        );
     }
     journal.rewrite = Some(stream);
     journal.rewrite

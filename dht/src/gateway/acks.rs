@@ -56,7 +56,9 @@ impl Acks {
             if bytes <= SMALL_RESULT_BYTES && seq.seq - acked_up_to <= UNTRACKED_MAX {
                 bytes = 0;
             }
-        } else if matches!(result, OperationResult::Unknown(_)) && o.operation.action().is_some_and(may_return_data) {
+        } else if matches!(result, OperationResult::Unknown(_))
+            && o.operation.action().is_some_and(may_return_data)
+        {
             bytes = LARGE_BYTES;
         }
         if let Some(seq) = o.seq.filter(|_| bytes > 0) {

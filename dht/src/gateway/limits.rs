@@ -14,12 +14,25 @@ pub(crate) fn payload_bytes_max(config: &Config) -> usize {
     config.message_bytes_max.saturating_sub(config.batch_bytes_max).saturating_sub(HEADER_BYTES)
 }
 
+/// The size limit of the metadata in a snapshot chunk. The other half of a message is for the chunk's keys.
+pub(crate) fn metadata_bytes_max(config: &Config) -> usize {
+    config.message_bytes_max / 2
+}
+
+/// The reason to reject an action of this size, whose entry could not be replicated.
+pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option<Failure> {
+    (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
+}
+
 /// The reason to reject a request on this collection, if there is one.
 pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
     let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };
     let is_valid = txn.is_none_or(Txn::has_disjoint_writes);
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))
+        .or_else(|| {
+            check_action_size(collection.as_bytes().len() + edit?.size_bytes(), payload_bytes_max(config))
+        })
         .or((!is_valid).then_some(Failure::KeyTwice))
 }
 
@@ -78,7 +91,8 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
         Change::AddDelOnList { add, remove } => len(add).max(len(remove)),
     };
     let items = change.removed_items();
-    value_too_long(config, size_bytes).or_else(|| {
-        (items > REMOVED_ITEMS_MAX).then_some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX })
-    })
+    value_too_long(config, size_bytes)
+        .or_else(|| check_action_size(key.as_bytes().len() + change.size_bytes(), payload_bytes_max(config)))
+        .or((items > REMOVED_ITEMS_MAX)
+            .then_some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX }))
 }

@@ -1,24 +1,23 @@
-//! Collection queries, parked watches and expiry in one partition.
+//! Collection queries and parked watches in one partition.
+//!
+//! Invariant: the reply to a query fits into a peer message.
 
 use super::{AttemptEffect, Caller, Partition, ReadTarget};
 use super::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
+use crate::config::Config;
 use crate::context::Context;
-use core::time::Duration;
+use crate::gateway::limits::payload_bytes_max;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::message::AttemptResult;
 use paxos::Index;
 use ring::Time;
-use store::collection::{HistoryLimits, RangeEnd};
-use store::expiry::{Expiring, ExpiryTimers};
-use store::restore::RestoreStep;
-use store::{Action, Change, Command, Edit, Key, LeaseId, StoreError};
+use store::collection::{PageBudget, RangeEnd};
+use store::{Key, StoreError};
 
 /// The approximate size limit of one batch of changes.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
 /// A larger revision is sent without previous values. The receiver reads them in pages if it needs them.
 const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
-/// A revision that is still larger does not fit into a peer message of 64 MiB.
-const REVISION_BYTES_MAX: usize = 60 << 20;
 
 /// A watch query that waits for its collection to change.
 #[derive(Debug)]
@@ -62,57 +61,58 @@ impl Partition {
 
     /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry.
     pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
-        let collection = self.records.collections().get(&name);
-        let revision = collection.revision();
-        let lease_timer = |id: LeaseId| {
-            let lease = collection.lease(id)?;
-            let expiring = Expiring::Lease(name.clone(), id, lease.granted);
-            let left = self
-                .expiry
-                .as_ref()
-                .map_or(Some(Duration::ZERO), |t| t.remaining(ctx.running_time, &expiring));
-            Some((lease, expiring, left))
+        let is_expiring = |id| self.lease_remaining(ctx, &name, id).is_none();
+        let waits = match &query {
+            Query::Lease(id) => is_expiring(*id),
+            Query::Renew(ids) => ids.iter().copied().any(is_expiring),
+            Query::Page(..) | Query::Changes { .. } | Query::Leases => false,
         };
+        if waits {
+            self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
+            return;
+        }
+        if let Query::Renew(ids) = &query {
+            match self.renew(ctx, &name, ids) {
+                Ok(index) if index <= self.log.chosen() => {}
+                Ok(index) => return self.defer_read(caller, ReadTarget::Query(name, Box::new(query)), index),
+                Err(rejection) => return caller.respond(ctx, AttemptResult::Rejected(rejection)),
+            }
+        }
+        let collection = self.records.collections().get(&name);
+        let bytes_max = payload_bytes_max(&ctx.config);
         let data = match &query {
-            Query::Page(range, budget) => collection.page(range, *budget).map(QueryData::Page),
+            Query::Page(range, budget) => {
+                // The last item of a page may exceed the budget.
+                let bytes_max = budget.bytes_max.min(u64::try_from(bytes_max / 2).unwrap_or(u64::MAX));
+                collection.page(range, PageBudget { bytes_max, ..*budget }).map(QueryData::Page)
+            }
             Query::Changes { after, include_previous } => {
-                changes(&collection, self.position(), *after, *include_previous)
+                changes(&ctx.config, &collection, self.position(), *after, *include_previous)
             }
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
-            Query::Lease(id) => match lease_timer(*id) {
-                Some((_, _, None)) => {
-                    self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
-                    return;
-                }
-                Some((lease, _, Some(left))) => Ok(QueryData::Lease(Some(LeaseView {
+            Query::Lease(id) => {
+                let lease = collection.lease(*id).zip(self.lease_remaining(ctx, &name, *id));
+                Ok(QueryData::Lease(lease.map(|(lease, left)| LeaseView {
                     ttl_s: lease.ttl_s,
                     remaining_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
                     keys: lease.keys.iter().cloned().collect(),
-                }))),
-                None => Ok(QueryData::Lease(None)),
-            },
-            Query::Renew(ids) => {
-                let timers: Vec<_> = ids
-                    .iter()
-                    .map(|id| (*id, lease_timer(*id).map(|(l, m, left)| (l.ttl_s, m, left))))
-                    .collect();
-                if timers.iter().any(|(_, t)| matches!(t, Some((_, _, None)))) {
-                    self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
-                    return;
-                }
-                let all = self.expiry.get_or_insert_default();
-                let renew = |(id, lease_timer): (LeaseId, Option<(u64, Expiring, _)>)| {
-                    let ttl_s = lease_timer.map(|(ttl_s, expiring, _)| {
-                        all.schedule(ctx.running_time, expiring, Duration::from_secs(ttl_s));
-                        ttl_s
-                    });
-                    (id, ttl_s)
-                };
-                Ok(QueryData::Renewed(timers.into_iter().map(renew).collect()))
+                })))
             }
+            Query::Renew(ids) => Ok(QueryData::Renewed(
+                ids.iter().map(|id| (*id, collection.lease(*id).map(|l| l.ttl_s))).collect(),
+            )),
         };
-        caller
-            .respond(ctx, AttemptResult::Queried(Box::new(data.map(|data| QueryResult { revision, data }))));
+        // These have no pages. An ID encodes to a quarter more than it counts.
+        let is_list = matches!(query, Query::Leases | Query::Lease(_) | Query::Renew(_));
+        let result =
+            data.map(|data| QueryResult { revision: collection.revision(), data }).and_then(|result| {
+                if is_list && result.size_bytes() > bytes_max / 4 * 3 {
+                    Err(StoreError::TooLarge)
+                } else {
+                    Ok(result)
+                }
+            });
+        caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
     }
 
     /// Whether to serve a query by a follower read, which saves transferring a range of keys from the leader.
@@ -143,7 +143,7 @@ impl Partition {
         for f in ready {
             let collection = collections.get(&f.collection);
             let revision = collection.revision();
-            let data = changes(&collection, position, f.after, f.include_previous);
+            let data = changes(&ctx.config, &collection, position, f.after, f.include_previous);
             let result = data.map(|data| QueryResult { revision, data });
             f.caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
         }
@@ -153,108 +153,18 @@ impl Partition {
         LogPosition { chosen: self.log.chosen(), version_offset: self.records.version_at(0) }
     }
 
-    /// Starts the expiry timers of all keys and leases when this node becomes the leader.
-    pub(crate) fn start_expiry(&mut self, ctx: &Context) {
-        let timers = ExpiryTimers::start(ctx.running_time, &self.records);
-        self.expiry = (!timers.is_empty()).then(|| Box::new(timers));
+    /// When the next parked watch times out.
+    pub(super) fn next_watch_timeout(&self) -> Option<Time> {
+        self.pending.watches.iter().map(|f| f.deadline).min()
     }
 
-    /// Starts the timers that an applied command requires, and compacts a history that has grown too large.
-    pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
-        let collection = match command {
-            Command::Execute {
-                action: Action::Change { key, change: Change::PutFor { .. } | Change::Patch { .. }, .. },
-                ..
-            } => {
-                if let Some((_, ttl_ms)) = self.records.expiring().get(key).filter(|(v, _)| *v == index) {
-                    let expiring = Expiring::Key(key.clone(), index);
-                    let timers = self.expiry.get_or_insert_default();
-                    timers.schedule(ctx.running_time, expiring, Duration::from_millis(*ttl_ms));
-                }
-                return;
-            }
-            Command::Execute { action: Action::Edit { collection, edit }, .. } => {
-                if let Edit::Grant { lease, ttl_s } = edit
-                    && self
-                        .records
-                        .collections()
-                        .get(collection)
-                        .lease(*lease)
-                        .is_some_and(|l| l.granted == index)
-                {
-                    let expiring = Expiring::Lease(collection.clone(), *lease, index);
-                    let timers = self.expiry.get_or_insert_default();
-                    timers.schedule(ctx.running_time, expiring, Duration::from_secs(*ttl_s));
-                }
-                collection
-            }
-            Command::Execute { action: Action::Restore { step: RestoreStep::Finish, .. }, .. } => {
-                return self.start_expiry(ctx);
-            }
-            Command::Execute { action: Action::RaiseRevision { collection, .. }, .. }
-            | Command::Compact { collection, .. }
-            | Command::ExpireLease { collection, .. } => collection,
-            Command::Execute { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. }
-            | Command::FinishTxn { .. }
-            | Command::ForgetDecision { .. }
-            | Command::ForgetCommits { .. }
-            | Command::OverridePlacement { .. }
-            | Command::Expire { .. } => return,
-        };
-        let all = self.records.collections();
-        let Some(now) = all.iter().find(|(name, _)| *name == collection).map(|(_, c)| c) else { return };
-        let history = ctx.config.history_retention;
-        if now.revision() == index {
-            self.expiry.get_or_insert_default().sample_revision(ctx.running_time, collection, index, history);
-        }
-        let max = HistoryLimits {
-            revisions: ctx.config.history_revisions_max,
-            bytes: ctx.config.history_bytes_max,
-        };
-        if now.needs_purge() {
-            // Compacted versions count as history until they have been freed.
-            let first = now.compacted();
-            self.expiry.get_or_insert_default().schedule_purge(ctx.running_time, collection, first);
-        } else if let Some(first) = now.retention_compaction_point(max) {
-            self.propose_internal(Command::Compact { collection: collection.clone(), first });
-        }
-    }
-
-    /// The time of the next expiry, or timeout of a parked watch or a hold.
-    pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
-        let watch = self.pending.watches.iter().map(|f| f.deadline).min();
-        let running_time = self.expiry.as_ref().and_then(|t| t.next_deadline(ctx.config.history_retention));
-        running_time
-            .map(|at| ctx.now + at.since(ctx.running_time))
-            .into_iter()
-            .chain(watch)
-            .chain(self.pending.holds.next_deadline())
-            .min()
-    }
-
-    /// Proposes the expiries that are due, and answers parked watches that have timed out. A reply without
-    /// changes needs a leadership check like any other read.
-    pub(crate) fn expire_due(&mut self, ctx: &Context) {
-        if !self.log.is_serving() {
-            self.expiry = None;
-        }
-        let now = ctx.now;
-
+    /// Answers the parked watches that have timed out. A reply without changes needs a leadership check like any other read.
+    pub(super) fn time_out_watches(&mut self, now: Time) {
         let late: Vec<ParkedWatch> = self.pending.watches.extract_if(.., |f| f.deadline <= now).collect();
         for f in late {
             let query = Query::Changes { after: f.after, include_previous: f.include_previous };
             self.queue_read(f.caller, ReadTarget::Query(f.collection, Box::new(query)));
         }
-        let due = self
-            .expiry
-            .as_mut()
-            .map(|t| t.due(ctx.running_time, &self.records, ctx.config.history_retention));
-        for command in due.unwrap_or_default() {
-            self.propose_internal(command);
-        }
-        self.expiry.take_if(|t| t.is_empty());
     }
 }
 
@@ -269,6 +179,7 @@ fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
 
 /// The first changes after revision `after`.
 fn changes(
+    config: &Config,
     collection: &store::Collection,
     LogPosition { chosen, version_offset }: LogPosition,
     after: Index,
@@ -280,12 +191,17 @@ fn changes(
             (recovery_epoch(chosen) << RECOVERY_EPOCH_SHIFT) + 1 + version_offset,
         ));
     }
-    let mut revisions = collection.changes(after, include_previous, CHANGES_BYTES_MAX)?;
+    let batch_bytes_max = CHANGES_BYTES_MAX.min(config.message_bytes_max / 16);
+    // The margin is for the headers, and for events that encode to slightly more than they count.
+    let revision_bytes_max = config.message_bytes_max / 32 * 31 - batch_bytes_max;
+    let mut revisions = collection.changes(after, include_previous, batch_bytes_max)?;
     // Only the last revision can be large, since it ends the batch.
-    if let Some(last) = revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX) {
+    if let Some(last) =
+        revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max))
+    {
         last.events.iter_mut().for_each(|event| event.previous = None);
     }
-    if let Some(oversized) = revisions.pop_if(|r| r.size_bytes() > REVISION_BYTES_MAX)
+    if let Some(oversized) = revisions.pop_if(|r| r.size_bytes() > revision_bytes_max)
         && revisions.is_empty()
     {
         // It cannot be delivered. Watchers respond to a compaction by listing again.

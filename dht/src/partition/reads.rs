@@ -9,6 +9,7 @@ use messages::backup::BackupOpResult;
 use messages::collections::Query;
 use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
+use ring::Time;
 use smallvec::SmallVec;
 use store::backup::PinId;
 use store::{Key, TxId, TxnStatus};
@@ -30,7 +31,7 @@ pub(super) enum LeadershipProof {
     CheckDue,
     /// By the replies to the leadership check with this id.
     CheckSent(u64),
-    /// By the attempt itself: the caller follows this node, and the two are a quorum.
+    /// By the attempt itself: the caller follows this node, and the two are a quorum. Or by a check that is over.
     Caller,
 }
 
@@ -44,6 +45,8 @@ pub(super) enum ReadTarget {
     /// The end of the log when a backup's second read arrived.
     Confirm(Index),
     RestoreState,
+    /// The expiries that were due at this running time.
+    Expiry(Time),
 }
 
 impl Partition {
@@ -59,11 +62,21 @@ impl Partition {
         }
         let after = self.log.highest_sent();
         if after <= self.log.chosen() {
+            let last = self.log.last();
             self.answer_read(ctx, caller, target);
+            if self.log.last() > last {
+                // A renewal had to be logged.
+                return AttemptEffect::Proposed;
+            }
         } else {
-            self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::Caller, after, target });
+            self.defer_read(caller, target, after);
         }
         AttemptEffect::Nothing
+    }
+
+    /// Queues a read that needs no further leadership check until the entries up to `after` are applied.
+    pub(super) fn defer_read(&mut self, caller: Caller, target: ReadTarget, after: Index) {
+        self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::Caller, after, target });
     }
 
     /// Queues a read for the next leadership check.
@@ -147,6 +160,7 @@ impl Partition {
                 let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
                 return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
             }
+            ReadTarget::Expiry(began) => return self.on_expiry_confirmed(ctx, began),
             _ if self.records.is_restoring() => {
                 return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             }

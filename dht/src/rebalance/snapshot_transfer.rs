@@ -13,6 +13,7 @@
 
 use crate::context::Context;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
+use crate::gateway::limits;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::Message;
@@ -103,7 +104,10 @@ impl SnapshotTransfers {
             return false;
         }
         let transfer = ctx.next_id();
-        p.records.begin_snapshot(transfer);
+        // A durable receiver writes the chunks to its WAL, which the previous release may still have to read.
+        let may_split =
+            ctx.peers.protocol(to.id) >= 4 && (!to.id.is_durable() || ctx.peers.feature_level >= 2);
+        p.records.begin_bounded_snapshot(transfer, limits::metadata_bytes_max(&ctx.config), may_split);
         let empty = SnapshotChunk { number: 0, records: Vec::new(), histories: Vec::new(), metadata: None };
         let outgoing = OutgoingTransfer {
             id: transfer,
@@ -125,7 +129,7 @@ impl SnapshotTransfers {
         let Some(g) = self.outgoing.get_mut(&(id, to)) else { return };
         let next = replicas.get_mut(id).and_then(|p| {
             let chunk = p.records.next_chunk(g.id, ctx.config.snapshot_chunk_bytes_max)?;
-            let snapshot = chunk.metadata.as_ref().map(|_| {
+            let snapshot = chunk.is_last().then(|| {
                 // Retain the entries decided from here on, so that the receiver can catch up from the log.
                 p.log.add_learner(g.to);
                 p.log.snapshot()

@@ -20,6 +20,15 @@ impl Replicas {
         }
     }
 
+    /// Logs the remaining times of a partition's TTLs before a planned end of this node's term. Returns whether the next
+    /// leader will have them, or they cannot be logged.
+    pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
+        let Some(p) = self.all.get_mut(id) else { return true };
+        let is_ready = p.checkpoint_for_handover(ctx);
+        self.flush_queue.enqueue(p);
+        is_ready
+    }
+
     /// Processes the partitions in which an expiry is due.
     pub(super) fn expire_due(&mut self, ctx: &mut Context) {
         if self.next_expiry.is_none_or(|t| t > ctx.now) {

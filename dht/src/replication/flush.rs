@@ -71,6 +71,10 @@ impl Replicas {
         self.flush_queue.reading.retain(|id| {
             let Some(p) = self.all.get_mut(*id) else { return false };
             p.answer_reads(ctx);
+            if p.has_unsent {
+                // A confirmed expiry or renewal is proposed.
+                self.flush_queue.proposed.push(*id);
+            }
             p.has_unconfirmed_reads()
         });
         self.flush_queue.reading.dedup();
@@ -96,6 +100,10 @@ impl Replicas {
         }
         if core::mem::take(&mut self.flush_queue.needs_check) {
             self.send_leadership_check(ctx, false);
+            if !self.flush_queue.proposed.is_empty() {
+                // This node's own vote has confirmed an expiry.
+                self.flush(ctx);
+            }
         }
     }
 

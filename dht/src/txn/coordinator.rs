@@ -13,7 +13,8 @@
 
 mod locking;
 
-use crate::gateway::{GatewayOp, OperationResult, SessionKey};
+use crate::config::Config;
+use crate::gateway::{GatewayOp, OperationResult, SessionKey, limits};
 use locking::LockOrder;
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::message::{AttemptResult, Rejection};
@@ -21,6 +22,7 @@ use messages::tx::log::TxLog;
 use messages::tx::report::TxPhase;
 use ring::{PartitionId, Partitions};
 use std::collections::{BTreeMap, BTreeSet};
+use store::command::intents_bytes;
 use store::{Action, CommandResult, Intent, Key, ObservedState, TxId};
 
 /// A read-only transaction locks its keys after this many validation rounds have failed.
@@ -99,10 +101,12 @@ pub(super) struct Coordinator {
     /// The outcome of a lock request or of the decision is unknown, so the id must not be released.
     is_outcome_unknown: bool,
     value_bytes_max: usize,
+    /// The size limit of the keys and values in one partition, which travel in one entry.
+    participant_bytes_max: usize,
 }
 
 impl Coordinator {
-    pub(super) fn new(partitions: Partitions, request: TxRequest, value_bytes_max: usize) -> Coordinator {
+    pub(super) fn new(partitions: Partitions, request: TxRequest, config: &Config) -> Coordinator {
         Coordinator {
             partitions,
             log: request.log.clone(),
@@ -122,7 +126,8 @@ impl Coordinator {
             locks_only_to_read: false,
             is_committed: false,
             is_outcome_unknown: false,
-            value_bytes_max,
+            value_bytes_max: config.value_bytes_max,
+            participant_bytes_max: limits::payload_bytes_max(config),
         }
     }
 
@@ -332,10 +337,18 @@ impl Coordinator {
         }
         let first = self.decision_partition(&all);
         if all.iter().all(|(k, _, _)| self.partition(k) == first) {
+            if let Some(failure) = self.check_size(&all) {
+                return self.finish(Reply::Failed(failure));
+            }
             let action = Action::Commit { keys: all, op: self.request.op };
             return self.submit(CoordinatorStage::Installing, vec![(0, first, GatewayOp::Execute(action))]);
         }
         self.begin_locking(all)
+    }
+
+    /// The reason why these keys of one partition cannot be committed or locked, if there is one.
+    fn check_size(&self, keys: &[(Key, ObservedState, Intent)]) -> Option<Failure> {
+        limits::check_action_size(intents_bytes(keys), self.participant_bytes_max)
     }
 
     fn on_decided(&mut self, outcome: OperationResult) -> Vec<CoordinatorOutput> {

@@ -4,7 +4,6 @@ use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
-use std::collections::BTreeSet;
 
 /// The TTL of a lease that a loaded key names, unless the backup has the lease itself.
 const UNKNOWN_LEASE_TTL_S: u64 = 60;
@@ -72,7 +71,7 @@ impl Collection {
         (lease != LeaseId::NONE).then(|| {
             self.leases.entry(lease).or_insert_with(|| {
                 self.bytes += KEY_BYTES;
-                Lease { granted: self.revision, ttl_s: UNKNOWN_LEASE_TTL_S, keys: BTreeSet::new() }
+                Lease::new(self.revision, UNKNOWN_LEASE_TTL_S)
             })
         })
     }

@@ -91,8 +91,9 @@ impl KeyHistory {
     }
 
     /// The versions at or after `revision`.
-    pub(super) fn since(&self, revision: Index) -> Vec<KeyVersion> {
-        self.iter().filter(|v| v.mod_revision >= revision).cloned().collect()
+    pub(super) fn since(&self, revision: Index) -> impl Iterator<Item = &KeyVersion> {
+        let older = self.older.iter().skip(self.older.partition_point(|v| v.mod_revision < revision));
+        older.chain(self.last().filter(|v| v.mod_revision >= revision))
     }
 
     /// Replaces the versions at or after `since` with those from a snapshot chunk.

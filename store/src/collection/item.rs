@@ -32,7 +32,7 @@ pub struct CollectionItem {
 }
 
 impl CollectionItem {
-    /// Approximate size on the wire.
+    /// Approximate size on the wire. The limits of logged transactions are defined by it, so it never changes.
     pub fn size_bytes(&self) -> usize {
         40 + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
     }
@@ -124,6 +124,12 @@ impl KeyRange {
             RangeEnd::Before(end) => *key >= self.from && key < end,
             RangeEnd::Unbounded => *key >= self.from,
         }
+    }
+
+    /// Bytes of its bounds.
+    pub fn size_bytes(&self) -> usize {
+        let until = if let RangeEnd::Before(end) = &self.until { end.as_bytes().len() } else { 0 };
+        self.from.as_bytes().len() + until
     }
 
     /// Whether the range cannot contain any key.

@@ -44,10 +44,11 @@ impl Collection {
             return;
         }
         self.released = self.revision;
+        let mut freed = 0;
         for key in self.changes.iter().flat_map(|(_, keys)| keys) {
-            let freed = self.histories.get_mut(key).map_or(0, |h| h.drop_replaced_before(self.revision + 1));
-            self.bytes = self.bytes.saturating_sub(freed);
+            freed += self.histories.get_mut(key).map_or(0, |h| h.drop_replaced_before(self.revision + 1));
         }
+        self.release_bytes(freed);
     }
 
     /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision.

@@ -1,39 +1,43 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
-use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyHistory, KeyVersion, Lease};
+use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyVersion, Lease, LeaseId};
 use crate::collections::{CollectionMetadata, KeyHistoryChunk};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl Collection {
-    /// The full histories of the keys after `after`, or of all keys.
-    pub(crate) fn history_chunks<'a>(
-        &'a self,
-        name: &'a Key,
-        after: Option<&Key>,
-    ) -> impl Iterator<Item = KeyHistoryChunk> + 'a {
-        let from = after.map_or(Bound::Unbounded, |k| Bound::Excluded(k.clone()));
-        let to_chunk = |(key, h): (&Key, &KeyHistory)| KeyHistoryChunk {
-            collection: name.clone(),
-            key: key.clone(),
-            since: 0,
-            versions: h.since(0),
-        };
-        self.histories.range((from, Bound::Unbounded)).map(to_chunk)
+    /// The keys after `after` that have a history, or all of them.
+    pub(crate) fn history_keys(&self, after: Option<&Key>) -> impl Iterator<Item = &Key> + use<'_> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.histories.range::<Key, _>((from, Bound::Unbounded)).map(|(key, _)| key)
     }
 
-    /// The versions of a key at or after revision `since`.
-    pub(crate) fn history_chunk_since(&self, name: &Key, key: Key, since: Index) -> KeyHistoryChunk {
-        let history = self.histories.get(&key);
-        let versions = history.map_or_else(Vec::new, |h| h.since(since));
-        KeyHistoryChunk {
-            collection: name.clone(),
-            key,
-            since: if history.is_some() { since } else { 0 },
-            versions,
+    /// The versions of a key from revision `since` on, until they reach `bytes_max`. If some are left, also returns the
+    /// revision of the first of them.
+    pub(crate) fn history_chunk(
+        &self,
+        name: &Key,
+        key: &Key,
+        since: Index,
+        bytes_max: usize,
+    ) -> (KeyHistoryChunk, Option<Index>) {
+        let history = self.histories.get(key);
+        // Once the earlier versions are purged here, the receiver must drop them too: a tombstone may have followed.
+        let has_earlier = history.and_then(|h| h.iter().next()).is_some_and(|v| v.mod_revision < since);
+        let since = if has_earlier { since } else { 0 };
+        let mut chunk =
+            KeyHistoryChunk { collection: name.clone(), key: key.clone(), since, versions: Vec::new() };
+        let mut bytes = 0;
+        for version in history.into_iter().flat_map(|h| h.since(since)) {
+            if bytes >= bytes_max && !chunk.versions.is_empty() {
+                return (chunk, Some(version.mod_revision));
+            }
+            bytes += version.size_bytes();
+            chunk.versions.push(version.clone());
         }
+        (chunk, None)
     }
 
     pub(crate) fn install_history(&mut self, key: Key, since: Index, versions: Vec<KeyVersion>) {
@@ -46,17 +50,34 @@ impl Collection {
 
     pub(crate) fn metadata(&self, name: &Key) -> CollectionMetadata {
         let leases = self.leases.iter().map(|(id, l)| (*id, l.granted, l.ttl_s)).collect();
-        CollectionMetadata { name: name.clone(), revision: self.revision, compacted: self.compacted, leases }
+        let remaining_ms = self.leases.iter().filter_map(|(id, l)| Some((*id, l.remaining_ms?))).collect();
+        CollectionMetadata {
+            name: name.clone(),
+            revision: self.revision,
+            compacted: self.compacted,
+            leases,
+            remaining_ms,
+        }
     }
 
     /// Rebuilds the change log, the leases' key sets and the counters once all histories have arrived.
     pub(crate) fn finish_snapshot(&mut self, metadata: &CollectionMetadata) {
         (self.revision, self.compacted) = (metadata.revision, metadata.compacted);
-        let lease = |granted, ttl_s| Lease { granted, ttl_s, keys: BTreeSet::new() };
-        self.leases = metadata.leases.iter().map(|(id, granted, ttl)| (*id, lease(*granted, *ttl))).collect();
+        let lease = |&(id, granted, ttl_s): &(LeaseId, Index, u64)| {
+            (
+                id,
+                Lease { remaining_ms: metadata.remaining_ms.get(&id).copied(), ..Lease::new(granted, ttl_s) },
+            )
+        };
+        self.leases = metadata.leases.iter().map(lease).collect();
         (self.live, self.live_bytes, self.bytes) = (0, 0, KEY_BYTES * self.leases.len());
         let mut changes: BTreeMap<Index, BTreeMap<u32, Key>> = BTreeMap::new();
         for (key, history) in &mut self.histories {
+            if !history.iter().is_sorted_by(|a, b| a.mod_revision < b.mod_revision)
+                || history.last().is_some_and(|last| last.mod_revision > self.revision)
+            {
+                self.violation.get_or_insert("a snapshot has a key whose revisions are out of order");
+            }
             // These versions were compacted during the transfer, and no later compaction would visit them.
             history.drop_replaced_before(self.compacted);
             self.bytes += KEY_BYTES + key.as_bytes().len();
@@ -76,6 +97,8 @@ impl Collection {
                 self.live_bytes += key.as_bytes().len() + live.size_bytes();
                 if let Some(l) = self.leases.get_mut(&live.lease) {
                     l.keys.insert(key.clone());
+                } else if live.lease != LeaseId::NONE {
+                    self.violation.get_or_insert("a snapshot has a key whose lease does not exist");
                 }
             }
         }

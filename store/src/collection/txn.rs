@@ -144,18 +144,18 @@ impl Txn {
         })
     }
 
-    /// Bytes of keys and values that it carries.
+    /// An upper bound of its encoded comparisons and operations.
     pub fn size_bytes(&self) -> usize {
         let value = |v: &Value| v.as_bytes().len();
         let compares = self.compares.iter().map(|c| {
-            let of_value = if let CompareOperand::Value(v) = &c.target { value(v) } else { 8 };
-            16 + c.span.from.as_bytes().len() + of_value
+            let of_value = if let CompareOperand::Value(v) = &c.target { value(v) } else { 0 };
+            24 + c.span.size_bytes() + of_value
         });
         let ops = self.success.iter().chain(&self.failure).map(|op| match op {
-            Op::Range(r) => 48 + r.span.from.as_bytes().len(),
+            Op::Range(r) => 80 + r.span.size_bytes(),
             Op::Put(p) => 24 + p.key.as_bytes().len() + p.value.as_ref().map_or(0, value),
-            Op::Delete { span, .. } => 16 + span.from.as_bytes().len(),
-            Op::Txn(t) => t.size_bytes(),
+            Op::Delete { span, .. } => 16 + span.size_bytes(),
+            Op::Txn(t) => 16 + t.size_bytes(),
         });
         compares.chain(ops).sum()
     }
@@ -268,6 +268,9 @@ impl Collection {
         self.check(&plan, &mut keys, &mut bytes)?;
         let mut pending = PendingRevision { index, keys: Vec::new() };
         let done = self.run(&plan, &mut pending);
+        if done.is_err() {
+            self.violate("a transaction failed after it had passed its check");
+        }
         self.commit_revision(pending);
         done
     }

@@ -15,7 +15,7 @@ use crate::backup::BackupEntry;
 use crate::command::CommandResult;
 use crate::key::Key;
 use crate::record::Index;
-use crate::restore::{FIRST_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
+use crate::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
 use crate::snapshot_progress::SnapshotCursor;
 
 impl Records {
@@ -48,14 +48,14 @@ impl Records {
 
     /// Raises the offset so that the entry with this version gets at least `first`. Returns its new version.
     fn raise_version(&mut self, version: Index, first: Index) -> Index {
-        let raise = first.min(FIRST_VERSION_MAX).saturating_sub(version);
+        let raise = first.saturating_sub(version);
         self.versioning.version_offset += raise;
         version + raise
     }
 
     /// Moves a collection to a revision above `above`, and compacts it there.
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
-        let version = self.raise_version(version, above.saturating_add(1));
+        let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
         let on_changed = change_tracker(&mut self.outgoing, name, version);
         self.collections.change(version, name, on_changed, |c| c.restart_at(version));
         CommandResult::Done { version, value: None }
@@ -64,8 +64,12 @@ impl Records {
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
         let is_own = self.versioning.restore == RestoreState::Loading(id);
         match step {
-            RestoreStep::Begin { first_version } if !self.is_in_use() => {
-                version = self.raise_version(version, *first_version);
+            RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
+                if !self.is_in_use() =>
+            {
+                let is_high = matches!(step, RestoreStep::BeginHigh { .. });
+                let version_max = if is_high { RESTORED_VERSION_MAX } else { FIRST_VERSION_MAX };
+                version = self.raise_version(version, version_max.min(*first_version));
                 self.clear(version);
                 self.versioning.restore = RestoreState::Loading(id);
             }
@@ -79,7 +83,11 @@ impl Records {
                 self.clear(version);
                 self.versioning.restore = RestoreState::None;
             }
-            RestoreStep::Begin { .. } | RestoreStep::Load(_) | RestoreStep::Finish | RestoreStep::Cancel => {
+            RestoreStep::Begin { .. }
+            | RestoreStep::BeginHigh { .. }
+            | RestoreStep::Load(_)
+            | RestoreStep::Finish
+            | RestoreStep::Cancel => {
                 return CommandResult::Aborted;
             }
         }

@@ -1,32 +1,109 @@
 //! The cost of applying a command, which may be far above its size.
+//!
+//! Work is counted in bytes, each of which takes at most about 4 ns. A key that is visited counts as a fixed number of
+//! bytes. An estimate takes far less time than the command, and is 0 for one that costs no more than its own size.
 
 use super::Records;
 use crate::change::Change;
+use crate::collection::Edit;
 use crate::command::{Action, Command};
+use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
+use crate::restore::RestoreStep;
+
+/// Less work than this is part of what any entry costs.
+const NEGLIGIBLE_BYTES: usize = 256;
+/// The work of stepping over an entry of a map.
+const VISIT_BYTES: usize = 8;
+/// The work of finding and removing a plain key.
+const REMOVAL_BYTES: usize = 128;
+/// Passes over a document to validate and compare it after a patch.
+const VALIDATION_PASSES: usize = 2;
 
 impl Records {
     /// About how many bytes applying `command` to this state processes, beyond the command itself.
     pub fn work_bytes(&self, command: &Command) -> usize {
-        if let Command::Execute { action, .. } = command { self.action_work_bytes(action, 0) } else { 0 }
+        let bytes = match command {
+            Command::Execute { action, .. } => self.action_work_bytes(action, 0),
+            Command::Expire { keys } => REMOVAL_BYTES * keys.len(),
+            Command::ExpireLease { collection, lease, .. } => {
+                self.collections.get(collection).revoke_work_bytes(*lease)
+            }
+            Command::Compact { collection, first } => {
+                self.collections.get(collection).purge_work_bytes(*first)
+            }
+            Command::FinishTxn { .. } => VISIT_BYTES * self.locks.len(),
+            Command::ForgetCommits { .. } => VISIT_BYTES * self.commits.len(),
+            Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
+            Command::OpenSession { .. }
+            | Command::ForgetDecision { .. }
+            | Command::OverridePlacement { .. }
+            | Command::CheckpointKeyAges { .. }
+            | Command::CheckpointLeases { .. } => 0,
+        };
+        significant(bytes)
     }
 
-    /// Like [`Records::work_bytes`] for an action, if the entries before it may write values of up to `pending_bytes`.
+    /// Like [`Records::work_bytes`] for an action, if the entries before it may write up to `pending_bytes`.
     pub fn action_work_bytes(&self, action: &Action, pending_bytes: usize) -> usize {
-        let Action::Change { key, change, .. } = action else { return 0 };
-        let passes = match change {
-            Change::Patch { patch: Patch::Operations(operations), .. } => {
-                operations.items().map_or(0, Iterator::count)
+        significant(match action {
+            Action::Change { key, change, .. } => self.change_work_bytes(key, change, pending_bytes),
+            Action::Edit { collection, edit } => match edit {
+                Edit::Txn(txn) if txn.has_only_single_keys() => 0,
+                Edit::Txn(txn) => self.collections.get(collection).txn_work_bytes(txn, pending_bytes),
+                Edit::Revoke { lease } => self.collections.get(collection).revoke_work_bytes(*lease),
+                Edit::Compact { revision } => self.collections.get(collection).purge_work_bytes(*revision),
+                Edit::Grant { .. } => 0,
+            },
+            Action::RaiseRevision { collection, .. } => {
+                self.collections.get(collection).purge_work_bytes(u64::MAX)
             }
-            Change::Patch { patch: Patch::Merge(_), .. } | Change::AddDelOnList { .. } => 1,
+            Action::Restore { step: RestoreStep::Load(_), .. } => 0,
+            // The keys are discarded, or a leader starts their timers.
+            Action::Restore { .. } => REMOVAL_BYTES * self.len(),
+            Action::Commit { .. }
+            | Action::Lock { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. } => 0,
+        })
+    }
+
+    fn change_work_bytes(&self, key: &Key, change: &Change, pending_bytes: usize) -> usize {
+        let stored =
+            || self.records.get(key).and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len());
+        let largest = || stored().saturating_add(pending_bytes).saturating_add(change.size_bytes());
+        match change {
             Change::Put { .. }
             | Change::PutFor { .. }
             | Change::Delete { .. }
-            | Change::TestAndSet { .. }
-            | Change::AddOnNumber { .. } => return 0,
-        };
-        let value_bytes =
-            self.records.get(key).and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len());
-        value_bytes.max(pending_bytes).saturating_mul(passes).min(WORK_BYTES_MAX)
+            | Change::TestAndSet { .. } => 0,
+            // A sum is short unless a put has stored a long integer, so pending writes are left out.
+            Change::AddOnNumber { .. } => 2 * stored(),
+            Change::AddDelOnList { remove, .. } => {
+                // Each item is searched for among those to remove, which take at least two bytes each.
+                let search_steps = (remove.as_bytes().len() / 2 + 1).ilog2();
+                largest().saturating_mul(2 + usize::try_from(search_steps).unwrap_or(usize::MAX))
+            }
+            Change::Patch { patch, .. } => {
+                let (passes, budget) = match patch {
+                    // A move searches the document twice, and is charged for once.
+                    Patch::Operations(list) => {
+                        (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX)
+                    }
+                    Patch::Merge(value) => (value.shape().depth, WORK_BYTES_MAX),
+                };
+                let copied = if passes > 2 { patch.amplification_bytes() } else { 0 };
+                let document = largest().saturating_add(copied);
+                document
+                    .saturating_mul(passes)
+                    .min(budget)
+                    .saturating_add(document.saturating_mul(VALIDATION_PASSES))
+            }
+        }
     }
+}
+
+fn significant(bytes: usize) -> usize {
+    if bytes < NEGLIGIBLE_BYTES { 0 } else { bytes }
 }

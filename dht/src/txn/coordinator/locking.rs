@@ -51,6 +51,9 @@ impl Coordinator {
         for (key, seen, intent) in keys {
             parts.entry(self.partition(&key)).or_default().push((key, seen, intent));
         }
+        if let Some(failure) = parts.values().find_map(|keys| self.check_size(keys)) {
+            return self.finish(Reply::Failed(failure));
+        }
         self.participants = parts
             .into_iter()
             .map(|(id, keys)| Participant { id, keys, version: 0, may_hold_lock: false })
@@ -130,7 +133,10 @@ impl Coordinator {
             }
             requests.extend(if is_written { self.lock_request(at, false) } else { None });
         }
-        if requests.is_empty() {
+        self.failure = self.participants.iter().find_map(|p| self.check_size(&p.keys));
+        if self.failure.is_some() {
+            self.on_locked()
+        } else if requests.is_empty() {
             self.decide()
         } else {
             self.submit(CoordinatorStage::WritingIntents, requests)
@@ -158,7 +164,9 @@ impl Coordinator {
             | OperationResult::Rejected(_)
             | OperationResult::Unknown(_)) => {
                 self.is_outcome_unknown |= matches!(other, OperationResult::Unknown(_));
-                participant.may_hold_lock = self.is_outcome_unknown;
+                // Write intents are added to locks that exist already.
+                participant.may_hold_lock =
+                    self.is_outcome_unknown || self.stage == CoordinatorStage::WritingIntents;
                 // No decision was proposed, so the transaction is not applied whatever happened to the lock.
                 let failure = failure(&other);
                 let waited = if let Failure::Unknown { waited } = failure { Some(waited) } else { None };

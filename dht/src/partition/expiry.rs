@@ -1,0 +1,317 @@
+//! The leader's side of leases, TTLs and the retention of history.
+//!
+//! Invariants:
+//! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was due. So a
+//!    leader without a quorum proposes none, and a renewal that arrived before the check is handled first.
+//! 2. One round of expiries is in the log at a time, because that check also waits for the entries before it.
+//! 3. Remaining times are logged only at feature level 2.
+//!
+//! Source: `docs/protocol.md`, "Collections".
+
+use super::{Caller, Partition, ReadTarget};
+use crate::config::Config;
+use crate::context::Context;
+use core::time::Duration;
+use messages::message::Rejection;
+use paxos::Index;
+use ring::{NodeRef, Time};
+use store::collection::HistoryLimits;
+use store::expiry::{Expiring, ExpiryTimers, lease_checkpoints};
+use store::ttl::LeaseCheckpoint;
+use store::{Action, Change, Command, Edit, Key, LeaseId};
+
+/// The feature level of the commands that log remaining times.
+const CHECKPOINT_LEVEL: u32 = 2;
+/// The size of one round of expiries, and of one checkpoint entry. All partitions may propose one at the same time.
+const ROUND_BYTES_MAX: usize = 64 << 10;
+/// While a leadership check is pending, the timers are looked at this often.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A checkpoint of this age still serves for a planned end of the term.
+const HANDOVER_AGE_MIN: Duration = Duration::from_millis(250);
+
+/// What a leader knows about expiry during one term. All times are running times.
+#[derive(Debug, Default)]
+pub(super) struct Expiry {
+    is_started: bool,
+    timers: Option<Box<ExpiryTimers>>,
+    is_checking: bool,
+    /// Whether the last leadership check was slow.
+    was_slow: bool,
+    /// No leadership check begins before this.
+    paused_until: Time,
+    handover: Option<Handover>,
+}
+
+/// The checkpoints for a planned end of the term.
+#[derive(Clone, Copy, Debug)]
+struct Handover {
+    first_at: Time,
+    last_at: Time,
+    /// The last entry of the last one.
+    index: Index,
+}
+
+impl Expiry {
+    fn timers(&mut self, config: &Config) -> &mut ExpiryTimers {
+        self.timers.get_or_insert_with(|| Box::new(ExpiryTimers::new(config.ttl_checkpoint_interval)))
+    }
+
+    fn remaining(&self, ctx: &Context, expiring: &Expiring) -> Option<Duration> {
+        self.timers.as_ref()?.remaining(ctx.running_time, expiring)
+    }
+}
+
+fn round_bytes_max(config: &Config) -> usize {
+    ROUND_BYTES_MAX.min(config.batch_bytes_max)
+}
+
+impl Partition {
+    /// Begins a term of this node as the leader.
+    pub(crate) fn start_expiry(&mut self, ctx: &Context) {
+        self.expiry = Expiry::default();
+        self.start_timers(ctx);
+    }
+
+    /// Starts the timers once a new leader has applied what its predecessors logged, checkpoints and renewals included.
+    pub(super) fn start_timers(&mut self, ctx: &Context) {
+        if self.expiry.is_started || !self.log.is_serving() || self.records.is_restoring() {
+            return;
+        }
+        let (applied, interval) =
+            (self.records.version_at(self.log.chosen()), ctx.config.ttl_checkpoint_interval);
+        let timers = ExpiryTimers::start(ctx.running_time, &self.records, applied, interval);
+        (self.expiry.is_started, self.expiry.timers) = (true, (!timers.is_empty()).then(|| Box::new(timers)));
+    }
+
+    /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
+    /// what was last logged.
+    pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
+        let (version, _) = self.records.expiring().get(key)?;
+        if self.expiry.is_started && self.log.is_serving() {
+            // It has none left if its expiry is proposed.
+            Some(self.expiry.remaining(ctx, &Expiring::Key(key.clone(), *version)).unwrap_or(Duration::ZERO))
+        } else {
+            self.records.logged_ttl_ms(key).map(Duration::from_millis)
+        }
+    }
+
+    /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is proposed.
+    pub(super) fn lease_remaining(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<Duration> {
+        match self.records.collections().get(name).lease(id) {
+            Some(lease) => self.expiry.remaining(ctx, &Expiring::Lease(name.clone(), id, lease.granted)),
+            None => Some(Duration::ZERO),
+        }
+    }
+
+    /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged.
+    pub(super) fn renew(&mut self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<Index, Rejection> {
+        let collection = self.records.collections().get(name);
+        let (mut checkpointed, mut index) = (Vec::new(), 0);
+        for (id, lease) in ids.iter().filter_map(|id| Some((*id, collection.lease(*id)?))) {
+            let (timers, expiring) =
+                (self.expiry.timers(&ctx.config), Expiring::Lease(name.clone(), id, lease.granted));
+            index = index.max(timers.renewal_index(&expiring));
+            if timers.is_checkpointed(&expiring) {
+                checkpointed.push(LeaseCheckpoint { lease: id, granted: lease.granted, remaining_ms: None });
+            }
+            timers.schedule(ctx.running_time, &self.records, expiring, Duration::from_secs(lease.ttl_s));
+        }
+        if checkpointed.is_empty() {
+            return Ok(index);
+        }
+        let commands = lease_checkpoints(name, &checkpointed, round_bytes_max(&ctx.config));
+        if self.pending.holds.is_active()
+            || !commands.into_iter().all(|command| self.propose_internal(command))
+        {
+            return Err(Rejection::Busy);
+        }
+        for LeaseCheckpoint { lease, granted, .. } in checkpointed {
+            let expiring = Expiring::Lease(name.clone(), lease, granted);
+            self.expiry.timers(&ctx.config).on_renewal_proposed(&expiring, self.log.last());
+        }
+        Ok(self.log.last())
+    }
+
+    /// Starts the timers that an applied command requires, and compacts a history that has grown too large.
+    pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
+        if !self.expiry.is_started {
+            return;
+        }
+        let collection = match command {
+            Command::Execute {
+                action: Action::Change { key, change: Change::PutFor { .. } | Change::Patch { .. }, .. },
+                ..
+            } => {
+                if let Some((_, ttl_ms)) = self.records.expiring().get(key).filter(|(v, _)| *v == index) {
+                    let (expiring, ttl) = (Expiring::Key(key.clone(), index), Duration::from_millis(*ttl_ms));
+                    self.expiry.timers(&ctx.config).schedule(ctx.running_time, &self.records, expiring, ttl);
+                }
+                return;
+            }
+            Command::Execute { action: Action::Edit { collection, edit }, .. } => {
+                if let Edit::Grant { lease, ttl_s } = edit
+                    && self
+                        .records
+                        .collections()
+                        .get(collection)
+                        .lease(*lease)
+                        .is_some_and(|l| l.granted == index)
+                {
+                    let (expiring, ttl) =
+                        (Expiring::Lease(collection.clone(), *lease, index), Duration::from_secs(*ttl_s));
+                    self.expiry.timers(&ctx.config).schedule(ctx.running_time, &self.records, expiring, ttl);
+                }
+                collection
+            }
+            Command::Execute { action: Action::Restore { .. }, .. } => {
+                // A closed partition has no timers. `start_timers` starts them when it opens.
+                if self.records.is_restoring() {
+                    self.expiry = Expiry::default();
+                }
+                return;
+            }
+            Command::Execute { action: Action::RaiseRevision { collection, .. }, .. }
+            | Command::Compact { collection, .. }
+            | Command::ExpireLease { collection, .. } => collection,
+            Command::Execute { .. }
+            | Command::OpenSession { .. }
+            | Command::CloseSession { .. }
+            | Command::FinishTxn { .. }
+            | Command::ForgetDecision { .. }
+            | Command::ForgetCommits { .. }
+            | Command::OverridePlacement { .. }
+            | Command::CheckpointKeyAges { .. }
+            | Command::CheckpointLeases { .. }
+            | Command::Expire { .. } => return,
+        };
+        self.track_history(ctx, index, collection);
+    }
+
+    fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
+        let (collection, config) = (self.records.collections().get(name), &ctx.config);
+        if collection.is_droppable() {
+            return;
+        }
+        if collection.revision() == index {
+            self.expiry.timers(config).sample_revision(
+                ctx.running_time,
+                name,
+                index,
+                config.history_retention,
+            );
+        }
+        let max = HistoryLimits { revisions: config.history_revisions_max, bytes: config.history_bytes_max };
+        if collection.needs_purge() {
+            // Compacted versions count as history until they have been freed.
+            self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
+        } else if let Some(first) = collection.retention_compaction_point(max) {
+            self.propose_internal(Command::Compact { collection: name.clone(), first });
+        }
+    }
+
+    /// The time of the next expiry, or timeout of a parked watch or a hold.
+    pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
+        let running_time = self.expiry.timers.as_ref().and_then(|timers| {
+            let not_before = if self.expiry.is_checking {
+                ctx.running_time + POLL_INTERVAL
+            } else {
+                self.expiry.paused_until
+            };
+            let deadline = timers.next_deadline().map(|at| at.max(not_before));
+            deadline.into_iter().chain(timers.next_compaction(ctx.config.history_retention)).min()
+        });
+        running_time
+            .map(|at| ctx.now + at.since(ctx.running_time))
+            .into_iter()
+            .chain(self.next_watch_timeout())
+            .chain(self.pending.holds.next_deadline())
+            .min()
+    }
+
+    /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers parked watches that
+    /// have timed out.
+    pub(crate) fn expire_due(&mut self, ctx: &Context) {
+        if !self.log.is_serving() {
+            self.expiry = Expiry::default();
+        }
+        self.time_out_watches(ctx.now);
+        let (now, expiry) = (ctx.running_time, &mut self.expiry);
+        let Some(timers) = &mut expiry.timers else { return };
+        let compactions = timers.compactions(now, &self.records, ctx.config.history_retention);
+        let is_due = !expiry.is_checking && expiry.paused_until <= now && timers.is_due(now, &self.records);
+        expiry.timers.take_if(|timers| timers.is_empty());
+        if is_due {
+            expiry.is_checking = true;
+            self.queue_read_after(Caller::nobody(ctx.me), ReadTarget::Expiry(now), self.log.last());
+        }
+        for command in compactions {
+            self.propose_internal(command);
+        }
+    }
+
+    /// Proposes what was due at `began`, when the leadership check that began then has succeeded.
+    pub(super) fn on_expiry_confirmed(&mut self, ctx: &Context, began: Time) {
+        let (config, expiry) = (&ctx.config, &mut self.expiry);
+        expiry.is_checking = false;
+        let is_slow = ctx.running_time.since(began) > config.ping_interval;
+        if !core::mem::replace(&mut expiry.was_slow, is_slow) && is_slow {
+            // The quorum was gone for too short a time to end the term. Gateways now repeat the renewals that were lost.
+            expiry.paused_until = ctx.running_time + config.attempt_timeout + config.ping_interval;
+            return;
+        } else if self.pending.holds.is_active() {
+            expiry.paused_until = ctx.running_time + POLL_INTERVAL;
+            return;
+        }
+        let Some(timers) = &mut expiry.timers else { return };
+        let mut commands = timers.expiries(began, &self.records, round_bytes_max(config));
+        if timers.take_checkpoint_due(began, &self.records) && ctx.peers.feature_level >= CHECKPOINT_LEVEL {
+            commands.extend(timers.checkpoints(began, &self.records, true, round_bytes_max(config)));
+        }
+        for command in commands {
+            self.propose_internal(command);
+        }
+    }
+
+    /// Logs the remaining times of all TTLs before a leadership transfer or a reconfiguration, either of which restarts
+    /// the timers. Returns whether there is nothing more to wait for.
+    pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context) -> bool {
+        let now = ctx.running_time;
+        if let Some(Handover { first_at, last_at, index }) = self.expiry.handover {
+            // A handover that keeps failing logs less and less often.
+            let age_max =
+                HANDOVER_AGE_MIN.max(last_at.since(first_at) / 4).min(ctx.config.ttl_checkpoint_interval);
+            if index > self.log.chosen() {
+                return now.since(last_at) >= HANDOVER_AGE_MIN;
+            } else if now.since(last_at) < age_max {
+                return true;
+            }
+        }
+        let may_log = ctx.peers.feature_level >= CHECKPOINT_LEVEL
+            && !self.pending.holds.is_active()
+            && self.hears_quorum(ctx);
+        let Some(timers) = self.expiry.timers.as_mut().filter(|_| may_log) else { return true };
+        let commands = timers.checkpoints(now, &self.records, false, round_bytes_max(&ctx.config));
+        if commands.is_empty() || !commands.into_iter().all(|command| self.propose_internal(command)) {
+            return true;
+        }
+        // After a long pause this is another handover.
+        let earlier = self
+            .expiry
+            .handover
+            .filter(|h| now.since(h.last_at) <= h.last_at.since(h.first_at) + 4 * HANDOVER_AGE_MIN);
+        self.expiry.handover = Some(Handover {
+            first_at: earlier.map_or(now, |h| h.first_at),
+            last_at: now,
+            index: self.log.last(),
+        });
+        // Only the first one is waited for, since a slow log would never have a recent one.
+        earlier.is_some()
+    }
+
+    fn hears_quorum(&self, ctx: &Context) -> bool {
+        let members = self.log.members();
+        let answers = |n: &&NodeRef| n.id == ctx.me.id || ctx.is_responsive(n.id);
+        members.nodes.iter().filter(answers).count() >= members.quorum()
+            || members.nodes.iter().all(|n| answers(&n) || ctx.process.is_dead(n.id))
+    }
+}

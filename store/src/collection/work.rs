@@ -1,0 +1,122 @@
+//! The cost of editing a collection, in the unit of `records::work`.
+
+use super::{
+    Collection, CompareOperand, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, PURGE_BATCH_MAX, RangeEnd,
+    RangeOrder, Txn,
+};
+use crate::record::Index;
+
+/// The work of comparing one key of a range.
+const COMPARE_BYTES: usize = 16;
+/// The work of returning one key of a range, which is read twice.
+const READ_BYTES: usize = 64;
+/// The further work of sorting it.
+const SORT_BYTES: usize = 128;
+/// The work of deleting one key, or of purging one change.
+const DELETE_BYTES: usize = 256;
+/// Bytes that are compared in the time of one byte of work.
+const COMPARED_PER_BYTE: usize = 16;
+/// The keys that one estimate counts. A range beyond them is taken to be the whole collection.
+const COUNTED_KEYS_MAX: usize = 4096;
+/// The least that a put adds to the size of an entry.
+const PUT_BYTES_MIN: usize = 24;
+
+impl Txn {
+    /// Whether no comparison or operation names a range.
+    pub(crate) fn has_only_single_keys(&self) -> bool {
+        let is_single = |span: &KeyRange| span.until == RangeEnd::SingleKey;
+        self.compares.iter().all(|c| is_single(&c.span))
+            && self.success.iter().chain(&self.failure).all(|op| match op {
+                Op::Range(range) => is_single(&range.span),
+                Op::Delete { span, .. } => is_single(span),
+                Op::Put(_) => true,
+                Op::Txn(nested) => nested.has_only_single_keys(),
+            })
+    }
+
+    fn put_count(&self) -> usize {
+        let puts = self.success.iter().chain(&self.failure).map(|op| match op {
+            Op::Put(_) => 1,
+            Op::Txn(nested) => nested.put_count(),
+            Op::Range(_) | Op::Delete { .. } => 0,
+        });
+        puts.sum()
+    }
+}
+
+/// Bounds the work of one transaction.
+struct Estimate<'a> {
+    collection: &'a Collection,
+    /// Keys that may be added to any range before it is scanned.
+    added: usize,
+    /// How many more keys may be counted.
+    countable: usize,
+}
+
+impl Estimate<'_> {
+    /// An upper bound of the keys in a range, deleted ones included.
+    fn keys(&mut self, span: &KeyRange) -> usize {
+        if span.until == RangeEnd::SingleKey {
+            return 0;
+        }
+        let counted = self.collection.span(span).take(self.countable + 1).count();
+        let is_exact = counted <= self.countable;
+        self.countable = self.countable.saturating_sub(counted);
+        self.added + if is_exact { counted } else { self.collection.histories.len() }
+    }
+
+    fn txn(&mut self, txn: &Txn) -> usize {
+        let mut bytes = 0_usize;
+        for compare in &txn.compares {
+            let operand = if let CompareOperand::Value(v) = &compare.target { v.as_bytes().len() } else { 0 };
+            let per_key = COMPARE_BYTES + operand / COMPARED_PER_BYTE;
+            bytes = bytes.saturating_add(self.keys(&compare.span).saturating_mul(per_key));
+        }
+        bytes.saturating_add(self.branch(&txn.success).max(self.branch(&txn.failure)))
+    }
+
+    fn branch(&mut self, ops: &[Op]) -> usize {
+        // An operation that would scan more fails.
+        let scanned_max = usize::try_from(KEYS_MAX).unwrap_or(usize::MAX);
+        let op_bytes = |op: &Op| match op {
+            Op::Put(_) => 0,
+            Op::Txn(nested) => self.txn(nested),
+            Op::Delete { span, .. } => self.keys(span).min(scanned_max) * (READ_BYTES + DELETE_BYTES),
+            Op::Range(range) => {
+                let sorts = if range.order.by == OrderBy::Value {
+                    2
+                } else {
+                    usize::from(range.order != RangeOrder::default())
+                };
+                self.keys(&range.span).min(scanned_max) * (READ_BYTES + sorts * SORT_BYTES)
+            }
+        };
+        ops.iter().map(op_bytes).fold(0, usize::saturating_add)
+    }
+}
+
+impl Collection {
+    /// The work of a transaction, if the entries before it may write up to `pending_bytes`.
+    pub(crate) fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
+        // Large pending entries are mostly values, so their share is limited.
+        let added = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(COUNTED_KEYS_MAX);
+        Estimate { collection: self, added, countable: COUNTED_KEYS_MAX }.txn(txn)
+    }
+
+    /// The work of ending a lease.
+    pub(crate) fn revoke_work_bytes(&self, lease: LeaseId) -> usize {
+        self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.keys.len())
+    }
+
+    /// The work of the batch that is purged after a compaction at `first`.
+    pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
+        let mut changes = 0;
+        for (revision, keys) in &self.changes {
+            if *revision >= first.max(self.compacted) || changes >= PURGE_BATCH_MAX {
+                break;
+            }
+            changes += keys.len();
+        }
+        DELETE_BYTES * changes
+    }
+}

@@ -1,0 +1,87 @@
+//! When the TTLs of plain keys began, as a staircase over their versions. It gives the ages that a leader logs.
+//!
+//! Neighbouring steps are merged as they age, so their number grows with the logarithm of the oldest age.
+//!
+//! Invariants:
+//! 1. No key up to a step's version began later than that step. Versions ascend, and times do not descend.
+//! 2. A merge takes at most one part in [`PRECISION`] from a key's age, unless an entry has no room for more steps.
+//!
+//! Source: Datar et al. 2002, Maintaining stream statistics over sliding windows (exponential histograms).
+
+use crate::record::Index;
+use crate::ttl::KeyAge;
+use ring::Time;
+
+/// Writes within this time share a step.
+const STEP_MS: u64 = 50;
+const PRECISION: i64 = 32;
+/// Steps are merged when there are this many. At full precision, those of ten years are fewer.
+const STEPS_MAX: usize = 2048;
+
+#[derive(Clone, Copy, Debug)]
+struct Step {
+    up_to: Index,
+    /// Negative for a time before the start of this node's clock.
+    began_ms: i64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KeyStarts(Vec<Step>);
+
+fn signed(ms: u64) -> i64 {
+    i64::try_from(ms).unwrap_or(i64::MAX)
+}
+
+impl KeyStarts {
+    /// Continues from the logged ages. The other keys up to version `applied` begin now.
+    pub(super) fn resume(now: Time, logged: &[KeyAge], applied: Index) -> KeyStarts {
+        let now_ms = signed(now.0.div_ceil(1000));
+        let step = |age: &KeyAge| Step { up_to: age.up_to, began_ms: now_ms - signed(age.age_ms) };
+        let earlier = logged.iter().filter(|age| age.up_to < applied).map(step);
+        KeyStarts(earlier.chain([Step { up_to: applied, began_ms: now_ms }]).collect())
+    }
+
+    /// Records that the key with the latest version begins now.
+    pub(super) fn record(&mut self, now: Time, version: Index) {
+        let began_ms = signed(now.0.div_ceil(1000).next_multiple_of(STEP_MS));
+        match self.0.last_mut() {
+            Some(last) if last.up_to >= version => {}
+            Some(last) if last.began_ms >= began_ms => last.up_to = version,
+            Some(_) | None => self.0.push(Step { up_to: version, began_ms }),
+        }
+        if self.0.len() >= STEPS_MAX {
+            self.0 = self.merged(began_ms, PRECISION);
+        }
+    }
+
+    /// The steps without those whose keys lose little by taking the time of the next.
+    fn merged(&self, now_ms: i64, precision: i64) -> Vec<Step> {
+        let mut kept: Vec<Step> = Vec::new();
+        for step in &self.0 {
+            // The keys of the last step began after the step before it.
+            if let [.., before, _] = kept[..]
+                && step.began_ms.saturating_sub(before.began_ms)
+                    <= now_ms.saturating_sub(step.began_ms) / precision
+            {
+                kept.pop();
+            }
+            kept.push(*step);
+        }
+        kept
+    }
+
+    /// The ages at `at`, with less precision if there would be more than `count_max`.
+    pub(super) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
+        let (now_ms, mut precision) = (signed(at.0 / 1000), PRECISION);
+        let mut steps = self.merged(now_ms, precision);
+        while steps.len() > count_max && precision > 1 {
+            precision /= 2;
+            steps = self.merged(now_ms, precision);
+        }
+        let age = |step: &Step| {
+            let age_ms = u64::try_from(now_ms.saturating_sub(step.began_ms)).ok().filter(|ms| *ms > 0)?;
+            Some(KeyAge { up_to: step.up_to, age_ms })
+        };
+        steps.iter().map_while(age).collect()
+    }
+}

@@ -1,0 +1,344 @@
+//! The state of a partition other than its keys and values, and its two encodings in a snapshot.
+//!
+//! Small metadata travels whole in the last chunk, which every release can read. Otherwise it is a table of items that
+//! travels in parts. The sender remembers the table that it has sent, and sends what differs from the current one in
+//! rounds, until a difference is small enough for the last chunk.
+//!
+//! Invariants:
+//! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
+//! 2. Parts are used only if the metadata is too large, or has logged remaining times, which need feature level 2.
+
+use crate::collection::LeaseId;
+use crate::collections::CollectionMetadata;
+use crate::command::CommandResult;
+use crate::key::Key;
+use crate::record::Index;
+use crate::restore::Versioning;
+use crate::sessions::ClientSession;
+use crate::transaction::{CommitId, Decision, KeyLock, Lock};
+use crate::ttl::KeyAge;
+use ring::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The most bytes that the fixed fields of an item and of its name encode to.
+const ITEM_BYTES: usize = 64;
+
+/// The metadata in one chunk of a snapshot.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SnapshotMetadata(pub(crate) Form);
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Form {
+    Whole(Box<Whole>),
+    Part(Part),
+}
+
+impl SnapshotMetadata {
+    pub(crate) fn is_last(&self) -> bool {
+        !matches!(self.0, Form::Part(Part { is_last: false, .. }))
+    }
+
+    /// An upper bound of its encoded size.
+    pub(crate) fn size_bytes(&self) -> usize {
+        match &self.0 {
+            Form::Whole(whole) => whole.size_bytes(),
+            Form::Part(part) => part.changes.iter().map(change_bytes).sum(),
+        }
+    }
+}
+
+/// All metadata of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Whole {
+    pub(crate) sessions: Vec<(Index, ClientSession)>,
+    pub(crate) locks: Vec<KeyLock>,
+    pub(crate) decisions: Vec<((Index, u64), Decision)>,
+    pub(crate) commits: Vec<(CommitId, (Index, bool))>,
+    pub(crate) removed: Index,
+    pub(crate) expiring: Vec<(Key, (Index, u64))>,
+    pub(crate) collections: Vec<CollectionMetadata>,
+    pub(crate) collections_dropped: Index,
+    #[serde(skip)]
+    pub(crate) versioning: Versioning,
+    #[serde(skip)]
+    pub(crate) placement_override: Vec<NodeId>,
+    #[serde(skip)]
+    pub(crate) key_ages: Vec<KeyAge>,
+}
+
+/// Changes to the receiver's table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Part {
+    pub(crate) changes: Vec<ItemChange>,
+    pub(crate) is_last: bool,
+}
+
+/// An item's name, and its new content unless it was removed.
+type ItemChange = (ItemName, Option<Item>);
+pub(crate) type Table = BTreeMap<ItemName, Item>;
+
+/// The name of an item. A session sorts before its results, and a collection before its leases.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum ItemName {
+    Partition,
+    Session(Index),
+    Result(Index, u64),
+    Lock(Key),
+    Decision(Index, u64),
+    Commit(CommitId),
+    Ttl(Key),
+    KeyAge(Index),
+    Collection(Key),
+    Lease(Key, LeaseId),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Item {
+    Partition { removed: Index, dropped: Index, versioning: Versioning, placement_override: Vec<NodeId> },
+    Session { gateway: NodeId, nonce: u64, acked_up_to: u64 },
+    Result(CommandResult),
+    Lock(Lock),
+    Decision(Decision),
+    Commit { index: Index, was_committed: bool },
+    Ttl { version: Index, ttl_ms: u64 },
+    KeyAge { age_ms: u64 },
+    Collection { revision: Index, compacted: Index },
+    Lease { granted: Index, ttl_s: u64, remaining_ms: Option<u64> },
+}
+
+fn decision_bytes(decision: &Decision) -> usize {
+    if let Decision::Committed(participants) = decision { 5 * participants.len() } else { 0 }
+}
+
+fn change_bytes((name, item): &ItemChange) -> usize {
+    let of_name = match name {
+        ItemName::Lock(key) | ItemName::Ttl(key) | ItemName::Collection(key) | ItemName::Lease(key, _) => {
+            key.as_bytes().len()
+        }
+        ItemName::Partition
+        | ItemName::Session(_)
+        | ItemName::Result(..)
+        | ItemName::Decision(..)
+        | ItemName::Commit(_)
+        | ItemName::KeyAge(_) => 0,
+    };
+    let of_item = item.as_ref().map_or(0, |item| match item {
+        Item::Partition { placement_override, .. } => 10 * placement_override.len(),
+        Item::Result(result) => result.size_bytes(),
+        Item::Lock(lock) => lock.intent.size_bytes(),
+        Item::Decision(decision) => decision_bytes(decision),
+        Item::Session { .. }
+        | Item::Commit { .. }
+        | Item::Ttl { .. }
+        | Item::KeyAge { .. }
+        | Item::Collection { .. }
+        | Item::Lease { .. } => 0,
+    });
+    ITEM_BYTES + of_name + of_item
+}
+
+impl Whole {
+    /// An upper bound of its encoded size.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let len = |key: &Key| key.as_bytes().len();
+        let sessions = self.sessions.iter().map(|(_, s)| 48 + ITEM_BYTES * s.results.len() + s.size_bytes());
+        let locks = self.locks.iter().map(|(key, lock)| 48 + len(key) + lock.intent.size_bytes());
+        let decisions = self.decisions.iter().map(|(_, decision)| 32 + decision_bytes(decision));
+        let expiring = self.expiring.iter().map(|(key, _)| 24 + len(key));
+        let collections = self.collections.iter().map(|c| 32 + len(&c.name) + 30 * c.leases.len());
+        let lists: usize = sessions.chain(locks).chain(decisions).chain(expiring).chain(collections).sum();
+        96 + lists + 32 * self.commits.len() + 10 * self.placement_override.len()
+    }
+
+    /// Whether it has state that only parts can carry.
+    pub(crate) fn has_remaining_times(&self) -> bool {
+        !self.key_ages.is_empty() || self.collections.iter().any(|c| !c.remaining_ms.is_empty())
+    }
+
+    /// Truncates the cached results that are larger than `bytes_max`.
+    pub(crate) fn truncate_results(&mut self, bytes_max: usize) {
+        let results = self.sessions.iter_mut().flat_map(|(_, session)| &mut session.results);
+        for (_, result) in results.filter(|(_, result)| result.size_bytes() > bytes_max) {
+            *result = result.truncated();
+        }
+    }
+
+    fn into_table(self) -> Table {
+        let Whole { removed, collections_dropped: dropped, versioning, placement_override, .. } = self;
+        let mut all =
+            vec![(ItemName::Partition, Item::Partition { removed, dropped, versioning, placement_override })];
+        for (index, ClientSession { gateway, nonce, acked_up_to, results }) in self.sessions {
+            all.push((ItemName::Session(index), Item::Session { gateway, nonce, acked_up_to }));
+            all.extend(results.into_iter().map(|(seq, r)| (ItemName::Result(index, seq), Item::Result(r))));
+        }
+        all.extend(self.locks.into_iter().map(|(key, lock)| (ItemName::Lock(key), Item::Lock(lock))));
+        for ((session, seq), decision) in self.decisions {
+            all.push((ItemName::Decision(session, seq), Item::Decision(decision)));
+        }
+        for (id, (index, was_committed)) in self.commits {
+            all.push((ItemName::Commit(id), Item::Commit { index, was_committed }));
+        }
+        for (key, (version, ttl_ms)) in self.expiring {
+            all.push((ItemName::Ttl(key), Item::Ttl { version, ttl_ms }));
+        }
+        all.extend(
+            self.key_ages.iter().map(|a| (ItemName::KeyAge(a.up_to), Item::KeyAge { age_ms: a.age_ms })),
+        );
+        for CollectionMetadata { name, revision, compacted, leases, remaining_ms } in self.collections {
+            for (id, granted, ttl_s) in leases {
+                let remaining_ms = remaining_ms.get(&id).copied();
+                all.push((ItemName::Lease(name.clone(), id), Item::Lease { granted, ttl_s, remaining_ms }));
+            }
+            all.push((ItemName::Collection(name), Item::Collection { revision, compacted }));
+        }
+        all.into_iter().collect()
+    }
+
+    /// `None` if the table is not that of any state.
+    pub(crate) fn from_table(table: Table) -> Option<Whole> {
+        let mut whole = table.contains_key(&ItemName::Partition).then(Whole::default)?;
+        for named in table {
+            match named {
+                (
+                    ItemName::Partition,
+                    Item::Partition { removed, dropped, versioning, placement_override },
+                ) => {
+                    (whole.removed, whole.collections_dropped) = (removed, dropped);
+                    (whole.versioning, whole.placement_override) = (versioning, placement_override);
+                }
+                (ItemName::Session(index), Item::Session { gateway, nonce, acked_up_to }) => {
+                    whole
+                        .sessions
+                        .push((index, ClientSession { gateway, nonce, acked_up_to, results: Vec::new() }));
+                }
+                (ItemName::Result(index, seq), Item::Result(result)) => {
+                    let at = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+                    whole.sessions.get_mut(at)?.1.results.push((seq, result));
+                }
+                (ItemName::Lock(key), Item::Lock(lock)) => whole.locks.push((key, lock)),
+                (ItemName::Decision(session, seq), Item::Decision(d)) => {
+                    whole.decisions.push(((session, seq), d))
+                }
+                (ItemName::Commit(id), Item::Commit { index, was_committed }) => {
+                    whole.commits.push((id, (index, was_committed)));
+                }
+                (ItemName::Ttl(key), Item::Ttl { version, ttl_ms }) => {
+                    whole.expiring.push((key, (version, ttl_ms)))
+                }
+                (ItemName::KeyAge(up_to), Item::KeyAge { age_ms }) => {
+                    whole.key_ages.push(KeyAge { up_to, age_ms })
+                }
+                (ItemName::Collection(name), Item::Collection { revision, compacted }) => {
+                    let (leases, remaining_ms) = Default::default();
+                    whole.collections.push(CollectionMetadata {
+                        name,
+                        revision,
+                        compacted,
+                        leases,
+                        remaining_ms,
+                    });
+                }
+                (ItemName::Lease(name, id), Item::Lease { granted, ttl_s, remaining_ms }) => {
+                    let at = whole.collections.binary_search_by(|c| c.name.cmp(&name)).ok()?;
+                    let collection = whole.collections.get_mut(at)?;
+                    collection.leases.push((id, granted, ttl_s));
+                    collection.remaining_ms.extend(remaining_ms.map(|ms| (id, ms)));
+                }
+                _ => return None,
+            }
+        }
+        Some(whole)
+    }
+}
+
+/// Sends metadata in parts.
+#[derive(Debug, Default)]
+pub(crate) struct PartSender {
+    /// The receiver's table once it has all of `unsent`.
+    table: Table,
+    unsent: VecDeque<ItemChange>,
+    pub(crate) rounds: u32,
+}
+
+impl PartSender {
+    /// Whether the current round has parts left.
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// Starts a round, or returns it as the last part if it is no larger than `last_bytes_max`.
+    pub(crate) fn begin_round(&mut self, current: Whole, last_bytes_max: usize) -> Option<Part> {
+        let sent = core::mem::replace(&mut self.table, current.into_table());
+        let removed =
+            sent.keys().filter(|name| !self.table.contains_key(name)).map(|name| (name.clone(), None));
+        let changed = self.table.iter().filter(|(name, item)| sent.get(name) != Some(item));
+        let changes: Vec<ItemChange> =
+            removed.chain(changed.map(|(name, item)| (name.clone(), Some(item.clone())))).collect();
+        if changes.iter().map(change_bytes).sum::<usize>() <= last_bytes_max {
+            return Some(Part { changes, is_last: true });
+        }
+        (self.unsent, self.rounds) = (changes.into(), self.rounds + 1);
+        None
+    }
+
+    /// The next changes of the round, until they reach `bytes_max`.
+    pub(crate) fn next_part(&mut self, bytes_max: usize) -> Part {
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        while bytes < bytes_max
+            && let Some(change) = self.unsent.pop_front()
+        {
+            bytes += change_bytes(&change);
+            changes.push(change);
+        }
+        Part { changes, is_last: false }
+    }
+}
+
+/// The metadata's encoding is frozen as that of an `Option`. A partition that was restored or raised needs one more
+/// field, and gets a third variant. One with a placement override gets a fourth. The fifth needs peer protocol 4.
+pub(crate) mod encoding {
+    use super::{Form, NodeId, Part, SnapshotMetadata, Versioning, Whole};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    enum Encoded<W, P> {
+        None,
+        Some(W),
+        WithVersioning(W, Versioning),
+        WithOverride(W, Versioning, Vec<NodeId>),
+        Part(P),
+    }
+
+    pub(crate) fn serialize<S: Serializer>(
+        metadata: &Option<Box<SnapshotMetadata>>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        match metadata.as_ref().map(|metadata| &metadata.0) {
+            None => Encoded::None,
+            Some(Form::Whole(m)) if !m.placement_override.is_empty() => {
+                Encoded::WithOverride(m, m.versioning, m.placement_override.clone())
+            }
+            Some(Form::Whole(m)) if m.versioning == Versioning::default() => Encoded::Some(m),
+            Some(Form::Whole(m)) => Encoded::WithVersioning(m, m.versioning),
+            Some(Form::Part(part)) => Encoded::Part(part),
+        }
+        .serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Box<SnapshotMetadata>>, D::Error> {
+        let whole = |whole| Form::Whole(Box::new(whole));
+        let form = match Encoded::<Whole, Part>::deserialize(from)? {
+            Encoded::None => return Ok(None),
+            Encoded::Some(m) => whole(m),
+            Encoded::WithVersioning(m, versioning) => whole(Whole { versioning, ..m }),
+            Encoded::WithOverride(m, versioning, placement_override) => {
+                whole(Whole { versioning, placement_override, ..m })
+            }
+            Encoded::Part(part) => Form::Part(part),
+        };
+        Ok(Some(Box::new(SnapshotMetadata(form))))
+    }
+}
