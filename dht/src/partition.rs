@@ -10,14 +10,16 @@
 
 mod backup;
 mod blocked;
+mod expiry;
 mod freshness;
 mod query;
 mod reads;
+mod results;
 mod undecided;
 
 use crate::context::{Context, OwnEntry};
 use backup::Holds;
-use core::time::Duration;
+use expiry::Expiry;
 use freshness::Freshness;
 use messages::backup::BackupOp;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
@@ -27,7 +29,6 @@ use query::ParkedWatch;
 use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
-use store::expiry::{Expiring, ExpiryTimers};
 use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
 use undecided::UndecidedWork;
 
@@ -46,6 +47,18 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// The caller of a read that the leader makes for itself. No operation has its id, so a reply is dropped.
+    fn nobody(me: NodeRef) -> Caller {
+        Caller {
+            node: me,
+            operation: 0,
+            attempt: 0,
+            waits_for_locks: false,
+            promise_count: 0,
+            is_traced: false,
+        }
+    }
+
     pub(crate) fn respond(self, ctx: &mut Context, outcome: AttemptResult) {
         let (operation, attempt) = (self.operation, self.attempt);
         ctx.send(self.node, Message::AttemptReply { operation, attempt, result: outcome });
@@ -98,6 +111,8 @@ impl ProposalKey {
             | Command::Expire { .. }
             | Command::ExpireLease { .. }
             | Command::Compact { .. }
+            | Command::CheckpointKeyAges { .. }
+            | Command::CheckpointLeases { .. }
             | Command::OverridePlacement { .. } => None,
         }
     }
@@ -152,7 +167,7 @@ pub struct Partition {
     /// When this replica was last known to be current.
     pub(crate) freshness: Freshness,
     /// The expiry timers, which only the leader has.
-    expiry: Option<Box<ExpiryTimers>>,
+    expiry: Expiry,
     /// Whether entries were proposed and not sent yet.
     pub(crate) has_unsent: bool,
     /// The trace context of the first traced operation among the unsent entries.
@@ -197,7 +212,7 @@ impl Partition {
             records,
             pending: PendingRequests::default(),
             freshness: Freshness::default(),
-            expiry: None,
+            expiry: Expiry::default(),
             has_unsent: false,
             trace: None,
             sent_since_tick: false,
@@ -246,17 +261,6 @@ impl Partition {
         }
         let short = usize::try_from(retained).unwrap_or(0).saturating_mul(self.entry_bytes);
         self.large_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
-    }
-
-    /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
-    /// the full TTL.
-    pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
-        let (version, ttl_ms) = self.records.expiring().get(key)?;
-        let expiring = Expiring::Key(key.clone(), *version);
-        Some(match self.expiry.as_ref().filter(|_| self.log.is_serving()) {
-            Some(expiry) => expiry.remaining(ctx.running_time, &expiring).unwrap_or_default(),
-            None => Duration::from_millis(*ttl_ms),
-        })
     }
 
     /// The number of pending operations, excluding parked watches.
@@ -429,10 +433,11 @@ impl Partition {
                     let what = BlockedOp::Execute(*seq, action.clone());
                     self.pending.blocked.push(BlockedRequest { caller, tx: *tx, since: ctx.now, op: what });
                 } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
-                    caller.respond(ctx, AttemptResult::Applied(answer.clone()));
+                    caller.respond_applied(ctx, command, &answer);
                 }
             }
         }
+        self.start_timers(ctx);
         self.notify_watches(ctx);
         work_bytes
     }
@@ -451,7 +456,7 @@ impl Partition {
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
-        (self.expiry, self.proposed_bytes, self.undecided) = (None, 0, UndecidedWork::default());
+        (self.expiry, self.proposed_bytes, self.undecided) = (Expiry::default(), 0, UndecidedWork::default());
         let pending = core::mem::take(&mut self.pending);
         pending.holds.reject(ctx);
         let refused =

@@ -144,18 +144,18 @@ impl Txn {
         })
     }
 
-    /// Bytes of keys and values that it carries.
+    /// An upper bound of its encoded comparisons and operations.
     pub fn size_bytes(&self) -> usize {
         let value = |v: &Value| v.as_bytes().len();
         let compares = self.compares.iter().map(|c| {
-            let of_value = if let CompareOperand::Value(v) = &c.target { value(v) } else { 8 };
-            16 + c.span.from.as_bytes().len() + of_value
+            let of_value = if let CompareOperand::Value(v) = &c.target { value(v) } else { 0 };
+            24 + c.span.size_bytes() + of_value
         });
         let ops = self.success.iter().chain(&self.failure).map(|op| match op {
-            Op::Range(r) => 48 + r.span.from.as_bytes().len(),
+            Op::Range(r) => 80 + r.span.size_bytes(),
             Op::Put(p) => 24 + p.key.as_bytes().len() + p.value.as_ref().map_or(0, value),
-            Op::Delete { span, .. } => 16 + span.from.as_bytes().len(),
-            Op::Txn(t) => t.size_bytes(),
+            Op::Delete { span, .. } => 16 + span.size_bytes(),
+            Op::Txn(t) => 16 + t.size_bytes(),
         });
         compares.chain(ops).sum()
     }
@@ -226,17 +226,26 @@ pub struct TxnResult {
 }
 
 impl TxnResult {
-    /// Approximate size of the returned keys and values.
+    /// An upper bound of the encoded size of its results.
     pub fn size_bytes(&self) -> usize {
+        self.weigh(32, 8)
+    }
+
+    /// Approximate memory of its results.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.weigh(size_of::<TxnOpResult>(), 40)
+    }
+
+    /// The size of the returned items, with these overheads added.
+    fn weigh(&self, per_result: usize, per_item: usize) -> usize {
+        let of_items = |items: &[CollectionItem]| items.iter().map(|i| per_item + i.size_bytes()).sum();
         let result_bytes = |done: &TxnOpResult| match done {
-            TxnOpResult::Range(r) => r.items.iter().map(CollectionItem::size_bytes).sum(),
-            TxnOpResult::Put { previous: before } => before.as_ref().map_or(0, CollectionItem::size_bytes),
-            TxnOpResult::Deleted { previous: before, .. } => {
-                before.iter().map(CollectionItem::size_bytes).sum()
-            }
-            TxnOpResult::Txn(t) => t.size_bytes(),
+            TxnOpResult::Range(r) => of_items(&r.items),
+            TxnOpResult::Put { previous } => of_items(previous.as_slice()),
+            TxnOpResult::Deleted { previous, .. } => of_items(previous),
+            TxnOpResult::Txn(t) => t.weigh(per_result, per_item),
         };
-        self.results.iter().map(result_bytes).sum()
+        self.results.iter().map(|done| per_result + result_bytes(done)).sum()
     }
 }
 
@@ -259,6 +268,9 @@ impl Collection {
         self.check(&plan, &mut keys, &mut bytes)?;
         let mut pending = PendingRevision { index, keys: Vec::new() };
         let done = self.run(&plan, &mut pending);
+        if done.is_err() {
+            self.violate("a transaction failed after it had passed its check");
+        }
         self.commit_revision(pending);
         done
     }
