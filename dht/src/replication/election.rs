@@ -6,6 +6,7 @@ use crate::partition::Partition;
 use core::time::Duration;
 use messages::counters::RoundKind;
 use paxos::{ElectionDelay, Outbox};
+use ring::members::Member;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
 use store::Command;
@@ -89,13 +90,18 @@ impl Replicas {
             + ctx.sync_latency() * SYNCS_PER_ELECTION_WAIT
     }
 
-    /// Whether a durable node can win an election: its disk works, and it has greeted a quorum. After a restart
-    /// it also waits for a leader among those members to contact it, because an election would reset its leases.
+    /// Whether this node can win an election: a quorum responds and, if it is durable, its disk works and it has greeted
+    /// a quorum. After a restart it also waits for a leader among those members to contact it, because an election
+    /// would reset its leases.
     pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
-        let Some(p) = self.all.get(id).filter(|p| ctx.journal.is_some() && p.log.is_member(&ctx.process))
-        else {
+        let Some(p) = self.all.get(id).filter(|p| p.log.is_member(&ctx.process)) else { return true };
+        // A node that is cut off suspects one member a moment before the next.
+        let responds = |id| ctx.is_unsuspected(id) && !ctx.members.get(id).is_some_and(Member::is_silent);
+        if !p.log.has_quorum(&ctx.process, responds) {
+            return false;
+        } else if ctx.journal.is_none() {
             return true;
-        };
+        }
         let wait = match (self.recovering.contains(&id), is_first(ctx, p)) {
             (false, _) => Duration::ZERO,
             (true, true) => ctx.config.election_wait_max,

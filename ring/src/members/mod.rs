@@ -12,7 +12,7 @@
 //! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after recent direct contact.
 //! 4. Apart from digests, the cost per node and second does not grow with the ring.
 //! 5. The same inputs and seed give the same outputs.
-//! 6. A member that can send but not receive neither refutes its own death nor reports that of others.
+//! 6. Gossip from a member that does not answer is ignored, so it neither refutes its death nor reports others'.
 //!
 //! Assumes: inputs arrive in time order, and live nodes lose at most a few consecutive messages.
 //!
@@ -265,15 +265,12 @@ impl Members {
         }
         if let Some(m) = sender.and_then(|s| self.table.others.get_mut(&s.id))
             && m.is_overdue(&self.config, now)
+            && info.state != MemberState::Left
         {
-            if info.state == MemberState::Dead {
-                return;
-            } else if id == m.info.node.id && info.state != MemberState::Left {
-                if m.held_entry.as_ref().is_none_or(|held| rank(held) < rank(&info)) {
-                    m.held_entry = Some(Box::new(info));
-                }
-                return;
+            if id == m.info.node.id && m.held_entry.as_ref().is_none_or(|held| rank(held) < rank(&info)) {
+                m.held_entry = Some(Box::new(info));
             }
+            return;
         }
         let incarnation = info.incarnation;
         let applied = self.table.apply(&self.config, now, info);

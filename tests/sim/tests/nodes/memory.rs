@@ -165,9 +165,15 @@ fn the_log_kept_for_a_paused_follower_gives_way_and_the_follower_catches_up() {
     }
     let written = 20 + fill(&mut h, |i| put_plain(&format!("more{i}")));
     assert!((60..64).contains(&written), "{written}");
+    // The follower was replaced meanwhile, and a node takes new replicas only up to 85 % of its memory.
+    let deleted = 12;
+    for i in 0..deleted {
+        let change = Change::Delete { condition: Condition::Always };
+        write(&mut h, Request::Change { key: key(&format!("k{i}")), change }).expect("a delete is served");
+    }
     h.cluster.resume(paused).expect("no invariant is violated");
     h.advance_ms(10_000);
-    assert_eq!(status(&mut h, 3).keys, u64::try_from(written).expect("small"));
+    assert_eq!(status(&mut h, 3).keys, u64::try_from(written - deleted).expect("small"));
 }
 
 /// The deleted values are history of the collection's latest revision, which no compaction can pass.

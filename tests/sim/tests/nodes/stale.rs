@@ -91,7 +91,7 @@ fn the_age_grows_at_a_cut_off_leader_until_it_is_back() {
     h.isolate(leader);
     h.write(follower, "later");
     h.advance_ms(10_000);
-    assert!(h.leads(leader) && age(&mut h, leader, "k") > Duration::from_secs(10));
+    assert!(!h.leads(leader) && age(&mut h, leader, "k") > Duration::from_secs(10));
     assert!(matches!(read(&mut h, leader, "later"), Ok((false, Some(_)))));
     let refused = read_with(&mut h, leader, "later", within(5000));
     assert!(
