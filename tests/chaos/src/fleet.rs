@@ -9,7 +9,7 @@ use client::v1::{Phase, StatusResponse};
 use harness::daemon::output;
 use harness::poll::{ensure, until};
 use harness::process::CLIENT_PORT;
-use harness::{Res, binary};
+use harness::{Res, binary, release};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ const REPLACE_AFTER: &str = "3s";
 pub(crate) enum Release {
     /// The program under test.
     Current,
-    /// The last release.
+    /// The release that the tests upgrade from.
     Previous,
 }
 
@@ -136,7 +136,7 @@ impl Fleet {
         let release = self.members.get(slot).map_or(Release::Current, |m| m.release);
         let program = match release {
             Release::Current => binary::kvnode()?.to_owned(),
-            Release::Previous => binary::previous_release()?,
+            Release::Previous => release::previous_program()?,
         };
         self.starts += 1;
         let path = self.logs.join(format!("{:04}-{slot}-{address}-{release:?}.log", self.starts));
@@ -174,11 +174,13 @@ impl Fleet {
         self.start(slot, &seeds)
     }
 
-    /// Starts all nodes. Without data directories, the first one bootstraps the ring.
+    /// Starts all nodes. Without data directories or with mixed releases, the first one bootstraps the ring.
     pub(crate) fn start_all(&mut self) -> Res<()> {
         let first = self.address(0);
+        let is_mixed = self.members.windows(2).any(|pair| pair[0].release != pair[1].release);
+        let names_all = self.is_durable && !is_mixed;
         (0..self.len())
-            .try_for_each(|p| if self.is_durable { self.start_and_join(p) } else { self.start(p, &[first]) })
+            .try_for_each(|p| if names_all { self.start_and_join(p) } else { self.start(p, &[first]) })
     }
 
     /// Kills all nodes, and deletes their data.

@@ -26,7 +26,7 @@ mod workload;
 
 use campaign::Campaign;
 use fleet::Release;
-use harness::{Res, binary};
+use harness::{Res, binary, release};
 use options::{ChaosFault, Options, USAGE};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -82,6 +82,13 @@ fn run(args: &[String]) -> Res<ExitCode> {
     if let Some(why) = sandbox::missing(options.fault.image_bytes().is_some()) {
         println!("skipped: {why}");
         return Ok(ExitCode::from(sandbox::SKIPPED));
+    }
+    if options.is_durable && (options.is_mixed || options.fault == ChaosFault::Upgrade) {
+        let previous = release::Release::previous()?;
+        if !previous.has_data_dirs() {
+            println!("skipped: commit {} cannot share a ring with durable nodes", previous.commit);
+            return Ok(ExitCode::from(sandbox::SKIPPED));
+        }
     }
     if is_check {
         return Ok(ExitCode::SUCCESS);

@@ -16,7 +16,7 @@ pub(crate) const USAGE: &str =
                        rejoin           kill -9 of the first node, restarted with itself as the only seed
                        stall            all nodes paused at once, or all links down, for --stall
                        rolling          every node in turn stopped and started; no call may fail
-                       upgrade          the same, from the last release to this one and back; if durable, then on to disks and kill-ring
+                       upgrade          the same, from the previous release to this one and back; then for good, on to disks, and kill-ring
                        bank             1 000 accounts under transactions, kills and partitions
                        start            the time from the start of all processes to a committed write, and until all serve
                      or, always with --storage durable, under transactions, leases and watches:
@@ -27,7 +27,7 @@ pub(crate) const USAGE: &str =
                      or, also durable:
                        full-disk        all disks fill up, and are freed again; needs loop devices
   --storage NAME     memory, or durable: every node has a --data-dir (memory)
-  --versions NAME    current, or mixed: every second node runs the last release (current)
+  --versions NAME    current, or mixed: every second node runs the previous release (current)
   --rounds N         how many rounds (10)
   --nodes N          how many nodes, 3 to 9 (5); from 1 with the last five faults; up to 200 with --fault start
   --seed S           random seed (1)
@@ -37,7 +37,8 @@ pub(crate) const USAGE: &str =
   --limit SECONDS    hard time limit for the run (3600)
 
 KVNODE_CHAOS_DIR names the directory for logs and diagnostics (target/chaos), and WIRE_TEST_BINARY a prebuilt
-kvnode. tests/build-previous builds the last release, or WIRE_TEST_PREVIOUS_BINARY names its binary.
+kvnode. The previous release is the last one, or the commit in WIRE_TEST_PREVIOUS_RELEASE. tests/build-previous builds it,
+or WIRE_TEST_PREVIOUS_BINARY names its binary.
 Exit code 77: this machine cannot create the namespaces or disk images that a run needs.";
 
 /// The fault or campaign to run.
@@ -115,9 +116,9 @@ const NAMES: [(&str, ChaosFault); 20] = [
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     pub(crate) fault: ChaosFault,
-    /// Whether every second node runs the last release.
+    /// Whether every second node runs the previous release.
     pub(crate) is_mixed: bool,
-    /// Whether the nodes have data directories. In an upgrade they get them last.
+    /// Whether the nodes start with data directories.
     pub(crate) is_durable: bool,
     pub(crate) rounds: u64,
     pub(crate) nodes: usize,
@@ -167,9 +168,6 @@ impl Options {
             }
         }
         o.is_durable |= o.fault.is_ring_wide();
-        if o.is_durable && o.is_mixed {
-            return Err("the last release cannot share a ring with durable nodes".to_owned());
-        }
         // The ring must be large enough to tolerate one faulty node, and small enough for the fault to matter.
         let nodes_min = if o.fault.is_ring_wide() { 1 } else { 3 };
         o.nodes = o.nodes.clamp(nodes_min, if o.fault == ChaosFault::Start { 200 } else { 9 });
@@ -193,7 +191,8 @@ mod tests {
         assert_eq!(parse("--nodes 100").unwrap().nodes, 9);
         let o = parse("--nodes 1 --fault kill-ring").unwrap();
         assert_eq!((o.nodes, o.is_durable), (1, true));
-        assert!(parse("--storage durable --versions mixed").is_err());
+        let o = parse("--storage durable --versions mixed").unwrap();
+        assert!(o.is_durable && o.is_mixed);
         assert!(parse("--fault earthquake").is_err());
         assert!(parse("--rounds").is_err());
         assert!(parse("--round 5").is_err());

@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release, the rollback, and the conversion to durable nodes, under load.
+//! A rolling upgrade from the previous release, the rollback, and the end of the upgrade, under load.
 //!
 //! Beside the load of a rolling restart, one client uses everything else that a ring stores. Checked after each pass:
 //! 1. No call failed, and the history of the plain keys is linearizable.
@@ -6,8 +6,9 @@
 //! 3. A watch delivered each acknowledged write to a collection once, in order.
 //! 4. A lease that was renewed throughout still holds its key.
 //! 5. A key that was given a TTL before the pass expires, and not early.
+//! 6. Only `upgrade finish` raises the feature level.
 //!
-//! With `--storage durable`, the collection workload runs from the last release until after the whole durable ring has been killed.
+//! The collection workload runs from the previous release until after the whole durable ring has been killed.
 
 use crate::campaign::{Campaign, RECOVERY_TIMEOUT};
 use crate::collections::Collections;
@@ -15,6 +16,8 @@ use crate::fleet::Release;
 use crate::options::{ChaosFault, Outage};
 use client::{Client, Condition, Edit, Operation, Span, Value};
 use harness::Res;
+use harness::poll::{ensure, until};
+use harness::release::{self, FEATURE_LEVEL};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -27,18 +30,16 @@ const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Campaign {
-    /// Each round upgrades every node and rolls every node back. With `--storage durable`, the upgrade is then made for good.
+    /// Each round upgrades every node and rolls every node back. Then the upgrade is made for good, memory-only nodes
+    /// get data directories, and the whole ring is killed.
     pub(crate) fn upgrade(&mut self) -> Res<()> {
         self.fleet.use_release(|_| Release::Previous);
-        self.fleet.is_durable = false;
         self.start()?;
-        let collections = self.options.is_durable.then(|| Collections::start(self)).transpose()?;
+        let collections = Collections::start(self)?;
         if let Err(why) = self.upgrade_steps() {
             self.fail(self.tally.rounds + 1, &why);
         }
-        if let Some(collections) = collections {
-            collections.finish(self);
-        }
+        collections.finish(self);
         Ok(())
     }
 
@@ -49,12 +50,10 @@ impl Campaign {
             self.switch_to(Release::Previous, 2 * round)?;
             self.tally.rounds += 1;
         }
-        if !self.options.is_durable {
-            return Ok(());
-        }
         self.switch_to(Release::Current, 2 * rounds + 1)?;
-        self.pass(2 * rounds + 2, Campaign::add_disks).map_err(|e| format!("adding disks: {e}"))?;
+        self.pass(2 * rounds + 2, Campaign::finish_upgrade).map_err(|e| format!("finishing: {e}"))?;
         self.round(2 * rounds + 3, ChaosFault::Outage(Outage::Kill))?;
+        self.has_feature_level(FEATURE_LEVEL)?;
         self.cold.verify(&self.runtime, &self.fleet.node_endpoints, &mut self.draw, true)
     }
 
@@ -63,8 +62,18 @@ impl Campaign {
         self.pass(pass, Campaign::roll_all).map_err(|e| format!("switching to {release:?}: {e}"))
     }
 
-    fn add_disks(&mut self) -> Res<()> {
+    fn has_feature_level(&self, level: u32) -> Res<()> {
+        (0..self.fleet.len()).try_for_each(|slot| {
+            let found = self.fleet.status(slot)?.durability.unwrap_or_default().feature_level;
+            ensure(found == level, || format!("node {slot} is at feature level {found}, not {level}"))
+        })
+    }
+
+    /// Raises the feature level, and restarts every node with a data directory.
+    fn finish_upgrade(&mut self) -> Res<()> {
+        self.has_feature_level(release::Release::previous()?.feature_level)?;
         self.fleet.administer(0, &["upgrade", "finish"])?;
+        until("the upgrade is finished", TIMEOUT, || self.has_feature_level(FEATURE_LEVEL))?;
         self.log_event("the upgrade is finished".to_owned());
         self.fleet.is_durable = true;
         self.roll_all()?;

@@ -1,7 +1,7 @@
 //! Short chaos runs. They are system tests, which run when `WIRE_TEST_BINARY` names a release build. Otherwise, or where
 //! namespaces or loop devices are unavailable, they are ignored and the reason is printed.
 
-use harness::binary;
+use harness::{binary, release};
 use libtest_mimic::{Arguments, Failed, Trial};
 use std::process::Command;
 
@@ -29,11 +29,19 @@ const LOSSY_RUN: (&str, &str) =
 const LOSS_REPORTS: [&str; 6] =
     ["LOST: cold-", "history: ", "bank: LOST", "leases: ", "a watch: ", "the replayed history: "];
 
-/// Runs that also need the program of the last release.
+/// Runs that also need the program of the previous release.
 const MIXED_RUNS: &[(&str, &str)] = &[
     (
         "chaos::an_upgrade_its_rollback_and_adding_disks_fail_no_call",
+        "--fault upgrade --rounds 1 --nodes 3 --clients 8,0 --limit 180",
+    ),
+    (
+        "chaos::an_upgrade_of_durable_nodes_and_its_rollback_fail_no_call",
         "--fault upgrade --storage durable --rounds 1 --nodes 3 --clients 8,0 --limit 180",
+    ),
+    (
+        "chaos::a_mixed_durable_ring_survives_a_crash",
+        "--fault kill --versions mixed --storage durable --rounds 1 --nodes 4 --clients 8,4 --limit 90",
     ),
     (
         "chaos::a_mixed_ring_survives_a_crash",
@@ -83,7 +91,7 @@ fn main() {
         RUNS.iter().chain(MIXED_RUNS).map(|run| (*run, &[][..])).chain([(LOSSY_RUN, &LOSS_REPORTS[..])]);
     let (mut trials, mut skipped) = (Vec::new(), Vec::new());
     for ((name, args), reports) in runs {
-        let previous_missing = || MIXED_RUNS.contains(&(name, args)).then(binary::previous_release)?.err();
+        let previous_missing = || MIXED_RUNS.contains(&(name, args)).then(release::previous_program)?.err();
         let reason = if arguments.list { None } else { missing(args).or_else(previous_missing) };
         trials.push(Trial::test(name, move || run(args, reports)).with_ignored_flag(reason.is_some()));
         skipped.extend(reason.map(|reason| format!("skipped: {name}: {reason}")));

@@ -63,22 +63,6 @@ pub fn older_kvnode() -> Res<PathBuf> {
     Err(format!("there is no {}: build kvnode of commit {OLDER} and put it there", program.display()))
 }
 
-/// The last release, whose nodes can share a ring with the program under test.
-pub const PREVIOUS_RELEASE: &str = "3b00043";
-
-/// The program of [`PREVIOUS_RELEASE`]: `WIRE_TEST_PREVIOUS_BINARY`, or what `tests/build-previous` has built.
-pub fn previous_release() -> Res<PathBuf> {
-    let built = target_dir().join("previous").join("kvnode");
-    let program = std::env::var_os("WIRE_TEST_PREVIOUS_BINARY").map_or(built, PathBuf::from);
-    if program.is_file() {
-        return Ok(program);
-    }
-    Err(format!(
-        "{} is missing: tests/build-previous builds it from commit {PREVIOUS_RELEASE}",
-        program.display()
-    ))
-}
-
 fn build_debug() -> Res<PathBuf> {
     // With a test among the targets, cargo selects the same features as for `cargo test`, and reuses that build.
     build(cargo_build().args(["--workspace", "--profile", "test", "--bin", "kvnode", "--test", "e2e"]))?;

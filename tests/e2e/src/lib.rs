@@ -11,6 +11,7 @@
 pub mod binary;
 pub mod cli;
 pub mod daemon;
+pub mod direct;
 pub mod docker;
 pub mod erlang;
 pub mod faults;
@@ -22,6 +23,7 @@ pub mod machines;
 pub mod poll;
 pub mod process;
 pub mod python;
+pub mod release;
 
 /// The result of a test step. The error is a human-readable message.
 pub type Res<T> = Result<T, String>;

@@ -1,9 +1,10 @@
 //! Backups of a ring under transactions and faults, and of the last release.
 
 use client::{Client, Data, Value};
-use harness::binary::{previous_release, scratch};
+use harness::binary::scratch;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, loopback, start_ring, start_ring_of};
+use harness::release::previous_program;
 use harness::{Res, binary, cli};
 use proto::etcd::etcdserverpb::SnapshotRequest;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -139,7 +140,7 @@ async fn etcd_snapshot(node: &Node) -> Res<Vec<u8>> {
 /// A snapshot of the last release and one of this release restore to the same keys and revisions.
 pub(crate) fn etcd_snapshots() -> Res<()> {
     let runtime = Runtime::new().map_err(text)?;
-    for (program, last) in [(previous_release()?.as_path(), 2), (binary::kvnode()?, 4)] {
+    for (program, last) in [(previous_program()?.as_path(), 2), (binary::kvnode()?, 4)] {
         let source = start_ring_of(program, last..last + 1, &[])?;
         let target = start_ring_of(binary::kvnode()?, last + 1..last + 2, &[])?;
         let path = file("snapshot")?;

@@ -1,10 +1,11 @@
 //! `kvnode copy`: keys and typed values from one ring into another while both serve.
 
-use harness::binary::{kvnode, older_kvnode, previous_release};
+use harness::binary::{kvnode, older_kvnode};
 use harness::grpc::{Grpc, by_grpc};
 use harness::load::{Client, Load, WriteOutcome};
 use harness::poll::{ensure, until};
 use harness::process::{Node, start_ring_of};
+use harness::release::{RELEASE_0_2, Release, previous_program};
 use harness::{Res, cli};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -229,13 +230,18 @@ pub(crate) fn everything() -> Res<()> {
     })
 }
 
-/// The last release has collections and TTLs, but cannot report the TTLs.
+/// From an earlier release. Release 0.2 has TTLs but cannot report them, which causes a warning.
 pub(crate) fn last_release() -> Res<()> {
     let (source, target) =
-        (start_ring_of(&previous_release()?, 2..3, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
+        (start_ring_of(&previous_program()?, 2..3, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
     let (from, to) = (&source[0], &target[0]);
     populate(from)?;
     let out = cli::run(&["copy", "--from", &from.endpoint(), "--to", &to.endpoint()])?;
-    ensure(out.code == Some(8) && out.stderr.contains("does not report TTLs"), || format!("{out:?}"))?;
+    let is_expected = if Release::previous()? == RELEASE_0_2 {
+        out.code == Some(8) && out.stderr.contains("does not report TTLs")
+    } else {
+        out.code == Some(0)
+    };
+    ensure(is_expected, || format!("{out:?}"))?;
     check_collections(from, to)
 }

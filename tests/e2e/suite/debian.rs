@@ -5,6 +5,7 @@ use harness::grpc::{self, by_grpc};
 use harness::load::Load;
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
+use harness::release::{FEATURE_LEVEL, Release, previous_program};
 use harness::{Res, binary, cli};
 use std::path::Path;
 use std::process::Command;
@@ -28,7 +29,7 @@ pub(crate) fn build(folder: &Path, version: &str) -> Res<String> {
 /// Builds the last release's package, as version 0.0.1.
 pub(crate) fn build_previous(folder: &Path) -> Res<String> {
     extract_previous(folder)?;
-    build_from(folder, &binary::previous_release()?, folder, "0.0.1")
+    build_from(folder, &previous_program()?, folder, "0.0.1")
 }
 
 /// Builds a package with the packaging of this source tree, and this program.
@@ -203,8 +204,8 @@ const READ: &str = "kvnode get config --collection etcd";
 const READ_SECURED: &str = "kvnode get config --collection etcd --token-file /root/app \
     --ca-file ca.pem --cert-file node.pem --key-file node-key.pem";
 
-/// The last release says `keys 0` for a node with only etcd data. Its package is upgraded as it is, and secured.
-/// The node becomes durable only on request, and only after `upgrade finish`.
+/// The previous release's package is upgraded on a lone node with only etcd data: as it is installed, and memory-only
+/// with TLS and users.
 pub(crate) fn from_last_release() -> Res<()> {
     in_folder(|folder| {
         let old = build_previous(folder)?;
@@ -214,21 +215,48 @@ pub(crate) fn from_last_release() -> Res<()> {
             machine.wait_booted()?;
             install(machine, &old)?;
         }
-        shell(
-            &plain,
-            "kvnode put config hello --collection etcd; kvnode status -o table | grep '^keys  *0$'",
-        )?;
-        restarts_with_data(&plain, &upgrade, READ)?;
-        shell(&plain, "kvnode status -o json | grep '\"kind\":\"memory\"'")?;
-        is_refused(&plain, &format!("{DURABLE} kvnode-restart"), "kvnode upgrade finish")?;
-        restarts_with_data(&plain, "kvnode upgrade finish; kvnode-restart", READ)?;
+        shell(&plain, "kvnode put config hello --collection etcd")?;
+        if Release::previous()?.has_data_dirs() {
+            upgrade_and_roll_back(&plain, &upgrade, &format!("dpkg --install {old}"))?;
+            shell(&secured, &format!("{MEMORY_ONLY}; {SECURE} kvnode-restart"))?;
+        } else {
+            upgrade_and_add_disk(&plain, &upgrade)?;
+            // That release's service reads only world-readable files.
+            shell(
+                &secured,
+                &format!("{SECURE} chmod 644 node-key.pem users.toml; systemctl restart kvnode"),
+            )?;
+        }
         restarts_with_data(&plain, "systemctl restart kvnode", READ)?;
+        status_has(&plain, &format!("\"feature_level\":{FEATURE_LEVEL}"))?;
 
-        // That release's service reads only world-readable files.
-        shell(&secured, &format!("{SECURE} chmod 644 node-key.pem users.toml; systemctl restart kvnode"))?;
         shell(&secured, &READ_SECURED.replace("get config", "put config hello"))?;
         restarts_with_data(&secured, &upgrade, READ_SECURED)
     })
+}
+
+fn status_has(machine: &Machine, json: &str) -> Res<()> {
+    shell(machine, &format!("kvnode status -o json | grep '{json}'")).map(drop)
+}
+
+/// A durable node can go back to the old package until `upgrade finish`.
+fn upgrade_and_roll_back(machine: &Machine, upgrade: &str, roll_back: &str) -> Res<()> {
+    for script in [upgrade, roll_back, upgrade] {
+        restarts_with_data(machine, script, READ)?;
+        status_has(machine, "\"kind\":\"durable\"")?;
+        status_has(machine, &format!("\"feature_level\":{}", Release::previous()?.feature_level))?;
+    }
+    shell(machine, "kvnode upgrade finish").map(drop)
+}
+
+/// Release 0.2 says `keys 0` for a node with only etcd data. The node becomes durable only on request, and only after
+/// `upgrade finish`.
+fn upgrade_and_add_disk(machine: &Machine, upgrade: &str) -> Res<()> {
+    shell(machine, "kvnode status -o table | grep '^keys  *0$'")?;
+    restarts_with_data(machine, upgrade, READ)?;
+    status_has(machine, "\"kind\":\"memory\"")?;
+    is_refused(machine, &format!("{DURABLE} kvnode-restart"), "kvnode upgrade finish")?;
+    restarts_with_data(machine, "kvnode upgrade finish; kvnode-restart", READ)
 }
 
 /// A lone memory-only node is switched to mutual TLS and users, and keeps its data through every script.

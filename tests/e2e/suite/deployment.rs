@@ -1,6 +1,7 @@
 //! Checks that the cases of all deployments share.
 
 use harness::poll::{ensure, until};
+use harness::release::Release;
 use harness::{Res, binary, cli};
 use serde_json::Value;
 use std::path::Path;
@@ -93,10 +94,10 @@ impl Target {
     }
 }
 
-/// Extracts the deployment files of the last release into `folder`.
+/// Extracts the deployment files of the previous release into `folder`.
 pub(crate) fn extract_previous(folder: &Path) -> Res<()> {
-    let extract =
-        format!("git archive {} deploy Dockerfile LICENSE | tar -x -C \"$0\"", binary::PREVIOUS_RELEASE);
+    let commit = Release::previous()?.commit;
+    let extract = format!("git archive {commit} deploy Dockerfile LICENSE | tar -x -C \"$0\"");
     let status =
         Command::new("sh").args(["-c", &extract]).arg(folder).current_dir(binary::workspace()).status();
     ensure(status.is_ok_and(|s| s.success()), || format!("{extract} failed"))

@@ -6,12 +6,13 @@
 //!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test --test e2e kube_apiserver::it_restarts
 
 pub(crate) mod moving;
-mod server;
-mod workload;
+pub(crate) mod server;
+pub(crate) mod workload;
 
 use harness::daemon::output;
 use harness::faults::{self, Fault, Ring};
 use harness::poll::{ensure, until};
+use harness::release::{Release, previous_program};
 use harness::{Res, binary};
 use serde_json::{Value, json};
 use server::{ApiServer, Read, START_TIMEOUT, TIMEOUT, call, list};
@@ -105,22 +106,37 @@ pub(crate) fn graceful() -> Res<()> {
     })
 }
 
-/// A ring of the last release is upgraded, gets disks without a failed call, and then has all its nodes killed at once.
+/// A ring of the previous release is upgraded without a failed call, and then has all its nodes killed at once.
 /// Every object is kept, and an API watch continues without a gap.
 pub(crate) fn upgrade_and_outage() -> Res<()> {
     let mut ring = secured_ring()?;
-    ring.use_program(&binary::previous_release()?);
+    let is_durable = Release::previous()?.has_data_dirs();
+    if is_durable {
+        ring.use_data_dirs();
+    }
+    ring.use_program(&previous_program()?);
     ring.start_missing()?;
     let server = ApiServer::start(&ring)?;
     let history = &mut History::default();
-    ring.use_program(binary::kvnode()?);
-    // Between leaving and exiting, a node of the last release refuses calls with "no leader", and clientv3 does not
-    // retry a write on that error. No other call may fail.
-    let failures = survived(&server, history, "upgrade", || ring.rolling_restart())?;
-    let is_refused = |failure: &String| failure.contains("etcdserver: no leader");
-    ensure(failures.iter().all(is_refused), || format!("calls failed in the upgrade: {failures:?}"))?;
-    unnoticed(&server, history, "disks", |_| {
+    if is_durable {
+        let (old, new) = (previous_program()?, binary::kvnode()?);
+        for (name, program) in [("upgrade", new), ("rollback", &old), ("second-upgrade", new)] {
+            ring.use_program(program);
+            unnoticed(&server, history, name, |_| ring.rolling_restart())?;
+        }
+    } else {
+        ring.use_program(binary::kvnode()?);
+        // Between leaving and exiting, a node of release 0.2 refuses calls with "no leader", and clientv3 does not
+        // retry a write on that error. No other call may fail.
+        let failures = survived(&server, history, "upgrade", || ring.rolling_restart())?;
+        let is_refused = |failure: &String| failure.contains("etcdserver: no leader");
+        ensure(failures.iter().all(is_refused), || format!("calls failed in the upgrade: {failures:?}"))?;
+    }
+    unnoticed(&server, history, "finish", |_| {
         ring.finish_upgrade()?;
+        if is_durable {
+            return Ok(());
+        }
         ring.use_data_dirs();
         ring.rolling_restart()
     })?;

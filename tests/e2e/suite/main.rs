@@ -5,6 +5,7 @@
 //! listed as ignored, and named with its reason at the end.
 
 mod archive;
+mod backlog;
 mod backup;
 mod browser;
 mod clocks;
@@ -26,11 +27,13 @@ mod etcd_suites;
 mod expansion;
 mod kube_apiserver;
 mod kubernetes;
+mod leases;
 mod malformed;
 mod memory;
 mod monitoring;
 mod multi_host;
 mod observability;
+mod overload;
 mod patroni;
 mod placement;
 mod processes;
@@ -48,7 +51,8 @@ mod users_file;
 mod watches;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
-use harness::{binary, docker, machines};
+use harness::release::{RELEASE_0_3, Release};
+use harness::{binary, docker, faults, machines, release};
 use runner::{Case, case, concurrent, quick};
 use std::process::ExitCode;
 
@@ -61,6 +65,10 @@ enum Need {
     Clocks,
     /// A private network.
     Network,
+    /// A network with faults.
+    Faults,
+    /// The same, and the program of exactly this release.
+    FaultsAndRelease(Release),
     /// A container engine.
     Engine,
     /// A container engine with Docker Compose.
@@ -122,6 +130,8 @@ impl Need {
         matches!(
             self,
             Need::Network
+                | Need::Faults
+                | Need::FaultsAndRelease(_)
                 | Need::Dns(_)
                 | Need::Consul(_)
                 | Need::Erlang
@@ -209,7 +219,7 @@ const CASES: &[Case] = &[
     case("observability::the_dashboard_scales_to_a_thousand_nodes", observability::large_ring, Need::Nothing),
     case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
     concurrent(
-        "watches::end_when_an_older_ring_is_recreated",
+        "watches::end_when_a_ring_of_the_previous_release_is_recreated",
         watches::previous_release_recreated,
         Need::Previous,
     ),
@@ -242,7 +252,7 @@ const CASES: &[Case] = &[
     ),
     case("backup::a_bank_is_restored_to_its_total_despite_kills", backup::bank, Need::Nothing),
     concurrent(
-        "backup::etcd_snapshots_of_both_releases_are_restored",
+        "backup::etcd_snapshots_of_this_and_the_previous_release_are_restored",
         backup::etcd_snapshots,
         Need::Previous,
     ),
@@ -257,7 +267,7 @@ const CASES: &[Case] = &[
         Need::Nothing,
     ),
     concurrent(
-        "copy_command::the_last_release_is_copied_with_a_warning",
+        "copy_command::the_previous_release_can_be_the_source",
         copy_command::last_release,
         Need::Previous,
     ),
@@ -298,10 +308,21 @@ const CASES: &[Case] = &[
     ),
     case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),
     case(
-        "kube_apiserver::it_survives_an_upgrade_and_a_whole_ring_kill",
+        "kube_apiserver::it_survives_an_upgrade_from_the_previous_release_and_an_outage",
         kube_apiserver::upgrade_and_outage,
         Need::KubeApiserverAndPrevious,
     ),
+    case("backlog::large_writes_behind_a_paused_node_block_nothing", backlog::behind_a_pause, Need::Faults),
+    case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
+    case(
+        "backlog::a_ring_that_the_previous_release_has_blocked_serves_after_the_upgrade",
+        backlog::upgraded,
+        Need::FaultsAndRelease(RELEASE_0_3),
+    ),
+    case("overload::expensive_patches_delay_no_other_key", overload::patches, Need::Nothing),
+    case("overload::replacing_a_node_exceeds_no_memory_limit", overload::replacement, Need::Faults),
+    concurrent("leases::time_without_a_quorum_does_not_count", leases::lost_quorum, Need::Faults),
+    concurrent("leases::they_expire_while_a_node_keeps_crashing", leases::crash_loop, Need::Faults),
     concurrent("patroni::it_fails_over_only_when_the_primary_dies", patroni::faults, Need::Patroni),
     case("containers::three_serve_within_two_seconds", containers::three, Need::Engine),
     case("containers::writes_continue_when_any_node_is_killed", containers::kill_one, Need::Engine),
@@ -315,7 +336,11 @@ const CASES: &[Case] = &[
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
     case("multi_host::both_ways_work_with_tls_and_users", multi_host::secured, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
-    case("debian::the_last_release_keeps_its_etcd_data", debian::from_last_release, Need::SystemdAndPrevious),
+    case(
+        "debian::the_previous_release_keeps_its_etcd_data",
+        debian::from_last_release,
+        Need::SystemdAndPrevious,
+    ),
     concurrent("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
     concurrent("debian::the_backup_timer_saves_a_backup", debian::backup_timer, Need::Systemd),
     concurrent("kubernetes::the_cron_job_saves_a_backup", kubernetes::cron_job, Need::Manifests),
@@ -334,6 +359,8 @@ fn unmet(need: Need) -> Option<String> {
         Need::Nothing => None,
         Need::Clocks => clocks::missing(),
         Need::Network => machines::network_missing(),
+        Need::Faults => faults::missing(),
+        Need::FaultsAndRelease(release) => faults::missing().or_else(|| release::missing(release)),
         Need::Engine => docker::missing(),
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),
@@ -342,7 +369,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Consul(program) => dns::missing(program).or_else(|| dns::missing(&["curl", "--version"])),
         Need::Erlang => erlang_clients::missing(),
         Need::Systemd => machines::systemd_missing(),
-        Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| binary::previous_release().err()),
+        Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Browser => browser::missing().or_else(|| interpreter(BROWSER).err()),
@@ -357,11 +384,11 @@ fn unmet(need: Need) -> Option<String> {
         }
         Need::KubeApiserver => kube_apiserver::missing(),
         Need::KubeApiserverAndPrevious => {
-            kube_apiserver::missing().or_else(|| binary::previous_release().err())
+            kube_apiserver::missing().or_else(|| release::previous_program().err())
         }
         Need::Patroni => patroni::missing(),
         Need::Older => binary::older_kvnode().err(),
-        Need::Previous => binary::previous_release().err(),
+        Need::Previous => release::previous_program().err(),
         Need::UpgradePath(need) => upgrade_paths::missing().or_else(|| unmet(*need)),
     }
 }

@@ -1,4 +1,4 @@
-//! From the deployments of the last release to a durable ring, by the steps of its README under `deploy/`.
+//! From the deployments of the previous release to a durable ring of this one, by the steps of the READMEs under `deploy/`.
 //!
 //! These cases take minutes, so they run only under `cargo xtask mixed-versions`.
 
@@ -10,6 +10,7 @@ use harness::grpc::by_grpc;
 use harness::load::{Load, by_command_line};
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
+use harness::release::{FEATURE_LEVEL, Release, previous_program};
 use harness::{Res, binary};
 use std::cell::RefCell;
 use std::time::Duration;
@@ -23,18 +24,21 @@ pub(crate) fn missing() -> Option<String> {
     if std::env::var_os(VARIABLE).is_none() {
         return Some("it runs under `cargo xtask mixed-versions`".to_owned());
     }
-    binary::previous_release().err()
+    previous_program().err()
 }
 
 /// The steps of one deployment. Each of the first two returns when all three nodes have been restarted.
 struct Steps<'a> {
     upgrade: &'a dyn Fn() -> Res<()>,
+    /// Only after a release without data directories.
     add_disks: &'a dyn Fn() -> Res<()>,
     restart_all_at_once: &'a dyn Fn() -> Res<()>,
 }
 
-/// Takes a running ring of the last release through the steps, beside a client that must see no error.
+/// Takes a running ring of the previous release through the steps, beside a client that must see no error.
 fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
+    let previous = Release::previous()?;
+    let kind = if previous.has_data_dirs() { "durable" } else { "memory" };
     let nodes: Vec<Target> = endpoints.iter().map(|endpoint| Target::at(endpoint)).collect();
     nodes.iter().try_for_each(|node| node.wait_fully_replicated().map(drop))?;
     nodes[0].succeeds(&["put", "greeting", "hello"])?;
@@ -43,12 +47,14 @@ fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
     for node in &nodes {
         let status = node.wait_fully_replicated()?;
         let durability = &status["durability"];
-        ensure(durability["kind"] == "memory" && durability["feature_level"] == 0, || {
+        ensure(durability["kind"] == kind && durability["feature_level"] == previous.feature_level, || {
             format!("the new release alone must change neither: {status}")
         })?;
     }
     nodes[0].succeeds(&["upgrade", "finish"])?;
-    (steps.add_disks)()?;
+    if !previous.has_data_dirs() {
+        (steps.add_disks)()?;
+    }
     nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
     let mut report = load.finish()?;
     println!("{} writes during the upgrade", report.writes());
@@ -57,6 +63,8 @@ fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
     })?;
     (steps.restart_all_at_once)()?;
     nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
+    let status = nodes[0].status()?;
+    ensure(status["durability"]["feature_level"] == FEATURE_LEVEL, || format!("not finished: {status}"))?;
     report.verify(&by_grpc(), endpoints)
 }
 
@@ -64,13 +72,14 @@ pub(crate) fn compose() -> Res<()> {
     const FILE: &str = "docker-compose.yml";
     let tree = binary::scratch("previous")?;
     extract_previous(&tree)?;
-    let (old, new) = (Image::build_from(&tree, &binary::previous_release()?)?, Image::build()?);
+    let (old, new) = (Image::build_from(&tree, &previous_program()?)?, Image::build()?);
     let folder = tree.join("deploy");
     let ring = Composed::start(&old, &folder, &[FILE])?;
     std::fs::copy(binary::workspace().join("deploy").join(FILE), folder.join(FILE))
         .map_err(|e| format!("cannot copy {FILE}: {e}"))?;
     let endpoints = containers::COMPOSED.map(str::to_owned);
     let image = [("KVNODE_IMAGE", new.name())];
+    let memory_only = [image[0], ("DATA_DIR", "")];
     let recreate_each = |variables: &[(&str, &str)]| {
         for (service, endpoint) in ["node1", "node2", "node3"].into_iter().zip(&endpoints) {
             ring.run_with(&["up", "--detach", "--no-build", service], variables)?;
@@ -79,7 +88,7 @@ pub(crate) fn compose() -> Res<()> {
         Ok(())
     };
     let steps = Steps {
-        upgrade: &|| recreate_each(&[image[0], ("DATA_DIR", "")]),
+        upgrade: &|| recreate_each(if Release::previous()?.has_data_dirs() { &image } else { &memory_only }),
         add_disks: &|| recreate_each(&image),
         restart_all_at_once: &|| {
             ring.run(&["down"])?;
@@ -109,15 +118,16 @@ pub(crate) fn package() -> Res<()> {
     })
 }
 
-/// Three machines on which the last release's `host` script has run these steps, and the folder of that script.
+/// Three machines on which the previous release's `host` script has run these steps, and the folder of that script.
 fn previous_site(steps: &[&str]) -> Res<(Site, String)> {
     let tree = binary::scratch("previous")?;
     extract_previous(&tree)?;
-    let site = Site::start_from(&tree, &binary::previous_release()?)?;
+    let site = Site::start_from(&tree, &previous_program()?)?;
     let files = tree.join("deploy/three-hosts").to_string_lossy().into_owned();
     let (script, folder) = (format!("{files}/host"), site.folder.to_string_lossy().into_owned());
+    let hosts = format!("HOSTS={}", site.machines.iter().map(Machine::address).collect::<Vec<_>>().join(","));
     for machine in &site.machines {
-        machine.run(&[&[&script, &machine.address(), folder.as_str()], steps].concat())?;
+        machine.run(&[&["env", &hosts, &script, &machine.address(), folder.as_str()], steps].concat())?;
     }
     Ok((site, files))
 }
@@ -145,7 +155,7 @@ pub(crate) fn three_hosts() -> Res<()> {
         Ok(())
     };
     let steps = Steps {
-        upgrade: &|| recreate_each(&["DATA_DIR="]),
+        upgrade: &|| recreate_each(if Release::previous()?.has_data_dirs() { &[] } else { &["DATA_DIR="] }),
         add_disks: &|| recreate_each(&[]),
         restart_all_at_once: &|| {
             let mut site = site.borrow_mut();

@@ -1,8 +1,9 @@
 //! `kvnode watch` ends with an error when its node is in another ring, however the node got there.
 
-use harness::binary::{previous_release, scratch};
+use harness::binary::scratch;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, bare_command, loopback};
+use harness::release::previous_program;
 use harness::{Res, cli, grpc};
 use std::fs::File;
 use std::path::PathBuf;
@@ -54,7 +55,7 @@ fn put(node: &Node, token: &str) -> Res<()> {
     })
 }
 
-/// Nodes of the last release do not name their ring in a watch, and show their status only to some users.
+/// The node is of an earlier release. Those of 0.2 do not name their ring in a watch, and show their status only to some users.
 pub(crate) fn previous_release_recreated() -> Res<()> {
     let users = scratch("watches")?.join("users.toml");
     let _ = std::fs::remove_file(&users);
@@ -64,7 +65,7 @@ pub(crate) fn previous_release_recreated() -> Res<()> {
     for (token, flags) in [("", &[][..]), (token.as_str(), &["--users", users.as_str()])] {
         let args = [&["--listen", ip.as_str()], flags].concat();
         let start = || -> Res<Node> {
-            let mut node = Node::start_program(&previous_release()?, loopback(2), &args, &[])?;
+            let mut node = Node::start_program(&previous_program()?, loopback(2), &args, &[])?;
             node.wait_ready().map(|()| node)
         };
         let node = start()?;

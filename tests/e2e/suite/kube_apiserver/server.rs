@@ -10,8 +10,8 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The limit of calls and waits that are expected to succeed. It allows for a loaded machine.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-pub(super) const START_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 const PORT: u16 = 6443;
 const USER: &str = "kube-apiserver";
 const SERVING_CERTIFICATE: &str = "serving";
@@ -19,10 +19,10 @@ const TOKEN: &str = "test-token";
 const TOKEN_FILE: &str = "/run/kube-tokens.csv";
 
 /// A running kube-apiserver. It is killed when dropped.
-pub(super) struct ApiServer(Daemon);
+pub(crate) struct ApiServer(Daemon);
 
 /// Creates the certificates, the ring's user for kube-apiserver, and the API's user for the test.
-pub(super) fn create_credentials(ring: &Ring) -> Res<()> {
+pub(crate) fn create_credentials(ring: &Ring) -> Res<()> {
     ring.issue_client_certificate(USER)?;
     ring.issue_host_certificate(SERVING_CERTIFICATE)?;
     ring.add_user(USER, &["--write", "etcd", "--certificate", USER])?;
@@ -31,17 +31,17 @@ pub(super) fn create_credentials(ring: &Ring) -> Res<()> {
 }
 
 impl ApiServer {
-    /// Starts it with the endpoints of all three nodes, and waits until it is ready.
-    pub(super) fn start(ring: &Ring) -> Res<ApiServer> {
+    /// Starts it with the endpoints of all nodes, and waits until it is ready.
+    pub(crate) fn start(ring: &Ring) -> Res<ApiServer> {
         ApiServer::start_within(ring, START_TIMEOUT)
     }
 
-    pub(super) fn start_within(ring: &Ring, timeout: Duration) -> Res<ApiServer> {
+    pub(crate) fn start_within(ring: &Ring, timeout: Duration) -> Res<ApiServer> {
         ApiServer::start_on(&ring.endpoints(), timeout)
     }
 
     /// Starts it with any servers of etcd's API that have certificates of the ring's CA.
-    pub(super) fn start_on(endpoints: &[String], timeout: Duration) -> Res<ApiServer> {
+    pub(crate) fn start_on(endpoints: &[String], timeout: Duration) -> Res<ApiServer> {
         let (client, serving) = (Certificate::named(USER), Certificate::named(SERVING_CERTIFICATE));
         let servers: Vec<String> = endpoints.iter().map(|e| format!("https://{e}")).collect();
         let mut command = Command::new("kube-apiserver");
@@ -77,16 +77,16 @@ impl ApiServer {
         Ok(ApiServer(daemon))
     }
 
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         self.0.log()
     }
 
-    pub(super) fn explain(&self, error: &str) -> String {
+    pub(crate) fn explain(&self, error: &str) -> String {
         self.0.explain(error)
     }
 
     /// The log lines after `offset` that report a failed etcd call or watch, or the reset of a watch cache.
-    pub(super) fn storage_errors(&self, offset: usize) -> Vec<String> {
+    pub(crate) fn storage_errors(&self, offset: usize) -> Vec<String> {
         const SIGNS: [&str; 5] =
             ["etcdserver:", "rpc error", "watch chan error", "Terminating all watchers", "ListAndWatch"];
         // The etcd client logs every failed attempt. It retries the first kind at another node, and any caller that
@@ -102,7 +102,7 @@ impl ApiServer {
 }
 
 /// A curl command for a path of the API. It fails on an HTTP error.
-pub(super) fn curl(path: &str) -> Command {
+pub(crate) fn curl(path: &str) -> Command {
     let mut command = Command::new("curl");
     command
         .args(["--disable", "--silent", "--show-error", "--fail-with-body", "--noproxy", "*"])
@@ -112,7 +112,7 @@ pub(super) fn curl(path: &str) -> Command {
 }
 
 /// Makes one API call, without retries.
-pub(super) fn call(method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Res<Value> {
+pub(crate) fn call(method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Res<Value> {
     let separator = if path.contains('?') { '&' } else { '?' };
     let mut command = curl(&format!("{path}{separator}timeout={}s", timeout.as_secs()));
     command.args(["--request", method, "--max-time", &(timeout + TIMEOUT).as_secs().to_string()]);
@@ -132,7 +132,7 @@ fn json_from(command: &mut Command) -> Res<Value> {
 
 /// How fresh a list must be.
 #[derive(Clone, Copy)]
-pub(super) enum Read {
+pub(crate) enum Read {
     /// It reflects every acknowledged write.
     Consistent,
     /// It is whatever the watch cache holds.
@@ -140,13 +140,13 @@ pub(super) enum Read {
 }
 
 /// The objects of a resource.
-pub(super) struct List {
-    pub(super) names: BTreeSet<String>,
-    pub(super) resource_version: String,
+pub(crate) struct List {
+    pub(crate) names: BTreeSet<String>,
+    pub(crate) resource_version: String,
 }
 
 /// Lists a resource, without the objects' data.
-pub(super) fn list(path: &str, read: Read) -> Res<List> {
+pub(crate) fn list(path: &str, read: Read) -> Res<List> {
     let query = match read {
         Read::Consistent => "timeout=10s",
         Read::Cached => "timeout=10s&resourceVersion=0",

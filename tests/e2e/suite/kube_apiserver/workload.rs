@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// kube-apiserver sends its calls to the nodes in turn, so this many reach each node more than once.
 const WRITES_PER_WAIT: usize = 6;
@@ -25,14 +25,14 @@ type Write = (String, String);
 
 /// What the acknowledged writes of all workloads imply.
 #[derive(Default)]
-pub(super) struct History {
+pub(crate) struct History {
     present: BTreeSet<String>,
     deleted: BTreeSet<String>,
 }
 
 impl History {
     /// Checks that no acknowledged creation or deletion was lost.
-    pub(super) fn verify(&self) -> Res<()> {
+    pub(crate) fn verify(&self) -> Res<()> {
         let names = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.names;
         let lost: Vec<_> = self.present.difference(&names).collect();
         ensure(lost.is_empty(), || format!("acknowledged objects are lost: {lost:?}"))?;
@@ -42,14 +42,16 @@ impl History {
 }
 
 /// What a workload saw.
-pub(super) struct Report {
+pub(crate) struct Report {
     acknowledged: Vec<Write>,
     /// Objects that were created, and that no call tried to delete.
     kept: Vec<String>,
     elapsed: Duration,
-    pub(super) failures: Vec<String>,
+    pub(crate) failures: Vec<String>,
+    /// When each call began, and its error if it failed.
+    pub(crate) calls: Vec<(Instant, Res<()>)>,
     /// The server ended the watch, which tells a client to list again.
-    pub(super) watch_ended: bool,
+    pub(crate) watch_ended: bool,
 }
 
 impl fmt::Display for Report {
@@ -67,7 +69,7 @@ struct Progress {
 }
 
 /// A running writer and watch. If a test fails, the writer ends with the test's process.
-pub(super) struct Workload {
+pub(crate) struct Workload {
     watch: Daemon,
     writer: JoinHandle<Report>,
     progress: Arc<Progress>,
@@ -75,19 +77,24 @@ pub(super) struct Workload {
 
 impl Workload {
     /// Starts both, and waits until the watch reports a write. Names of objects begin with `prefix`.
-    pub(super) fn start(prefix: &str, call_timeout: Duration) -> Res<Workload> {
+    pub(crate) fn start(prefix: &str, call_timeout: Duration) -> Res<Workload> {
+        Workload::start_paced(prefix, call_timeout, Duration::ZERO)
+    }
+
+    /// The same, with a pause before each object.
+    pub(crate) fn start_paced(prefix: &str, call_timeout: Duration, pause: Duration) -> Res<Workload> {
         let version = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.resource_version;
         let mut command = curl(&format!("{CONFIG_MAPS}?watch=true&resourceVersion={version}"));
         let watch = Daemon::start("kube-watch", command.arg("--no-buffer"))?;
         let progress = Arc::new(Progress::default());
         let (prefix, shared) = (prefix.to_owned(), Arc::clone(&progress));
-        let writer = std::thread::spawn(move || write(&prefix, call_timeout, &shared));
+        let writer = std::thread::spawn(move || write(&prefix, call_timeout, pause, &shared));
         until("the first watch event", TIMEOUT, || ensure(!events(&watch).is_empty(), || watch.log()))?;
         Ok(Workload { watch, writer, progress })
     }
 
     /// Waits until several more writes are acknowledged.
-    pub(super) fn wait_for_writes(&self) -> Res<()> {
+    pub(crate) fn wait_for_writes(&self) -> Res<()> {
         let writes = || self.progress.writes.load(Ordering::Relaxed);
         let before = writes();
         until("writes continue", TIMEOUT, || {
@@ -98,7 +105,7 @@ impl Workload {
 
     /// Stops the writer. Checks that the watch reported its writes in order, once each, and either all of them or
     /// all up to the point at which the server ended the watch.
-    pub(super) fn finish(self, history: &mut History) -> Res<Report> {
+    pub(crate) fn finish(self, history: &mut History) -> Res<Report> {
         let Workload { mut watch, writer, progress } = self;
         progress.stop.store(true, Ordering::Relaxed);
         let mut report = writer.join().map_err(|_| "the writer panicked")?;
@@ -119,33 +126,34 @@ impl Workload {
 }
 
 /// Creates objects until it is stopped, and deletes every second one.
-fn write(prefix: &str, timeout: Duration, progress: &Progress) -> Report {
+fn write(prefix: &str, timeout: Duration, pause: Duration, progress: &Progress) -> Report {
     let started = Instant::now();
-    let (mut acknowledged, mut kept, mut failures) = (Vec::new(), Vec::new(), Vec::new());
-    let mut record = |kind: &str, name: &str, result: Res<Value>| match result {
-        Ok(_) => {
+    let (mut acknowledged, mut kept, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+    let mut record = |kind: &str, name: &str, request: &dyn Fn() -> Res<Value>| {
+        let (began, result) = (Instant::now(), request().map(drop));
+        let is_acknowledged = result.is_ok();
+        if is_acknowledged {
             acknowledged.push((kind.to_owned(), name.to_owned()));
             progress.writes.fetch_add(1, Ordering::Relaxed);
-            true
         }
-        Err(e) => {
-            failures.push(e);
-            false
-        }
+        calls.push((began, result));
+        is_acknowledged
     };
     for number in (0u32..).take_while(|_| !progress.stop.load(Ordering::Relaxed)) {
+        std::thread::sleep(pause);
         let name = format!("{prefix}-{number}");
         let object = json!({ "metadata": { "name": name } });
-        if !record("ADDED", &name, call("POST", CONFIG_MAPS, Some(&object), timeout)) {
+        if !record("ADDED", &name, &|| call("POST", CONFIG_MAPS, Some(&object), timeout)) {
             continue;
         }
         if number % 2 == 0 {
             kept.push(name);
         } else {
-            record("DELETED", &name, call("DELETE", &format!("{CONFIG_MAPS}/{name}"), None, timeout));
+            record("DELETED", &name, &|| call("DELETE", &format!("{CONFIG_MAPS}/{name}"), None, timeout));
         }
     }
-    Report { acknowledged, kept, elapsed: started.elapsed(), failures, watch_ended: false }
+    let failures = calls.iter().filter_map(|(_, result)| result.clone().err()).collect();
+    Report { acknowledged, kept, elapsed: started.elapsed(), failures, calls, watch_ended: false }
 }
 
 /// The events that a watch has printed so far, one per line.
