@@ -11,10 +11,18 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   test [ARGS]      run all tests, including the system tests; ARGS go to cargo test
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
-  mixed-versions   upgrade a ring of the last release, roll it back and give it disks; inject faults into a mixed ring;
+  mixed-versions [COMMIT]
+                   upgrade rings of the last release, or of 3b00043, and roll them back; inject faults into mixed rings;
                    and follow the upgrade steps of the Compose, three-host and Debian deployments
+  lasting-faults [PART]...
+                   run kube-apiserver through each lasting fault, on kvnode and on etcd, and print one table. A PART selects
+                   a store (kvnode, etcd), a size (3, 5) or a fault (paused, inbound, outbound, link, stalled-disk,
+                   full-disk, dead, crash-loop, deleted-data)
 
-test, chaos and mixed-versions build a static release binary, unless WIRE_TEST_BINARY names one.";
+test, chaos, mixed-versions and lasting-faults build a static release binary, unless WIRE_TEST_BINARY names one.";
+
+/// The exit code of a chaos run that is not possible.
+const CHAOS_SKIPPED: u8 = 77;
 
 enum Error {
     /// The task could not be carried out.
@@ -38,9 +46,13 @@ fn main() -> ExitCode {
         ["image", tag] if !tag.starts_with('-') => image(tag),
         ["packages"] => packages(),
         ["test", args @ ..] => test(args),
-        ["sim", args @ ..] => run_release("kvnode-sim", args),
-        ["chaos", args @ ..] => run_release("kvnode-chaos", args),
-        ["mixed-versions"] => mixed_versions(),
+        ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
+        ["chaos", args @ ..] => run(&mut release_run("kvnode-chaos", args)),
+        ["mixed-versions"] => mixed_versions(None),
+        ["mixed-versions", commit] if !commit.starts_with('-') => mixed_versions(Some(commit)),
+        ["lasting-faults", parts @ ..] if !parts.iter().any(|part| part.starts_with('-')) => {
+            lasting_faults(parts)
+        }
         _ => {
             eprintln!("error: unknown task or arguments: {}\n\n{USAGE}", words.join(" "));
             Err(Error::Exit(2))
@@ -89,7 +101,7 @@ fn binary_under_test() -> Result<PathBuf> {
 
 fn test(args: &[&str]) -> Result {
     let binary = binary_under_test()?;
-    if build_previous("dev").is_err() {
+    if build_previous("dev", None).is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
     let cargo_test = |args: &[&str]| {
@@ -106,25 +118,54 @@ fn test(args: &[&str]) -> Result {
     result.and(cargo_test(&["--test", "it", "--", "--ignored"]))
 }
 
-fn mixed_versions() -> Result {
-    build_previous("release")?;
-    run_release("kvnode-chaos", &["--fault", "upgrade", "--storage", "durable", "--rounds", "5"])?;
-    run_release("kvnode-chaos", &["--fault", "all", "--versions", "mixed"])?;
-    run(cargo()
-        .args(["test", "--workspace", "--locked", "--test", "e2e", "--", "upgrade_paths::"])
-        .env("WIRE_TEST_BINARY", binary_under_test()?)
-        .env("WIRE_TEST_UPGRADE_PATHS", "1"))
+fn mixed_versions(commit: Option<&str>) -> Result {
+    build_previous("release", commit)?;
+    for storage in ["memory", "durable"] {
+        for args in [["--fault", "upgrade", "--rounds", "3"], ["--fault", "all", "--versions", "mixed"]] {
+            let mut chaos = release_run("kvnode-chaos", &args);
+            match run(chaos.args(["--storage", storage]).envs(previous_release(commit))) {
+                // The machine has made the other runs, so the release has no durable nodes.
+                Err(Error::Exit(CHAOS_SKIPPED)) if storage == "durable" => {}
+                result => result?,
+            }
+        }
+    }
+    ["previous_release", "upgrade_paths::"].into_iter().try_for_each(|filter| {
+        run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1").envs(previous_release(commit)))
+    })
 }
 
-fn build_previous(profile: &str) -> Result {
+fn lasting_faults(parts: &[&str]) -> Result {
+    let log = target_dir().join("e2e/lasting_faults/compared_with_etcd/output.log");
+    eprintln!("The table is printed at the end. {} shows the progress.", log.display());
+    run(e2e("lasting_faults::compared_with_etcd")?.env("WIRE_TEST_LASTING_FAULTS", parts.join(" ")))
+}
+
+/// A command that runs the end-to-end tests whose names contain `filter`.
+fn e2e(filter: &str) -> Result<Command> {
+    let mut command = cargo();
+    command.args(["test", "--workspace", "--locked", "--test", "e2e", "--", filter]);
+    command.env("WIRE_TEST_BINARY", binary_under_test()?);
+    Ok(command)
+}
+
+/// The variable that makes the tests upgrade from this commit instead of the last release.
+fn previous_release(commit: Option<&str>) -> Option<(&str, &str)> {
+    commit.map(|commit| ("WIRE_TEST_PREVIOUS_RELEASE", commit))
+}
+
+fn build_previous(profile: &str, commit: Option<&str>) -> Result {
     if std::env::var_os("WIRE_TEST_PREVIOUS_BINARY").is_some() {
         return Ok(());
     }
-    run(script("tests/build-previous").arg(profile))
+    run(script("tests/build-previous").arg(profile).envs(previous_release(commit)))
 }
 
-fn run_release(package: &str, args: &[&str]) -> Result {
-    run(cargo().args(["run", "--locked", "--release", "--package", package, "--"]).args(args))
+/// A command that runs a release build of `package`.
+fn release_run(package: &str, args: &[&str]) -> Command {
+    let mut command = cargo();
+    command.args(["run", "--locked", "--release", "--package", package, "--"]).args(args);
+    command
 }
 
 fn workspace() -> &'static Path {

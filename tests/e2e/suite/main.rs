@@ -27,6 +27,7 @@ mod etcd_suites;
 mod expansion;
 mod kube_apiserver;
 mod kubernetes;
+mod lasting_faults;
 mod leases;
 mod malformed;
 mod memory;
@@ -111,6 +112,8 @@ enum Need {
     KubeApiserverAndPrevious,
     /// A network with faults, kube-apiserver, curl and etcd.
     KubeApiserverAndEtcd,
+    /// A request for the full comparison, and what its faults and both stores need.
+    AllLastingFaults,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
     /// The binary of an older version.
@@ -141,6 +144,7 @@ impl Need {
                 | Need::KubeApiserver
                 | Need::KubeApiserverAndPrevious
                 | Need::KubeApiserverAndEtcd
+                | Need::AllLastingFaults
                 | Need::Patroni
         )
     }
@@ -312,6 +316,12 @@ const CASES: &[Case] = &[
         kube_apiserver::upgrade_and_outage,
         Need::KubeApiserverAndPrevious,
     ),
+    case(
+        "lasting_faults::healthy_nodes_serve_despite_lost_packets",
+        lasting_faults::short,
+        Need::KubeApiserver,
+    ),
+    case("lasting_faults::compared_with_etcd", lasting_faults::compared, Need::AllLastingFaults),
     case("backlog::large_writes_behind_a_paused_node_block_nothing", backlog::behind_a_pause, Need::Faults),
     case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
     case(
@@ -386,6 +396,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::KubeApiserverAndPrevious => {
             kube_apiserver::missing().or_else(|| release::previous_program().err())
         }
+        Need::AllLastingFaults => lasting_faults::missing().or_else(|| unmet(Need::KubeApiserverAndEtcd)),
         Need::Patroni => patroni::missing(),
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => release::previous_program().err(),
