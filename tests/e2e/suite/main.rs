@@ -29,6 +29,7 @@ mod kube_apiserver;
 mod kubernetes;
 mod lasting_faults;
 mod leases;
+mod life_cycle;
 mod malformed;
 mod memory;
 mod monitoring;
@@ -114,6 +115,8 @@ enum Need {
     KubeApiserverAndEtcd,
     /// A request for the full comparison, and what its faults and both stores need.
     AllLastingFaults,
+    /// A network with faults, `dig`, `curl`, and the program of a previous release that has data directories.
+    LifeCycle,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
     /// The binary of an older version.
@@ -145,6 +148,7 @@ impl Need {
                 | Need::KubeApiserverAndPrevious
                 | Need::KubeApiserverAndEtcd
                 | Need::AllLastingFaults
+                | Need::LifeCycle
                 | Need::Patroni
         )
     }
@@ -322,6 +326,7 @@ const CASES: &[Case] = &[
         Need::KubeApiserver,
     ),
     case("lasting_faults::compared_with_etcd", lasting_faults::compared, Need::AllLastingFaults),
+    case("life_cycle::every_interface_works_from_bootstrap_to_restore", life_cycle::run, Need::LifeCycle),
     case("backlog::large_writes_behind_a_paused_node_block_nothing", backlog::behind_a_pause, Need::Faults),
     case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
     case(
@@ -397,6 +402,7 @@ fn unmet(need: Need) -> Option<String> {
             kube_apiserver::missing().or_else(|| release::previous_program().err())
         }
         Need::AllLastingFaults => lasting_faults::missing().or_else(|| unmet(Need::KubeApiserverAndEtcd)),
+        Need::LifeCycle => unmet(Need::Consul(&[])).or_else(|| release::missing(RELEASE_0_3)),
         Need::Patroni => patroni::missing(),
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => release::previous_program().err(),
