@@ -60,6 +60,16 @@ impl Context {
         }
     }
 
+    /// The presumed members of a partition of which this node has no replica. There are none if the placement names
+    /// only this node, as it does when all others are dead.
+    pub(crate) fn remote_members(&self, partition: PartitionId) -> Vec<NodeRef> {
+        let mut members = self.table_placement(partition);
+        if members.iter().all(|n| n.id == self.me.id) && self.members.dead_infos().next().is_some() {
+            members.clear();
+        }
+        members
+    }
+
     /// A partition's target members in slot order. Empty if they still have to be looked up through Chord.
     pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
         if self.uses_member_table() {

@@ -56,7 +56,7 @@ impl DhtNode {
         let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
         let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
         let elsewhere = elsewhere.take(if all_reachable { 1 } else { usize::MAX });
-        here.chain(elsewhere.map(|id| Cow::from(self.ctx.table_placement(id))))
+        here.chain(elsewhere.map(|id| Cow::from(self.ctx.remote_members(id))))
     }
 
     /// The partitions whose target placement includes this node, but of which it is not a member: the number that it

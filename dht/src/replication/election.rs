@@ -39,19 +39,18 @@ impl Replicas {
         self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
     }
 
-    /// Puts off an election that cannot be won, and returns whether it did. The replica only asks whether the other
-    /// members have moved on. Its ballots would otherwise depose their leader when it is back.
+    /// Puts off an election that cannot be won, or that could not until now, and returns whether it did. The replica
+    /// only asks the other members, and a leader among them answers. Its ballots would otherwise depose that leader.
     pub(super) fn await_quorum(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
-        if self
-            .all
-            .get(id)
-            .is_none_or(|p| p.is_stopped || !p.log.is_member(&ctx.process) || reaches_quorum(ctx, p))
-        {
-            self.awaiting_quorum.remove(&id);
+        let Some(p) = self.all.get(id).filter(|p| p.log.is_member(&ctx.process)) else { return false };
+        if !reaches_quorum(ctx, p) {
+            self.awaiting_quorum.insert(id);
+            *self.election_attempts.entry(id).or_default() += 1;
+        } else if self.awaiting_quorum.remove(&id) {
+            self.election_attempts.remove(&id);
+        } else {
             return false;
         }
-        self.awaiting_quorum.insert(id);
-        *self.election_attempts.entry(id).or_default() += 1;
         self.drive(ctx, id, |p, ctx, out| {
             p.log.resign(out);
             request_catch_up(ctx, p, out);
@@ -60,13 +59,16 @@ impl Replicas {
         true
     }
 
-    /// Resumes the elections that waited for a member. If there is a leader, it answers the request first.
-    pub(crate) fn on_node_back(&mut self, ctx: &mut Context) {
-        let has_quorum = |id: &PartitionId| self.all.get(*id).is_none_or(|p| reaches_quorum(ctx, p));
-        for id in self.awaiting_quorum.extract_if(.., has_quorum).collect::<Vec<_>>() {
-            self.election_attempts.remove(&id);
-            self.drive(ctx, id, |p, ctx, out| request_catch_up(ctx, p, out));
-            self.schedule_election(ctx, id, ElectionDelay::Random);
+    /// Resumes the elections that waited for a member, late enough for the others to be back too if this node was
+    /// the one that was cut off.
+    pub(crate) fn on_node_back(&mut self, ctx: &Context) {
+        for id in self.awaiting_quorum.clone() {
+            let Some(p) = self.all.get(id).filter(|p| reaches_quorum(ctx, p)) else { continue };
+            let are_all_back = p.log.members().nodes.iter().all(|n| ctx.is_unsuspected(n.id));
+            if self.election_attempts.remove(&id).is_some() {
+                let wait = if are_all_back { ctx.config.ping_interval / 2 } else { ctx.config.suspect_after };
+                self.set_election(id, ctx.now + wait);
+            }
         }
     }
 
