@@ -6,7 +6,8 @@ use crate::common::http2::{self, DATA, END_STREAM, HEADERS, PING, SETTINGS, fram
 use crate::encryption::Folder;
 use crate::loopback::address;
 use crate::processes::{Node, wait};
-use proto::etcd::etcdserverpb::LeaseKeepAliveRequest;
+use proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use proto::v1::DeleteRequest;
 use std::io::Write;
 use std::net::TcpStream;
@@ -93,6 +94,34 @@ fn bodies_that_nobody_reads_count_towards_the_memory_limit() {
     assert!(grown < 50, "{grown} MiB");
     drop(sockets);
     wait("the memory is free again", || node.run_cli(&["put", "k", &"v".repeat(100_000)]).0 == Some(0));
+}
+
+#[test]
+fn a_stream_pays_for_its_longest_message_until_it_ends() {
+    let node = node_with(135, &["--max-memory", "16MiB"]);
+    // An unknown field of 2^19 bytes.
+    let long = [&[0, 0, 8, 0, 4, 0x7a, 0x80, 0x80, 0x20][..], &[1; 1 << 19]].concat();
+    let long: Vec<u8> = long.chunks(16_000).flat_map(|part| frame(DATA, 0, 1, part)).collect();
+    let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
+    let create =
+        http2::message(1, 0, &WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let head =
+        [http2::preface(), frame(SETTINGS, 1, 0, &[]), http2::call(1, "/etcdserverpb.Watch/Watch")].concat();
+    let mut open = Vec::new();
+    let is_refused = |_| {
+        let mut socket = http2::send(node.ip, &[&head[..], &long].concat());
+        let is_refused = (0..2).any(|_| {
+            socket.write_all(&create).unwrap();
+            let is_answer = |frame: &http2::Frame| {
+                frame.kind == DATA || frame.stream == 1 && frame.flags & END_STREAM != 0
+            };
+            std::iter::from_fn(|| http2::read_frame(&mut socket)).find(is_answer).unwrap().kind != DATA
+        });
+        open.push(socket);
+        is_refused
+    };
+    let refused = (0..40).position(is_refused);
+    assert!(refused.is_some_and(|stream| stream >= 10), "refused stream {refused:?}");
 }
 
 #[test]

@@ -24,6 +24,8 @@ pub struct GrpcRequestBody {
     held: Option<Frame<Bytes>>,
     /// What the call's reservation holds for the messages of this body.
     reserved_bytes: usize,
+    /// The longest message so far. tonic's buffer keeps that size until the call ends.
+    buffer_bytes: usize,
 }
 
 /// The memory for a message beyond the bytes that arrive.
@@ -40,7 +42,7 @@ fn copy_bytes(length: usize) -> usize {
 impl GrpcRequestBody {
     /// Wraps the body of a call.
     pub fn new(body: ClientBody) -> GrpcRequestBody {
-        GrpcRequestBody { body, framing: Framing::default(), held: None, reserved_bytes: 0 }
+        GrpcRequestBody { body, framing: Framing::default(), held: None, reserved_bytes: 0, buffer_bytes: 0 }
     }
 
     /// Reserves memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
@@ -49,9 +51,9 @@ impl GrpcRequestBody {
         let reservation = self.body.reservation();
         if let Some(reservation) = reservation.as_ref().filter(|_| !data.is_empty()) {
             // tonic reads on only after it has decoded all complete messages. A long-lived stream must not accumulate them.
-            let incomplete_bytes = self.framing.incomplete_bytes();
-            reservation.shrink(self.reserved_bytes.saturating_sub(incomplete_bytes));
-            self.reserved_bytes = incomplete_bytes + data.len();
+            let kept_bytes = self.framing.incomplete_bytes().max(self.buffer_bytes);
+            reservation.shrink(self.reserved_bytes.saturating_sub(kept_bytes));
+            self.reserved_bytes = kept_bytes + data.len();
         }
         self.framing.advance(data, |length| {
             let Some(reservation) = reservation.as_ref().filter(|_| copy_bytes(length) > 0) else {
@@ -62,6 +64,7 @@ impl GrpcRequestBody {
             }
             reservation.grow(copy_bytes(length))?;
             self.reserved_bytes += copy_bytes(length);
+            self.buffer_bytes = self.buffer_bytes.max(length);
             Ok(())
         })
     }
