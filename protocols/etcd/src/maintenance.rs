@@ -16,11 +16,13 @@ use proto::etcd::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use ring::members::MemberState;
+use ring::NodeId;
+use ring::members::{Impairment, MemberInfo, MemberState};
 use runtime::task;
 use serde_json::json;
 use service::collections::Collections;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 use store::collection::CollectionItem;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -86,10 +88,18 @@ impl Etcd {
         Ok((stale.max(self.leadership.last_revision()), 0))
     }
 
-    /// A NOSPACE alarm for each member whose memory or disk is full.
+    /// A NOSPACE alarm for each member whose memory is full. A full disk raises one only if the collection's members
+    /// with space are no quorum, since writes go on until then.
     pub(super) async fn alarms(&self) -> Result<Vec<AlarmMember>, Status> {
-        let members = self.members().await?.into_iter().map(|m| m.info);
-        let full = members.filter(|m| m.is_full && m.state == MemberState::Alive);
+        let mut members: Vec<MemberInfo> = self.members().await?.into_iter().map(|m| m.info).collect();
+        members.retain(|m| m.state == MemberState::Alive);
+        let holders: BTreeSet<NodeId> =
+            self.location().await?.replicas.iter().filter_map(|(_, n)| Some((*n)?.id)).collect();
+        let with_space = members.iter().filter(|m| holders.contains(&m.node.id) && m.impairment().is_none());
+        let lacks_space = with_space.count() <= holders.len() / 2;
+        let full = members
+            .iter()
+            .filter(|m| m.is_full || lacks_space && m.impairment() == Some(Impairment::DiskFull));
         Ok(full
             .map(|m| AlarmMember { member_id: m.node.id.0, alarm: i32::from(AlarmType::Nospace) })
             .collect())

@@ -36,8 +36,8 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 const STALE_AFTER: Duration = Duration::from_secs(2);
 /// How long [`Catalog::sync`] waits for a quorum and for the copy. It is longer than [`RECOVERY_GRACE`].
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long removals are held back after an outage. A leader that had no quorum expires all leases as soon as it has one again,
-/// and every service would be missing until its `kvnode register` has written it again.
+/// How long removals are held back after an outage. A leader of release 0.3 that had no quorum expires all leases when it has one
+/// again, and every service would be missing until its `kvnode register` has written it again.
 const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 /// The least time between two grace periods, and between two attempts to complete a copy that did not fit.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
