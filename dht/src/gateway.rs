@@ -214,7 +214,7 @@ impl Gateway {
         assert!(replaced.is_none(), "a free slot is empty");
         self.count += 1;
         if !ctx.config.is_large(size)
-            || self.windows.enter(partition, op_id, size, ctx.config.undecided_bytes_max)
+            || self.windows.enter(partition, slot_index, size, ctx.config.undecided_bytes_max)
         {
             self.send_attempt(ctx, op_id);
         } else if let Some(o) = self.get(op_id) {
@@ -500,11 +500,10 @@ impl Gateway {
         self.count -= 1;
         self.bytes -= o.size;
         if ctx.config.is_large(o.size) {
-            for next in self.windows.leave(o.partition, op_id, ctx.config.undecided_bytes_max) {
-                if let Some(next) = self.get(next) {
+            for next in self.windows.leave(o.partition, slot_index, ctx.config.undecided_bytes_max) {
+                if let Some(next) = &mut self.pending[next] {
                     next.wake_at = ctx.now;
-                    let wakeup = (ctx.now, next.id);
-                    self.wakeups.insert(wakeup);
+                    self.wakeups.insert((ctx.now, next.id));
                 }
             }
         }

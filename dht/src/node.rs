@@ -216,8 +216,10 @@ impl DhtNode {
 
     /// Records contact with a peer without a complete message, such as while a large one is arriving.
     pub fn handle_peer_activity(&mut self, now: Time, from: NodeRef) {
-        self.advance_clock(now);
-        self.ctx.members.record_contact(self.ctx.now, from.id);
+        self.begin_input(now);
+        self.ctx.members.record_activity(self.ctx.now, from.id);
+        self.replicas.on_peer_activity(&self.ctx, from.id);
+        self.drain_queues();
     }
 
     /// Handles a message from another node. The caller must drop messages addressed to another node id.

@@ -492,14 +492,7 @@ impl Replicas {
                 }
                 self.schedule_election(ctx, id, wait);
             }
-            ReplicaEvent::ElectionProgress => {
-                if p.log.leader().is_none() {
-                    let at =
-                        ctx.now + ctx.jitter(ctx.config.snapshot_timeout / 2) + self.election_wait(ctx, id);
-                    self.set_election(id, at);
-                    self.schedule_tick(ctx, id);
-                }
-            }
+            ReplicaEvent::ElectionProgress(bytes) => self.postpone_election(ctx, id, bytes),
             ReplicaEvent::MembershipChanged => self.notices.push(PartitionNotice::Changed(id)),
             ReplicaEvent::NeedsSnapshot(node) => self.notices.push(PartitionNotice::NeedsSnapshot(id, node)),
             ReplicaEvent::Removed(members) => self.on_removed(ctx, id, &members),

@@ -86,7 +86,10 @@ fn a_candidate_collects_decided_entries_in_parts() {
     let mut s = group_with_lagging_member();
     s.call(C, |r, p, out| r.campaign(p, out));
     run_with_small_frames(&mut s);
-    assert!(s.replicas[C].is_serving() && s.events.contains(&(C, ReplicaEvent::ElectionProgress)));
+    assert!(
+        s.replicas[C].is_serving()
+            && s.events.iter().any(|e| matches!(e, (C, ReplicaEvent::ElectionProgress(_))))
+    );
     assert_eq!(s.applied[C], BACKLOG);
 }
 
@@ -138,4 +141,21 @@ fn a_second_decision_for_an_index_is_a_violation() {
     assert_eq!(s.replicas[B].violation(&s.processes[B]), None);
     s.call(B, |r, p, out| r.handle(p, node(A), decided, out));
     assert_eq!(s.replicas[B].violation(&s.processes[B]), Some("at most one entry is decided for each index"));
+}
+
+#[test]
+fn a_read_waits_for_all_that_was_sent_before_a_retransmission() {
+    let mut s = group();
+    s.isolated = vec![C];
+    s.processes[A].prove_dead(node(C).id);
+    s.propose(A, BACKLOG);
+    let sent = s.replicas[A].highest_sent();
+    // The second batch arrives first, and the retransmission has a smaller window.
+    let (_, _, second) = s.sent.remove(1);
+    s.sent.clear();
+    s.limits.window_bytes = 1;
+    s.call(B, |r, p, out| r.handle(p, node(A), second, out));
+    let (_, _, gap) = s.sent.remove(0);
+    s.call(A, |r, p, out| r.handle(p, node(B), gap, out));
+    assert_eq!((s.sent.len(), s.replicas[A].highest_sent()), (1, sent));
 }

@@ -34,6 +34,12 @@ impl Context {
         }
     }
 
+    /// Whether some live member, which may be this node, has a protocol in which nodes do not gossip their health.
+    pub(crate) fn has_member_without_health(&self) -> bool {
+        self.config.peer_protocol_max < 4
+            || self.members.live_infos().any(|m| self.peers.protocol(m.node.id) < 4)
+    }
+
     /// Whether a member is live, and its votes get synced.
     pub(crate) fn can_vote(&self, id: NodeId) -> bool {
         self.is_live(id) && matches!(self.impairment(id), None | Some(Impairment::DiskFull))

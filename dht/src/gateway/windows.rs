@@ -6,32 +6,33 @@
 use ring::PartitionId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The id and size of the large writes of each partition that has any. Those within the window come first.
+/// The slot and size of the large writes of each partition that has any. A write keeps its slot when it gets a new id.
+/// Those within the window come first.
 #[derive(Debug, Default)]
-pub(super) struct Windows(BTreeMap<PartitionId, VecDeque<(u64, usize)>>);
+pub(super) struct Windows(BTreeMap<PartitionId, VecDeque<(usize, usize)>>);
 
 impl Windows {
     /// Adds a write, and returns whether it may be sent now.
     pub(super) fn enter(
         &mut self,
         partition: PartitionId,
-        op_id: u64,
+        slot: usize,
         size_bytes: usize,
         window_bytes: usize,
     ) -> bool {
         let writes = self.0.entry(partition).or_default();
-        writes.push_back((op_id, size_bytes));
+        writes.push_back((slot, size_bytes));
         count_within(writes, window_bytes) == writes.len()
     }
 
     /// Removes a write that has ended, and returns those that may be sent in its place.
-    pub(super) fn leave(&mut self, partition: PartitionId, op_id: u64, window_bytes: usize) -> Vec<u64> {
+    pub(super) fn leave(&mut self, partition: PartitionId, slot: usize, window_bytes: usize) -> Vec<usize> {
         let Some(writes) = self.0.get_mut(&partition) else { return Vec::new() };
-        let Some(at) = writes.iter().position(|(id, _)| *id == op_id) else { return Vec::new() };
+        let Some(at) = writes.iter().position(|(s, _)| *s == slot) else { return Vec::new() };
         let sent = count_within(writes, window_bytes);
         writes.remove(at);
         let now_sent = writes.iter().take(count_within(writes, window_bytes));
-        let released = now_sent.skip(sent - usize::from(at < sent)).map(|(id, _)| *id).collect();
+        let released = now_sent.skip(sent - usize::from(at < sent)).map(|(s, _)| *s).collect();
         if writes.is_empty() {
             self.0.remove(&partition);
         }
@@ -40,7 +41,7 @@ impl Windows {
 }
 
 /// The number of writes that start within the window.
-fn count_within(writes: &VecDeque<(u64, usize)>, window_bytes: usize) -> usize {
+fn count_within(writes: &VecDeque<(usize, usize)>, window_bytes: usize) -> usize {
     let starts = writes.iter().scan(0, |total, (_, size)| Some(core::mem::replace(total, *total + size)));
     starts.take_while(|start| *start < window_bytes).count()
 }

@@ -127,7 +127,8 @@ fn greet(ctx: &mut Context, to: NodeRef) {
         feature_level: ctx.peers.feature_level,
         feature_level_max: ctx.config.feature_level_max(),
         mark: ctx.boots.current(),
-        avoids_leading: ctx.avoids_leading(ctx.me.id),
+        // An older protocol has no other way to say that the disk is full.
+        avoids_leading: ctx.avoids_leading(ctx.me.id) || ctx.is_disk_full && ctx.peers.protocol(to.id) < 4,
         retired: ctx.peers.retired.iter().copied().collect(),
         revision: ctx.peers.revision,
     };

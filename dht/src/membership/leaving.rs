@@ -120,13 +120,15 @@ impl Leaving {
         }
     }
 
-    /// Whether the handover has come to a halt because the other nodes have no room.
+    /// Whether the handover has come to a halt because the other nodes have no room or are impaired.
     fn has_no_takers(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
         let count = replicas.iter().count();
         if self.progress.0 != count {
             self.progress = (count, ctx.now);
         }
-        let is_refusing = |m: &MemberInfo| m.health.as_ref().is_some_and(|h| h.replicas_refused > 0);
+        let is_refusing = |m: &MemberInfo| {
+            m.health.as_ref().is_some_and(|h| h.replicas_refused > 0 || h.impairment.is_some())
+        };
         ctx.now.since(self.progress.1) >= ctx.config.operation_deadline
             && !replicas.iter().any(|p| is_last_copy(ctx, p))
             && ctx.members.live_infos().any(is_refusing)

@@ -418,9 +418,9 @@ impl DhtNode {
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
-        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now
-// A member of an older protocol does not learn that this node is impaired.
-|| ctx.is_disk_full && ctx.members.live_infos().any(|m| ctx.peers.protocol(m.node.id).min(ctx.config.peer_protocol_max) < 4);
+        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
+        // A member of an older protocol does not learn that this node is impaired.
+        let is_full = is_full || ctx.is_disk_full && ctx.has_member_without_health();
         let (late_ms, packet_bytes) =
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);

@@ -116,7 +116,11 @@ impl DhtNode {
 
     /// Sets whether the disk is nearly full. The node is then impaired, and votes while its reserve lasts.
     pub fn set_disk_full(&mut self, is_full: bool) {
-        self.ctx.is_disk_full = is_full;
+        let has_changed = core::mem::replace(&mut self.ctx.is_disk_full, is_full) != is_full;
+        let ctx = &mut self.ctx;
+        if has_changed && ctx.has_member_without_health() {
+            ctx.peers.revision += 1;
+        }
     }
 
     /// Reports that the WAL's files were deleted or replaced. No further sync completes, so the node votes no more.

@@ -13,6 +13,8 @@ use store::Command;
 
 /// The most doublings of the election delay while no candidate wins.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+/// An election waits `suspect_after` for each batch of entries in a promise, for up to this many.
+const BATCHES_AWAITED_MAX: u32 = 6;
 /// The election delay includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in
 /// flight and their own, and the shortest delay is a third of the bound.
 const SYNCS_PER_ELECTION_WAIT: u32 = 6;
@@ -37,6 +39,30 @@ impl Replicas {
     pub(super) fn set_election(&mut self, id: PartitionId, at: Time) {
         self.elections.insert(id, at);
         self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
+    }
+
+    /// Gives the election that is under way time for a message of this size. A new ballot would send it again.
+    pub(super) fn postpone_election(&mut self, ctx: &Context, id: PartitionId, bytes: usize) {
+        let batches = u32::try_from(bytes / ctx.config.batch_bytes_max)
+            .map_or(BATCHES_AWAITED_MAX, |n| n.min(BATCHES_AWAITED_MAX));
+        let wait = ctx.config.suspect_after * (1 + batches) + self.election_wait(ctx, id);
+        if let Some(at) = self.elections.get_mut(&id) {
+            *at = (*at).max(ctx.now + wait);
+        }
+    }
+
+    /// Postpones this node's next ballots while a large message, which may be a promise, arrives from a member.
+    pub(crate) fn on_peer_activity(&mut self, ctx: &Context, node: NodeId) {
+        let awaits = |id: &&PartitionId| {
+            self.all.get(**id).is_some_and(|p| p.log.is_candidate() && p.log.members().contains(node))
+        };
+        // A large message of another partition must not delay a first retry.
+        let retried = self.election_attempts.iter().filter(|(id, attempts)| **attempts > 1 && awaits(id));
+        for id in retried.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if let Some(at) = self.elections.get_mut(&id) {
+                *at = (*at).max(ctx.now + ctx.config.ping_interval);
+            }
+        }
     }
 
     /// Puts off an election that cannot be won, or that could not until now, and returns whether it did. The replica

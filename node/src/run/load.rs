@@ -140,7 +140,7 @@ impl Loader {
         self.open(dir, Stored::empty(replay))
     }
 
-    fn open(&self, dir: &DataDir, Stored { began, replay, log }: Stored) -> Result<Loaded, RunError> {
+    fn open(&self, dir: &DataDir, Stored { began, mut replay, log }: Stored) -> Result<Loaded, RunError> {
         let (id, replayed) = match log {
             Ok(Some((id, replayed))) => (id, Some(replayed)),
             Ok(None) => (NodeId::new(NodeKind::Durable, random()?), None),

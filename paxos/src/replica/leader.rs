@@ -24,8 +24,10 @@ pub(super) struct AcceptedVote {
 #[derive(Clone, Debug)]
 pub(super) struct FollowerProgress {
     pub(super) node: NodeRef,
-    /// The highest index sent.
+    /// The index after which sending continues. A gap moves it back.
     sent: Index,
+    /// The highest index ever sent.
+    sent_max: Index,
     /// The highest index accepted.
     pub(super) up_to: Index,
     /// The highest index that the follower knows to be decided.
@@ -53,6 +55,7 @@ impl FollowerProgress {
         FollowerProgress {
             node,
             sent: chosen,
+            sent_max: chosen,
             up_to: 0,
             chosen: 0,
             sent_chosen_by_all: 0,
@@ -188,6 +191,7 @@ impl<C: Payload> Replica<C> {
                     f.sent += 1;
                     f.in_flight_bytes += a.cost;
                 }
+                f.sent_max = f.sent_max.max(f.sent);
                 f.sent_chosen_by_all = header.chosen_by_all;
                 out.messages.push((f.node, header.accept(after, entries)));
             }
@@ -255,7 +259,11 @@ impl<C: Payload> Replica<C> {
         let header = self.accept_header(process);
         let Role::Leader(l) = &mut self.role else { return };
         let Some(f) = l.followers.iter_mut().find(|f| f.node.id == id) else { return };
-        *f = FollowerProgress { is_paused: true, ..FollowerProgress::new(f.node, f.sent) };
+        *f = FollowerProgress {
+            is_paused: true,
+            sent_max: f.sent_max,
+            ..FollowerProgress::new(f.node, f.sent)
+        };
         out.messages.push((f.node, header.accept(self.log.last(), Vec::new())));
     }
 
@@ -381,7 +389,7 @@ impl<C: Payload> Replica<C> {
         if l.me.id.is_durable() {
             return self.chosen;
         }
-        l.followers.iter().map(|f| f.sent).fold(self.chosen, Index::max)
+        l.followers.iter().map(|f| f.sent_max).fold(self.chosen, Index::max)
     }
 
     /// Whether member `id` will learn by itself that `index` is decided: the entry was sent to it, and its

@@ -84,8 +84,9 @@ pub enum ReplicaEvent {
     Follows(NodeRef),
     /// The replica has no leader. It should campaign after this delay, unless a leader appears first.
     Leaderless(ElectionDelay),
-    /// A part of a promise was sent or received. The caller should give this election time to finish, and tick.
-    ElectionProgress,
+    /// A large promise, or a part of one, of this size was sent or received. The caller should give this election time
+    /// to finish.
+    ElectionProgress(usize),
     /// The membership changed.
     MembershipChanged,
     /// The replica lacks entries that this node has truncated, and needs a snapshot from it.

@@ -66,15 +66,17 @@ impl<C: Payload> Replica<C> {
         let mut entries: Vec<_> = self.log.batch_from(first, out.limits.batch_bytes).map(report).collect();
         if entries.len() < self.log.iter_from(first).count() {
             if process.takes_partial_promises(to.id) {
-                out.events.push(ReplicaEvent::ElectionProgress);
+                out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
                 return self.send(to, PaxosBody::PartialPromise { ballot, chosen, after, entries }, out);
             }
-            let size_bytes: usize = self.log.iter_from(first).map(|a| a.entry.size_bytes()).sum();
-            if size_bytes > out.limits.whole_promise_bytes {
+            entries = self.log.iter_from(first).map(report).collect();
+            if size_bytes(&entries) > out.limits.whole_promise_bytes {
                 // That candidate can never win with this promise. This replica has the entries, so it campaigns.
                 return self.step_down(ElectionDelay::None, out);
             }
-            entries = self.log.iter_from(first).map(report).collect();
+        }
+        if size_bytes(&entries) > out.limits.batch_bytes / 2 {
+            out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
         }
         self.send(to, PaxosBody::Promise { ballot, chosen, after, entries }, out);
     }
@@ -112,9 +114,10 @@ impl<C: Payload> Replica<C> {
                 (part.after..part.chosen).zip(&part.entries).map(|(_, (_, entry))| Arc::clone(entry));
             self.learn_decided(part.after, decided, out);
         }
+        let part_bytes = size_bytes(&part.entries);
         let Some(parts) = self.join_parts(from, ballot, part, out) else { return };
         self.send(from, PaxosBody::Prepare { ballot, chosen: parts.end().max(self.chosen) }, out);
-        out.events.push(ReplicaEvent::ElectionProgress);
+        out.events.push(ReplicaEvent::ElectionProgress(part_bytes));
         if let Role::Candidate(c) = &mut self.role {
             c.partial.push((from.id, parts));
         }
@@ -146,4 +149,8 @@ impl<C: Payload> Replica<C> {
         out.events.push(ReplicaEvent::NeedsSnapshot(from));
         None
     }
+}
+
+fn size_bytes<C: Payload>(entries: &[(Ballot, Arc<Entry<C>>)]) -> usize {
+    entries.iter().map(|(_, entry)| entry.size_bytes()).sum()
 }

@@ -316,7 +316,7 @@ impl Node {
                 }
             }
             ReplicaEvent::Follows(_) | ReplicaEvent::Elected => self.partitions[p].elects_at = None,
-            ReplicaEvent::ElectionProgress => {
+            ReplicaEvent::ElectionProgress(_) => {
                 self.partitions[p].elects_at =
                     Some(cx.now + 3 * cx.plan.latency_max + cx.rng.below(cx.plan.election_wait_max));
             }

@@ -8,8 +8,8 @@
 //! 1. A member is suspected only after unanswered direct probes, and unanswered indirect probes if there is
 //!    a relay. Only a suspected member is declared dead.
 //! 2. Time in which this node was stalled does not count as a member's silence.
-//! 3. Only an answer proves that a member is alive. Its other messages, such as a large one that is still arriving,
-//!    delay a suspicion for a bounded time.
+//! 3. Only an answer proves that a member is alive. Its other messages delay a suspicion for a bounded time, and a
+//!    large one for as long as it takes to arrive.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard (local health).
 

@@ -172,6 +172,18 @@ impl Members {
         self.record_contact(now, from);
     }
 
+    /// Records that a large message from `from` is arriving, and acknowledges that. Pings and acks wait behind it, so
+    /// on a slow link neither end would see an answer in time. A member that cannot receive soon stops sending any.
+    pub fn record_activity(&mut self, now: Time, from: NodeId) {
+        let Some(m) = self.table.others.get_mut(&from) else { return };
+        let to = m.info.node;
+        if m.is_in_ring() && !m.is_suspected {
+            m.unanswered_since = None;
+            self.send(to, Gossip::Ack { probe: 0, updates: Vec::new(), has_data: self.has_data });
+        }
+        self.record_contact(now, from);
+    }
+
     /// Records that a message of any kind arrived from `from`. Cheap enough to call for every message.
     pub fn record_contact(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };

@@ -288,3 +288,18 @@ fn a_ring_of_two_becomes_idle() {
     let sent = sent_while(&mut net, |_| {});
     assert!(sent <= 7, "{sent} messages a second");
 }
+
+#[test]
+fn neither_end_of_a_slow_link_suspects_the_other_while_a_large_message_is_on_it() {
+    let mut net = Net::new(2, 1);
+    net.run(Duration::from_secs(2));
+    net.is_cut = Box::new(|_, from, _| from == NodeId(1));
+    for _ in 0..60 {
+        net.nodes.get_mut(&NodeId(2)).expect("known").record_activity(net.now, NodeId(1));
+        net.flush(NodeId(2));
+        net.run(Duration::from_millis(100));
+    }
+    assert_eq!(net.count(is_alarm), 0);
+    net.run(Duration::from_secs(4));
+    assert!(net.nodes.values().all(|members| members.dead_infos().count() == 1), "the link is broken");
+}

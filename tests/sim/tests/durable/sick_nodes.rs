@@ -110,3 +110,12 @@ fn a_node_that_keeps_crashing_stops_getting_leadership_back() {
     assert_eq!(has_led, [true, false, false, false, false]);
     h.until("it leads once it stays up", |h| h.leads(sick));
 }
+
+#[test]
+fn a_leave_fails_if_an_impaired_node_would_have_to_take_its_replicas() {
+    let mut h = replacing_ring(4);
+    h.cluster.set_nearly_full(3, true);
+    h.advance_ms(2500);
+    assert_eq!(h.call(4, messages::Request::Leave), Reply::Left { is_clean: false });
+    h.until("the node is a member again", |h| h.node(4).phase() == messages::api::Phase::Member);
+}
