@@ -15,7 +15,9 @@ use service::status::{self, address_of, id_of};
     long_about = "Retire a node that is down for good.\n\nA ring waits for a durable node that is down, because it can \
     return with its data. If its machine or disk is lost, this command tells the ring so. The node can never rejoin with its \
     data directory. Make sure that it is off: a node that is only cut off may hold the newest copy of some keys. To take out \
-    a running node, use 'kvnode leave'.",
+    a running node, use 'kvnode leave'.\n\nIf the members that this node cannot reach are a quorum, they may still be \
+    serving, and the removal is only pending: contact with the member cancels it, and 'kvnode salvage --yes' at the same \
+    node makes it final.",
     after_help = "Examples:\n  kvnode remove n-5c1f0e8a7b3d2946\n  kvnode remove 10.2.1.5 --yes"
 )]
 pub(super) struct Remove {
@@ -40,6 +42,10 @@ impl Remove {
         }
         let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
         let mut lines = vec![match r.executed {
+            true if r.pending => format!(
+                "the removal of {id} at {address} is pending, because the unreachable members may still be serving as a quorum. \
+                 Contact cancels it. If they are lost for good, remove each, then at this node: kvnode salvage --yes"
+            ),
             true => format!("{id} at {address} was removed"),
             false => format!("{id} has already left or been removed"),
         }];
@@ -51,7 +57,7 @@ impl Remove {
             lines.extend(s.findings.iter().map(|f| format!("finding: {f}")));
         }
         let json = json!({
-            "executed": r.executed, "already_gone": r.already_gone, "node": id, "overlay_address": address,
+            "executed": r.executed, "pending": r.pending, "already_gone": r.already_gone, "node": id, "overlay_address": address,
             "status": after.as_ref().map(status::status),
         });
         let table = rows(&["NODE", "OVERLAY", "EXECUTED"], vec![vec![id, address, r.executed.to_string()]]);

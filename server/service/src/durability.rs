@@ -18,7 +18,7 @@ pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durabili
     let d = &s.durability;
     let is_any_gone = s.availability.impaired.iter().any(|(_, why)| *why == Impairment::DiskGone);
     v1::Durability {
-        pending_removals: Vec::new(),
+        pending_removals: d.pending_removals.iter().copied().map(node).collect(),
         kind: i32::from(kind(s.node.id)),
         feature_level: d.feature_level,
         feature_level_max: FEATURE_LEVEL_MAX,
@@ -80,7 +80,14 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
         };
         format!("durable member {} at {} is absent: {fix}", n.id, n.addr)
     });
-    let mut out: Vec<String> = absent.collect();
+    let pending = d.pending_removals.iter().map(|n| {
+        format!(
+            "the removal of {} at {} is pending, because the unreachable members may still be serving as a quorum: contact \
+             cancels it; if they are lost for good, run 'kvnode salvage --yes' at this node",
+            n.id, n.addr
+        )
+    });
+    let mut out: Vec<String> = absent.chain(pending).collect();
     if s.ring.is_some() && has_durable_members(s) && d.partitions_volatile > 0 {
         out.push(format!(
             "{} of {} partitions have a quorum of memory-only members: run at least {} nodes with --data-dir",

@@ -92,7 +92,7 @@ impl Api {
                 Ok(v1::RemoveResponse { node: Some(node(member)), ..response(true, false) })
             }
             RemoveOutcome::Pending(member) => {
-                Ok(v1::RemoveResponse { node: Some(node(member)), ..response(true, false) })
+                Ok(v1::RemoveResponse { node: Some(node(member)), pending: true, ..response(true, false) })
             }
             RemoveOutcome::AlreadyGone => Ok(response(false, true)),
             RemoveOutcome::IsLive(member) => Err(still_live(member).into()),

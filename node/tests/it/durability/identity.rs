@@ -1,7 +1,7 @@
-//! Copies of one data directory, and other rings at a durable node's addresses.
+//! Copies of one data directory, pending removals, and other rings at a durable node's addresses.
 
 use super::process::Process;
-use crate::encryption::{Folder, address};
+use crate::encryption::{Folder, address, run};
 use proto::peer::{HandshakeRejection, Hello, Welcome};
 use ring::{NodeId, NodeRef, RingId};
 use std::io::{self, Write};
@@ -90,4 +90,28 @@ fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
     let node = Process::spawn(&folder, "a", 25, &[25, 26], &["--create"]);
     node.wait_status("the other ring is a finding", |s| s["foreign_ring"] == ring.to_string());
     node.wait_log("split brain");
+}
+
+#[test]
+fn a_removal_without_a_quorum_is_pending_until_salvage_and_recovery_undoes_it() {
+    let (folder, at) = (Folder::new("pending"), [27, 28, 29]);
+    let [survivor, b, c] = Process::ring(&folder, at);
+    survivor.ok(&["put", "k", "v"]);
+    let ids = [b.id(), c.id()];
+    drop((b, c));
+    survivor.wait_status("both are absent", |s| s["durability"]["absent"][1].is_object());
+    for id in &ids {
+        assert!(survivor.ok(&["remove", id, "--yes", "-o", "json"]).contains(r#""pending":true"#));
+    }
+    survivor.wait_status("both are pending", |s| s["durability"]["pending_removals"][1].is_object());
+    survivor.ok(&["salvage", "--yes"]);
+    assert_eq!(survivor.ok(&["get", "k"]), "v\n");
+    assert!(Process::spawn(&folder, "b", at[1], &at, &[]).exits_with(12).contains("KV-DATA-009"));
+
+    drop(survivor);
+    let (code, output) = run(folder.kvnode().args(["data", "recover", "b", "--yes"]));
+    assert!(code == Some(0) && output.contains("undoes the node's removal"), "{output}");
+    let [b, _c] =
+        [("b", at[1]), ("c", at[2])].map(|(dir, last)| Process::spawn(&folder, dir, last, &at, &[]));
+    assert_eq!((b.ok(&["get", "k"]), b.id()), ("v\n".to_owned(), ids[0].clone()));
 }
