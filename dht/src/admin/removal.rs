@@ -89,4 +89,6 @@ pub(crate) fn finalize(ctx: &mut Context, replicas: &mut Replicas) {
     for node in pending(ctx).collect::<Vec<_>>() {
         greetings::retire(ctx, replicas, node.id);
     }
+    // A partition without any replica restarts at its target member, which must not be one of these.
+    ctx.refresh_placement();
 }
