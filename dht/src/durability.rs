@@ -66,6 +66,11 @@ impl WalWriter {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
         journal.batch_bytes = 0;
+        let saves_space = ctx.is_space_exhausted && !journal.next.has_barrier;
+        if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
+            journal.has_node_changed = false;
+            self.node_inputs = (ctx.placement_version, ctx.members.has_data());
+        }
         if journal.is_urgent || node.is_some() || !journal.records.is_empty() {
             replicas.write_updates(journal);
             self.last_change = number;
@@ -162,6 +167,20 @@ impl WalWriter {
         let stall_after = ctx.config.disk_stall_after;
         self.slow_until.or_else(|| Some(ctx.journal.as_ref()?.in_flight.as_ref()?.1 + stall_after))
     }
+}
+
+/// A node's state without the progress marks and load figures, which are not worth the last space on a disk.
+fn essentials(node: &NodeRecord) -> NodeRecord {
+    let mut node = node.clone();
+    node.boots.last_mut().into_iter().for_each(|mark| mark.batch = 0);
+    if let Some(ring) = &mut node.ring {
+        ring.peer_marks.clear();
+        for m in &mut ring.members {
+            (m.incarnation, m.replicas, m.keys, m.bytes) = (0, 0, 0, 0);
+            (m.is_full, m.scheduling_delay_ms, m.packet_bytes_max) = (false, 0, 0);
+        }
+    }
+    node
 }
 
 /// Returns the next effect of a durable node that no longer waits for the disk.
