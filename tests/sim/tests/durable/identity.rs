@@ -1,10 +1,11 @@
 //! A durable node serves only the ring that it was meant for.
 
 use crate::support::{ALL, config, hosts, ring};
-use dht::Config;
+use dht::{Config, DhtNode};
 use messages::api::RemoveOutcome;
-use messages::{Event, Reply, Request};
-use ring::NodeId;
+use messages::{Effect, Event, Reply, Request, RequestId};
+use ring::{NodeId, NodeRef, Time};
+use sim::cluster::address;
 use sim::hosts::Hosts;
 use sim::volume::{DATA_DIR, Exit};
 use std::path::Path;
@@ -116,15 +117,41 @@ fn a_majority_that_a_salvage_has_retired_keeps_its_data_and_can_be_recovered() {
     assert!(matches!(h.remove(2, salvaged), RemoveOutcome::Removed(_)));
 }
 
+/// The two sides diverge, which the simulator's checkers forbid, so each core runs outside it.
 #[test]
 fn two_nodes_that_have_removed_each_other_report_the_split() {
     let mut h = ring(hosts(), 2);
-    let nodes = [h.at(1), h.at(2)];
-    h.isolate(1);
-    h.advance_ms(3000);
-    assert!(matches!(h.remove(1, nodes[1]), RemoveOutcome::Removed(_)));
-    assert!(matches!(h.remove(2, nodes[0]), RemoveOutcome::Removed(_)));
-    h.heal();
-    h.advance_ms(5000);
-    assert!(h.status(1).foreign_ring.is_some() && h.status(2).foreign_ring.is_some());
+    let refs = [1, 2].map(|host| NodeRef { id: h.at(host), addr: address(host) });
+    let mut nodes = [(1, refs[0]), (2, refs[1])].map(|(volume, me)| {
+        DhtNode::durable(config(), me, None, u64::from(volume), Time(0), h.stored(volume))
+            .expect("the node starts")
+    });
+    let mut reports = [0, 0];
+    for step in 0..900 {
+        let now = Time(step * 10_000);
+        for (own, other) in [(0, 1), (1, 0)] {
+            let seeds = vec![refs[other].addr];
+            let request = match step {
+                0 => Some(Request::Start { seeds, skip_probation: false, replication_factor: None }),
+                400 => Some(Request::Remove { node: refs[other].id }),
+                _ => None,
+            };
+            request.into_iter().for_each(|request| nodes[own].handle_request(now, RequestId(step), request));
+            nodes[own].handle_timeout(now);
+            while let Some(effect) = nodes[own].poll_effect() {
+                match effect {
+                    // The network heals after the removals.
+                    Effect::Send { message, .. } if step > 450 => {
+                        nodes[other].handle_message(now, refs[own], message)
+                    }
+                    Effect::Emit(Event::ForeignRing { .. }) => reports[own] += 1,
+                    Effect::Send { .. } | Effect::Reply { .. } | Effect::Emit(_) => {}
+                }
+            }
+            if nodes[own].poll_write().is_some() {
+                nodes[own].handle_synced(now, 0);
+            }
+        }
+    }
+    assert_eq!(reports, [1, 1]);
 }
