@@ -278,7 +278,7 @@ impl Leave {
             return Err(Diagnostic::new(
                 errors::LEAVE_UNCLEAN,
                 "the node is leaving, but has not yet handed over all of its data",
-                "other nodes did not take over its replicas in time",
+                "other nodes did not take over its replicas in time; 'kvnode status' shows if they lack room",
                 "the handover continues: wait with 'kvnode leave --timeout 10m' before stopping the node",
             ));
         }

@@ -112,12 +112,12 @@ fn no_room(cause: String) -> Diagnostic {
     )
 }
 
-/// Why an unfinished handover cannot complete: other members refuse replicas, or the core has given up because they did.
+/// Why the core has given up an unfinished handover, if it has. While it goes on, other members may still take the replicas.
 pub(crate) fn refused_handover(own: &NodeStatus) -> Option<Diagnostic> {
     let mut refused = own.availability.replicas_refused.clone();
     refused.retain(|(member, _)| member.id != own.node.id);
-    let given_up = || (own.phase == Phase::Member).then(|| "they have no room for them".to_owned());
-    refusals(&refused).or_else(given_up).map(no_room)
+    let cause = refusals(&refused).unwrap_or_else(|| "they have no room for them".to_owned());
+    (own.phase == Phase::Member).then(|| no_room(cause))
 }
 
 /// Why a handover to the `others` need not be tried: together they have less free memory than this node has data.
