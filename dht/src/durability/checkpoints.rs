@@ -88,6 +88,12 @@ fn next_stream(
 /// The replica whose log takes the most work to apply, if all together take too much. Work below a replica's size does
 /// not count, because a checkpoint would cost more.
 fn slowest_to_replay(ctx: &Context, journal: &Journal, replicas: &Replicas) -> Option<PartitionId> {
+    // This runs in every loop iteration, and most of those write nothing.
+    if journal.records.is_empty()
+        || journal.replay_work.values().sum::<usize>() <= ctx.config.replay_work_bytes_max
+    {
+        return None;
+    }
     let excess = |(id, work): (&PartitionId, &usize)| {
         Some((work.checked_sub(replicas.get(*id)?.records.bytes())?, *id))
     };

@@ -82,7 +82,9 @@ impl Replicas {
             return false;
         }
         let Some(mut p) = self.remove(ctx, id) else { return false };
+        // It learns of its leader again with the snapshot, which ends the election that is then scheduled.
         p.log.resign(&mut Outbox::default());
+        p.log.suspect_leader(&mut Outbox::default());
         self.end_election(id);
         self.damaged.insert(id, p.log);
         true

@@ -186,7 +186,7 @@ impl Writer {
                 Err(vanished) => vanished,
             },
         };
-        let fix = "if the other nodes have no quorum without this one, first save its data with 'kvnode backup' or 'kvnode export'; then \
+        let fix = "if the other nodes have no quorum without this one, first read what you need with 'kvnode get --stale'; then \
                    stop it, start it with an empty data directory, and run 'kvnode remove' for its old id";
         let dir = self.stats.path.display();
         error!(%dir, cause = %vanished, fix, "the data directory is gone: this node acknowledges no more writes");

@@ -69,7 +69,7 @@ fn impaired_finding(&(NodeRef { id, addr }, why): &(NodeRef, Impairment)) -> Str
         ),
         Impairment::DiskGone => format!(
             "the data directory of {id} at {addr} was deleted or replaced, so that member acknowledges no writes: if the others have no \
-             quorum, first save its data with 'kvnode backup'; then restart it with an empty directory, and run 'kvnode remove {id}'"
+             quorum, first read what you need with 'kvnode get --stale'; then restart it with an empty directory, and run 'kvnode remove {id}'"
         ),
     }
 }
