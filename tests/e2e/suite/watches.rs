@@ -7,7 +7,7 @@ use harness::release::previous_program;
 use harness::{Res, cli, grpc};
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::Child;
+use std::process::{Child, Command};
 
 /// A running `kvnode watch` of the collection `config`.
 struct Watcher {
@@ -31,6 +31,11 @@ impl Watcher {
             let printed = std::fs::read_to_string(&self.output).unwrap_or_default();
             ensure(printed.contains(text), || printed)
         })
+    }
+
+    fn signal(&self, name: &str) -> Res<()> {
+        let status = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
+        ensure(status.map_err(|e| e.to_string())?.success(), || format!("cannot send {name} to the watch"))
     }
 
     fn ends_in_another_ring(mut self) -> Res<()> {
@@ -72,8 +77,12 @@ pub(crate) fn previous_release_recreated() -> Res<()> {
         let watcher = Watcher::start(&node, token)?;
         put(&node, token)?;
         watcher.prints("put k v")?;
+        // The new ring passes the watch's revision first, so that only its id tells it apart.
+        watcher.signal("STOP")?;
         node.kill()?;
-        let _recreated = start()?;
+        let recreated = start()?;
+        (0..2).try_for_each(|_| put(&recreated, token))?;
+        watcher.signal("CONT")?;
         watcher.ends_in_another_ring()?;
     }
     Ok(())
