@@ -150,7 +150,7 @@ impl Ring {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_client_uses_tls_and_authenticates() {
-    let ring = tokio::task::block_in_place(|| Ring::start("clients", 42));
+    let ring = tokio::task::block_in_place(|| Ring::start("users", 42));
     ring.rust_client().await;
     tokio::task::block_in_place(|| {
         ring.commands();

@@ -24,7 +24,9 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     drop(lost);
     wait("it is absent", || status().1["durability"]["absent"][0].is_object());
     let id = status().1["durability"]["absent"][0]["node"].as_str().unwrap().to_owned();
-    assert!(status().1["findings"].to_string().contains(&format!("kvnode remove {id}")));
+    // Without a quorum, the survivor cannot tell which of the two is cut off, and does not advise a removal.
+    wait("it is reported", || status().1["findings"].to_string().contains("the one that is cut off"));
+    assert!(status().1["findings"].to_string().contains(&format!("durable member {id}")));
     assert_eq!(error_code(&["salvage", "--yes", &endpoint]), "KV-NODE-012");
     assert_eq!(error_code(&["remove", &second, &endpoint]), "KV-CFG-006");
 
