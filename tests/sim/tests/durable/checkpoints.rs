@@ -3,6 +3,7 @@
 use crate::support::{
     assert_detects, assert_has_all, config, hosts, node_record, ring, segments, write_keys,
 };
+use core::time::Duration;
 use dht::Config;
 use sim::Machine;
 use sim::hosts::Hosts;
@@ -11,6 +12,8 @@ fn restart_from_a_checkpoint_with_votes<M: Machine>(h: Hosts<M>) {
     let mut h = ring(h, 3);
     let [a, b, c] = h.roles();
     let cut = h.isolate(a);
+    // It would otherwise notice that it has no quorum, and resign.
+    h.cluster.jump_clock(h.at(a), Duration::from_secs(600), false).expect("the clock freezes");
     h.mute(&[b], &[c], "Prepare");
     h.write(c, "second leader");
     let promise = h.log(b).promised();
@@ -33,6 +36,7 @@ fn restart_from_a_checkpoint_with_votes<M: Machine>(h: Hosts<M>) {
     h.cut_power(b);
     h.restart(&[b]);
     assert_eq!((h.log(b).promised(), h.log(b).undecided().count()), (promise, undecided));
+    h.cluster.jump_clock(h.at(a), Duration::ZERO, true).expect("the clock runs again");
     h.reconnect(cut);
     h.write(a, "first leader again");
     assert!(h.log(a).promised() > promise, "the first ballot was refused");

@@ -185,6 +185,7 @@ fn promise_while_a_vote_waits_for_its_sync<M: Machine>(h: Hosts<M>) {
     let mut h = ring(h, 3);
     let [a, b, c] = h.roles();
     h.separate(&[a], &[c]);
+    h.mute(&[a, c], &[b], "Relay");
     for kind in ["Nack", "Prepare", "Accept"] {
         h.mute(&[b], &[a], kind);
     }

@@ -1,8 +1,10 @@
 //! Mutations that only rare interleavings expose. Each schedule runs with correct and with mutated nodes.
 
+use core::time::Duration;
 use dht::Config;
 use dht::partition::Partition;
 use messages::RequestId;
+use ring::Time;
 use sim::cluster::address;
 use sim::history::{ClientAction, ClientOutcome, History};
 use sim::hosts::Hosts;
@@ -10,6 +12,9 @@ use sim::mutation::find;
 use sim::network::FaultId;
 use sim::{Machine, Violation, order};
 use store::{Change, Condition, Key, Value};
+
+/// No schedule takes this long.
+const END: Time = Time::from_millis(120_000);
 
 /// A cluster and its client history.
 struct Schedule<M> {
@@ -30,10 +35,15 @@ impl<M: Machine> Schedule<M> {
         Ok(s)
     }
 
+    fn step(&mut self) -> Result<(), Violation> {
+        assert!(self.hosts.cluster.now() < END, "the schedule is stuck\n{}", self.hosts.cluster.describe());
+        self.hosts.try_step()
+    }
+
     fn pass(&mut self, millis: u64) -> Result<(), Violation> {
-        let end = self.hosts.cluster.now() + core::time::Duration::from_millis(millis);
+        let end = self.hosts.cluster.now() + Duration::from_millis(millis);
         while self.hosts.cluster.now() < end {
-            self.hosts.try_step()?;
+            self.step()?;
         }
         Ok(())
     }
@@ -100,7 +110,7 @@ impl<M: Machine> Schedule<M> {
                 self.seen.complete(op, outcome.clone(), at);
                 return Ok(outcome);
             }
-            self.hosts.try_step()?;
+            self.step()?;
         }
     }
 
@@ -117,7 +127,7 @@ impl<M: Machine> Schedule<M> {
 
     fn until(&mut self, condition: impl Fn(&Schedule<M>) -> bool) -> Result<(), Violation> {
         while !condition(self) {
-            self.hosts.try_step()?;
+            self.step()?;
         }
         Ok(())
     }
@@ -149,8 +159,11 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     let mut s = Schedule::begin(hosts, 3)?;
     let former = s.next_leader(0)?;
     s.isolate(former);
+    // It would otherwise notice that it has no quorum, and resign.
+    s.hosts.cluster.jump_clock(s.hosts.at(former), Duration::from_secs(5), false)?;
     let next = s.next_leader(former)?;
     s.write(next, "k")?;
+    assert_eq!(s.at(former, |p| p.log.is_serving()), Some(true));
     s.submit(former, "k", ClientAction::Get)?;
     order::check(&s.seen)
 }
@@ -193,14 +206,16 @@ fn a_write_that_no_leader_accepted<M: Machine>(hosts: Hosts<M>) -> Result<usize,
     order::check(&s.seen)
 }
 
-/// Half of the nodes are isolated. The leader proposes a write, and its only reachable follower then suspects
+/// Half of the nodes take no part in Paxos. The leader proposes a write, and its only reachable follower then suspects
 /// it, so there is no leader until the client has been given an outcome.
 fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
     let leader = s.next_leader(0)?;
     let [client, one, other] = s.others(&[leader])[..] else { panic!("there are four") };
-    let isolated = [s.isolate(one), s.isolate(other)];
-    s.pass(1500)?;
+    for kind in ["Accept", "Prepare"] {
+        s.hosts.mute(&[leader, client], &[one, other], kind);
+        s.hosts.mute(&[one, other], &[leader, client], kind);
+    }
     let last = s.at(client, |p| p.log.last());
     let change = s.put();
     let pending = s.invoke(client, "k", ClientAction::Change(change));
@@ -210,7 +225,7 @@ fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
         s.hosts.cluster.suspect_wrongly(node, random)?;
     }
     s.answer(pending)?;
-    isolated.into_iter().for_each(|cuts| s.join(cuts));
+    s.hosts.heal();
     s.pass(4000)?;
     s.submit(one, "k", ClientAction::Get)?;
     order::check(&s.seen)
@@ -289,21 +304,21 @@ fn the_entry_with_the_highest_ballot_is_kept() {
 
 #[test]
 fn an_attempt_is_delivered_at_most_once() {
-    let deadline = core::time::Duration::from_secs(1);
+    let deadline = Duration::from_secs(1);
     let config = Config { replication_factor: 4, operation_deadline: deadline, ..one_partition() };
     is_noticed!("attempt-once", config, a_write_that_no_leader_accepted);
 }
 
 #[test]
 fn an_unknown_outcome_is_not_reported_as_rejected() {
-    let deadline = core::time::Duration::from_secs(1);
+    let deadline = Duration::from_secs(1);
     let config = Config { replication_factor: 4, operation_deadline: deadline, ..one_partition() };
     is_noticed!("unknown-outcome-kept", config, a_write_in_doubt);
 }
 
 #[test]
 fn a_member_votes_once_it_has_all_entries() {
-    let deadline = core::time::Duration::from_secs(1);
+    let deadline = Duration::from_secs(1);
     let config = Config { operation_deadline: deadline, ..one_partition() };
     is_noticed!("learners-caught-up", config, a_member_that_lacks_entries);
 }
