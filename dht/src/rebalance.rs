@@ -88,9 +88,9 @@ impl Rebalancer {
         }
     }
 
-    /// The partitions that cannot reach their target placement for lack of room.
-    pub(crate) fn unplaced(&self) -> impl Iterator<Item = PartitionId> {
-        self.unplaced.keys().copied()
+    /// The partitions that are not known to be at their target placement.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = PartitionId> {
+        self.pending.iter().copied()
     }
 
     /// The number of partitions that are not known to be at their target placement.

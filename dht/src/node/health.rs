@@ -65,8 +65,13 @@ impl DhtNode {
 
         let impairment = ctx.impairment(ctx.me.id);
         self.health.impaired_since = impairment.map(|_| self.health.impaired_since.unwrap_or(ctx.now));
-        let short: Vec<usize> =
-            self.rebalancer.unplaced().filter_map(|id| self.spare_members_if_short(id)).collect();
+        let is_led = |id: &PartitionId| self.replicas.get(*id).is_some_and(|p| p.log.is_leader());
+        let short: Vec<usize> = self
+            .rebalancer
+            .pending()
+            .filter(is_led)
+            .filter_map(|id| self.spare_members_if_short(id))
+            .collect();
         let relayed_for: Duration = ctx.config.suspect_after * RELAYED_REPORT_FACTOR;
         let health = Health {
             impairment,

@@ -51,8 +51,8 @@ impl DhtNode {
     /// placement. If all nodes are healthy, a single remote partition represents all remote ones.
     fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
         let is_reachable = |n: NodeRef| self.ctx.is_healthy(n.id) && !self.ctx.process.is_dead(n.id);
-        let all_reachable =
-            !self.ctx.hash_ring().is_empty() && self.ctx.hash_ring().iter().all(|(_, n)| is_reachable(n));
+        let has_others = self.ctx.hash_ring().iter().any(|(_, n)| n.id != self.ctx.me.id);
+        let all_reachable = has_others && self.ctx.hash_ring().iter().all(|(_, n)| is_reachable(n));
         let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
         let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
         let elsewhere = elsewhere.take(if all_reachable { 1 } else { usize::MAX });
