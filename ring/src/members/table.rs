@@ -205,7 +205,8 @@ impl MemberTable {
                     m.timeout_doublings = m.timeout_doublings.saturating_add(1);
                     m.is_contact_direct = false;
                 }
-                (m.last_contact, m.unanswered_since) = (now, None);
+                // Its pings stay unanswered: a node that cannot send would otherwise believe each such report.
+                m.last_contact = now;
                 MergeOutcome::Returned
             }
             (_, state) => {
