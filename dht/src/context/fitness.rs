@@ -1,6 +1,7 @@
 //! What each member is fit for: voting, leading, and holding further replicas.
 
 use super::Context;
+use super::restarts::delay_after;
 use ring::members::Impairment;
 use ring::{Load, NodeId};
 
@@ -67,6 +68,13 @@ impl Context {
         } else {
             LeaderRank::Fit
         }
+    }
+
+    /// Whether the other members keep leadership away from this memory-only node. It knows of its restarts only from
+    /// its predecessors in the member table.
+    pub(crate) fn has_just_restarted(&self) -> bool {
+        let predecessors = || self.members.iter().filter(|m| m.info.node.addr == self.me.addr).count();
+        !self.me.id.is_durable() && self.uptime() < delay_after(predecessors(), self.config.restart_delay)
     }
 
     /// The part of this node's memory limit that is available for data.

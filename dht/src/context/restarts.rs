@@ -28,6 +28,12 @@ struct Restart {
     delayed: Option<NodeId>,
 }
 
+/// How long a node does not lead after this many restarts in a row.
+pub(super) fn delay_after(restarts: usize, first_delay: Duration) -> Duration {
+    let Some(doublings) = restarts.checked_sub(1) else { return Duration::ZERO };
+    first_delay * (1 << u32::try_from(doublings).map_or(DOUBLINGS_MAX, |n| n.min(DOUBLINGS_MAX)))
+}
+
 /// The latest restart of each member that restarted recently.
 #[derive(Debug, Default)]
 pub(crate) struct Restarts(BTreeMap<Host, Restart>);

@@ -31,7 +31,9 @@ impl Replicas {
             ctx.now
         } else {
             let max = self.election_wait(ctx, id);
-            ctx.now + max / 3 + ctx.random_wait(max)
+            // A node that may crash again lets the others go first.
+            let least = if ctx.has_just_restarted() { max * 3 / 2 } else { max / 3 };
+            ctx.now + least + ctx.random_wait(max)
         };
         self.set_election(id, at);
     }
@@ -216,7 +218,7 @@ fn is_first(ctx: &Context, p: &Partition) -> bool {
     let nodes = &p.log.members().nodes;
     let preferred = p.id.index() % nodes.len().max(1);
     let first = nodes.iter().cycle().skip(preferred).take(nodes.len()).min_by_key(|n| ctx.leader_rank(n.id));
-    first.is_some_and(|n| n.id == ctx.me.id)
+    first.is_some_and(|n| n.id == ctx.me.id) && !ctx.has_just_restarted()
 }
 
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.
