@@ -177,6 +177,7 @@ fn state_hash(p: &Partition) -> u64 {
     for (key, (version, _)) in p.records.expiring() {
         add(key.as_bytes());
         add(&version.to_be_bytes());
+        add(&p.records.logged_ttl_ms(key).unwrap_or(0).to_be_bytes());
     }
     for member in p.records.placement_override() {
         add(&member.0.to_be_bytes());
@@ -195,6 +196,7 @@ fn state_hash(p: &Partition) -> u64 {
         for (lease, term) in collection.leases() {
             add(&lease.0.to_be_bytes());
             add(&term.granted.to_be_bytes());
+            add(&term.remaining_ms.unwrap_or(u64::MAX).to_be_bytes());
         }
     }
     hash

@@ -7,7 +7,7 @@
 //! Checks:
 //! 1. "serving": from one failover time on, every request to a core node, or to any node that says it is ready,
 //!    succeeds within half of that time.
-//! 2. "harm": few of those requests have to wait for a retry, as would be the case beside a dead node.
+//! 2. "harm": few of those requests have to wait for a retry, and a node in a crash loop soon stops leading.
 //! 3. "status": no node reports something false for a whole failover time ([`status`]).
 //! 4. "leases": a renewed lease stays, and an abandoned one ends within a bound ([`leases`]).
 //! 5. "replacement": a member that is down or impaired loses its replicas, if other nodes can take them.
@@ -36,6 +36,10 @@ impl Settings {
         self.config.memory_bytes_max = self.config.memory_bytes_max.max(AMPLE_BYTES);
         self.config.operation_deadline = self.config.operation_deadline.max(self.failover_time());
         let mut d = SimRng::new(!self.seed, RngStream::Liveness);
+        if d.chance(600) {
+            // The TTLs of the leases then count as long.
+            self.config.ttl_checkpoint_interval = self.failover_time() / 2;
+        }
         if let Some(plan) = &mut self.plan {
             // The faults meet a mixed ring, one that can still be rolled back, or one at the new level.
             let pauses = [Some(d.between(1, self.nodes.into())), Some(u64::MAX), None];

@@ -129,7 +129,7 @@ impl Operator {
     }
 
     /// Whether an upgrade is still to be completed.
-    fn is_upgrading(&self) -> bool {
+    pub fn is_upgrading(&self) -> bool {
         self.upgrade.is_some()
     }
 

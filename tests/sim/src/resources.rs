@@ -5,11 +5,11 @@
 //! `run::overload` sends the [`bursts`] that reach these limits.
 //!
 //! Checks:
-//! 1. "frame": every message fits into a frame.
+//! 1. "frame": every message fits into a frame, and carries one batch of entries at most.
 //! 2. "batch": every batch of the WAL is bounded in bytes.
 //! 3. "memory": a node's replicas stay within its limit, and it takes no new replica that brings it close to that.
 //! 4. "undecided": a leader's undecided entries are bounded in bytes, and none repeats another.
-//! 5. "replay": a start takes a few seconds of CPU time at most.
+//! 5. "replay": a start takes about a second of CPU time.
 
 pub mod bursts;
 mod size;
@@ -26,7 +26,7 @@ use dht::Config;
 use dht::partition::Partition;
 use messages::Message;
 use messages::storage::{WalRecord, WriteBatch};
-use paxos::{EntryPayload, Index};
+use paxos::{EntryPayload, Index, PaxosBody};
 use ring::{NodeId, PartitionId};
 use size::encoded_bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,8 +130,26 @@ impl ResourceChecker {
                 format!("{node} sent {bytes} bytes in one {name}, and a frame has {FRAME_BYTES_MAX}"),
             );
         }
-        relay::contents(message).iter().for_each(|m| self.work.observe(m));
+        for message in relay::contents(message) {
+            self.check_entries(node, message)?;
+            self.work.observe(message);
+        }
         self.processes.entry(node).or_default().time += work::copy_time(bytes);
+        Ok(())
+    }
+
+    /// A batch ends with the entry that reaches its limit. The factor allows for the node's estimate of sizes.
+    fn check_entries(&self, node: NodeId, message: &Message) -> Result<(), Violation> {
+        if let Message::Log { message, .. } = message
+            && let PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } = &message.body
+            && let Some((_, earlier)) = entries.split_last()
+            && encoded_bytes(&earlier) > 2 * self.config.batch_bytes_max
+        {
+            return violated(
+                "frame",
+                format!("{node} sent {} bytes of entries at once", encoded_bytes(entries)),
+            );
+        }
         Ok(())
     }
 

@@ -191,8 +191,8 @@ impl<M: Machine> Run<M> {
         self.nemesis.heal(&mut self.cluster)?;
         self.operate(Operator::heal)?;
         self.hold_lasting_faults()?;
-        self.overload()?;
         self.operator.iter_mut().for_each(Operator::resume_upgrade);
+        self.overload()?;
         let heal_time = self.settings.scaled(HEAL_TIME);
         self.until(heal_time, "the ring did not heal", |r| {
             r.is_answered() && r.why_not_converged().is_none()

@@ -2,13 +2,13 @@
 //!
 //! Invariants:
 //! 1. The core has a quorum of every membership, and of any that may follow while the faults last.
-//! 2. Two core nodes whose link is broken both have intact links to a third.
+//! 2. Two core nodes whose link is broken both have intact links to a third, and no route needs two relays.
 //! 3. A ring with a node of an earlier release gets only faults that need no newer protocol.
 
 use crate::cluster::{Cluster, Outage, host};
-use crate::invariants::Violation;
+use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::process::{ProcessKind, Release};
+use crate::process::{Process, ProcessKind, Release};
 use crate::rng::SimRng;
 use crate::settings::Settings;
 use crate::volume::VolumeId;
@@ -17,6 +17,9 @@ use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use storage::Loss;
+
+/// After this many crashes, a doubling restart delay exceeds the longest uptime in a crash loop by far.
+const CRASHES_AS_LEADER_MAX: u32 = 8;
 
 /// What is wrong with a node outside the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +82,8 @@ pub struct SickNode {
     uptime_max: Duration,
     /// In a crash loop, when it next crashes or starts.
     next_change: Option<Time>,
+    /// In a crash loop, how often it has crashed while it led a partition.
+    crashes_as_leader: u32,
 }
 
 impl SickNode {
@@ -134,6 +139,7 @@ impl LastingFaults {
                     sickness,
                     uptime_max,
                     next_change: None,
+                    crashes_as_leader: 0,
                 });
                 faults.core.retain(|n| *n != p.me);
             }
@@ -163,7 +169,9 @@ impl LastingFaults {
                 self.cut.extend(is_deaf.then_some((*other, at)));
             }
         }
-        if self.is_mixed || self.core.len() < 3 || !self.sick.is_empty() && d.chance(700) {
+        // A leader that reaches only one end of a broken link would be two relays away from the other.
+        let has_partial = self.sick.iter().any(|s| s.sickness == Sickness::BrokenLinks);
+        if self.is_mixed || has_partial || self.core.len() < 3 || !self.sick.is_empty() && d.chance(700) {
             return;
         }
         let mut ends = self.core.clone();
@@ -182,6 +190,16 @@ impl LastingFaults {
     /// Whether there is any fault.
     pub fn is_empty(&self) -> bool {
         self.sick.is_empty() && self.broken_links.is_empty()
+    }
+
+    /// Whether a node without a disk is in a crash loop, and so keeps joining as a new member.
+    pub fn has_new_members(&self) -> bool {
+        self.sick.iter().any(|s| s.sickness == Sickness::CrashLoop && s.volume().is_none())
+    }
+
+    /// Whether a node exchanges no message with any other.
+    pub fn is_cut_off(&self, node: NodeId) -> bool {
+        self.sick.iter().any(|s| s.node.id == node && s.sickness.is_unreachable())
     }
 
     /// Whether a node is in the core.
@@ -235,6 +253,14 @@ impl LastingFaults {
     ) -> Result<(), Violation> {
         let now = cluster.now();
         for sick in self.sick.iter_mut().filter(|s| s.next_change.is_some_and(|at| at <= now)) {
+            let leads = |p: &Process<M>| p.machine.partitions().any(|r| r.log.is_serving());
+            sick.crashes_as_leader += u32::from(cluster.process_at(sick.node.addr).is_some_and(leads));
+            if sick.crashes_as_leader > CRASHES_AS_LEADER_MAX {
+                return violated(
+                    "harm",
+                    format!("{} keeps crashing, and keeps getting leadership back", sick.node),
+                );
+            }
             let share = u32::try_from(d.between(500, 1000)).unwrap_or(1000);
             let time = if let Some(node) = cluster.process_at(sick.node.addr).map(|p| p.me.id) {
                 cluster.inject_outage(

@@ -42,6 +42,11 @@ impl LeaseHolder {
         }
     }
 
+    /// Renews from now on, even if it was to abandon its lease.
+    pub fn keep_renewing(&mut self) {
+        self.is_renewing = true;
+    }
+
     /// Does not count the time until `now` against an abandoned lease, because there was no quorum.
     pub fn on_quorum_returned(&mut self, now: Time) {
         self.granted_at = self.granted_at.map(|_| now);

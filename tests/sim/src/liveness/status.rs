@@ -68,8 +68,7 @@ impl Truth {
         status: Option<&NodeStatus>,
     ) -> Vec<&'static str> {
         let is_ready = status.is_some_and(is_ready);
-        let is_cut_off = faults.sick.iter().any(|s| s.node.id == node && s.sickness.is_unreachable());
-        if !self.has_quorum || is_cut_off {
+        if !self.has_quorum || faults.is_cut_off(node) {
             return is_ready.then_some("it is ready without a quorum").into_iter().collect();
         } else if !faults.is_core(node) {
             return Vec::new();

@@ -21,10 +21,9 @@ pub(super) fn node_settings(settings: &Settings) -> Settings {
     match settings.mutation.map(|m| m.rule) {
         Some(Rule::SickReplaced) => config.replace_after = NEVER,
         Some(Rule::RestartDelayed) => config.restart_delay = Duration::ZERO,
+        Some(Rule::TtlsLogged) => config.ttl_checkpoint_interval = NEVER,
         Some(Rule::LearnerRefuses) => config.memory_bytes_max *= 2,
-        Some(Rule::MessagesBounded) => {
-            (config.batch_bytes_max, config.undecided_bytes_max) = (UNLIMITED_BYTES, UNLIMITED_BYTES);
-        }
+        Some(Rule::MessagesBounded) => config.batch_bytes_max = config.message_bytes_max / 2,
         Some(Rule::UndecidedBounded) => config.undecided_bytes_max = UNLIMITED_BYTES,
         Some(Rule::BatchBounded) => config.wal_batch_bytes_max = UNLIMITED_BYTES,
         Some(Rule::WorkSliced) => {

@@ -58,6 +58,7 @@ pub enum Rule {
     FullDiskOutvoted,
     FilesChecked,
     RestartDelayed,
+    TtlsLogged,
     LearnerRefuses,
     MessagesBounded,
     PromiseWhole,
@@ -142,7 +143,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 58] = [
+pub const RULES: [Mutation; 59] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -392,12 +393,17 @@ pub const RULES: [Mutation; 58] = [
     ),
     liveness_mutation(Rule::FilesChecked, "files-checked", "a node does not notice that its files are gone"),
     liveness_mutation(Rule::RestartDelayed, "restart-delayed", "a node leads again right after each restart"),
+    liveness_mutation(Rule::TtlsLogged, "ttls-logged", "leaders do not log the remaining times of long TTLs"),
     resource_mutation(
         Rule::LearnerRefuses,
         "learner-refuses",
         "a node takes replicas as if it had twice its memory",
     ),
-    resource_mutation(Rule::MessagesBounded, "messages-bounded", "a message carries any number of bytes"),
+    resource_mutation(
+        Rule::MessagesBounded,
+        "messages-bounded",
+        "a message carries eight batches of entries",
+    ),
     resource_mutation(Rule::PromiseWhole, "promise-whole", "the first part of a promise counts as all of it"),
     resource_mutation(Rule::UndecidedBounded, "undecided-bounded", "a leader proposes any number of bytes"),
     resource_mutation(Rule::BatchBounded, "batch-bounded", "a batch of the WAL takes any number of bytes"),

@@ -82,16 +82,18 @@ fn put(value: Value) -> Change {
 
 impl Burst {
     /// Draws a burst for a partition. Its keys begin with `prefix`.
-    pub fn draw(
-        d: &mut SimRng,
-        config: &Config,
-        partition: PartitionId,
-        prefix: &str,
-        has_patches: bool,
-    ) -> Burst {
+    pub fn draw(d: &mut SimRng, config: &Config, partition: PartitionId, prefix: &str) -> Burst {
         use BurstKind as K;
-        let mut kinds = vec![K::LargeValues, K::LargeValues, K::LargeItems, K::ListEdits, K::Expiries];
-        kinds.extend([K::Patches, K::Patches, K::Refusals].iter().filter(|_| has_patches));
+        let kinds = [
+            K::LargeValues,
+            K::LargeValues,
+            K::LargeItems,
+            K::ListEdits,
+            K::Expiries,
+            K::Patches,
+            K::Patches,
+            K::Refusals,
+        ];
         let kind = d.pick(&kinds).unwrap_or(K::LargeValues);
         let padding = if kind == K::Expiries { LONG_KEY_BYTES } else { 0 };
         let mut keys = keys_in(config, partition, format!("{prefix:-<padding$}"));

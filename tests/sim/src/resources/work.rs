@@ -22,7 +22,7 @@ const PASS_PICOS_PER_BYTE: usize = 2000;
 /// The headers of a message do not shrink with the scale, so this much of it is free.
 const FREE_BYTES: usize = 512;
 /// "About a second", with room for the work since the last checkpoint began.
-const REPLAY_TIME_MAX: Duration = Duration::from_secs(3);
+const REPLAY_TIME_MAX: Duration = Duration::from_millis(1500);
 
 fn time(bytes: usize, picos_per_byte: usize) -> Duration {
     Duration::from_nanos(u64::try_from(bytes * SCALE * picos_per_byte / 1000).unwrap_or(u64::MAX))

@@ -19,6 +19,7 @@ use core::time::Duration;
 use messages::{Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use storage::Loss;
 use store::{Key, LeaseId};
 
 /// The clients act this often per failover time.
@@ -28,6 +29,8 @@ const TICKS_PER_SWEEP: u32 = 40;
 /// The TTL of the leases, in failover times.
 const TTL_FAILOVERS: u32 = 2;
 const LEASE_HOLDERS: usize = 6;
+/// So many restarts outlast the bound of an abandoned lease.
+const RING_RESTARTS: u32 = 8;
 /// How many failover times a replacement may take after `replace_after`.
 const REPLACEMENT_FAILOVERS: u32 = 8;
 /// The share of requests that may wait for a retry, beyond the first few.
@@ -41,6 +44,8 @@ const RECORDS_CHECK_INTERVAL: u64 = 512;
 struct Round {
     draw: SimRng,
     failover_time: Duration,
+    /// Whether the ring is at the newest feature level, at which leaders log the remaining times of leases.
+    logs_ttls: bool,
     faults: LastingFaults,
     /// Since when the core has had its quorums; `None` while it has none.
     onset: Option<Time>,
@@ -121,6 +126,7 @@ impl<M: Machine> Run<M> {
         Round {
             draw: SimRng::new(seed, RngStream::Liveness),
             failover_time,
+            logs_ttls: self.operator.as_ref().is_none_or(|operator| !operator.is_upgrading()),
             faults: LastingFaults::none(&self.cluster),
             onset: Some(self.cluster.now()),
             keys: key_per_partition(&self.settings.config, &format!("p{number}")),
@@ -149,6 +155,13 @@ impl<M: Machine> Run<M> {
             && round.draw.chance(if faults.is_empty() { 1000 } else { 100 })
         {
             return self.lose_quorums(round);
+        }
+        if number > 0 && self.can_restart_ring(round) && round.draw.chance(150) {
+            return self.keep_restarting_ring(round);
+        }
+        if !round.logs_ttls && faults.has_new_members() {
+            // Each start of that node changes the memberships, which restarts all TTLs at the older levels.
+            round.holders.iter_mut().for_each(LeaseHolder::keep_renewing);
         }
         let is_long = !faults.is_empty() && round.draw.chance(600);
         let failovers = if is_long { round.draw.between(14, 50) } else { 3 };
@@ -187,6 +200,27 @@ impl<M: Machine> Run<M> {
         round.onset = Some(now);
         round.holders.iter_mut().for_each(|holder| holder.on_quorum_returned(now));
         self.hold(round, round.failover_time * 3)
+    }
+
+    fn can_restart_ring(&self, round: &Round) -> bool {
+        round.logs_ttls
+            && self.settings.config.ttl_checkpoint_interval < round.failover_time
+            && self.cluster.processes().all(|p| p.me.id.is_durable())
+    }
+
+    /// Cuts the power of the whole ring again and again, at intervals that are shorter than the TTL of the leases.
+    fn keep_restarting_ring(&mut self, round: &mut Round) -> Result<(), Violation> {
+        self.cluster.coverage().count("lasting restarts of the whole ring");
+        let all: Vec<_> = self.cluster.processes().map(|p| (p.me.addr, p.kind)).collect();
+        for _ in 0..RING_RESTARTS {
+            self.cluster.cut_all_power(Loss::Random);
+            all.iter().try_for_each(|(addr, kind)| self.cluster.restart(*addr, *kind, &round.faults.core))?;
+            round.onset = Some(self.cluster.now());
+            (round.probes, round.statuses) = Default::default();
+            self.await_core(false)?;
+            self.hold(round, round.failover_time * 8 / 5)?;
+        }
+        Ok(())
     }
 
     /// Runs the clients and the crash loops for a time.

@@ -90,9 +90,7 @@ impl<M: Machine> Run<M> {
 
     fn burst(&mut self, d: &mut SimRng, number: u32) -> Result<(), Violation> {
         let Some(target) = self.pick_target(d, number) else { return Ok(()) };
-        let has_patches = self.feature_level(target.leader)? > 0;
-        let burst =
-            Burst::draw(d, &self.settings.config, target.partition, &format!("b{number}"), has_patches);
+        let burst = Burst::draw(d, &self.settings.config, target.partition, &format!("b{number}"));
         let fault = self.pick_fault(d, &target);
         let name = format!("{:?} with fault {fault:?} in {}", burst.kind, target.partition);
         self.cluster.transcript().line(self.cluster.now(), format_args!("burst of {name}"));
@@ -116,15 +114,6 @@ impl<M: Machine> Run<M> {
             leader: leaders.first()?.me,
             followers: followers.iter().map(|p| p.me).collect(),
             keys,
-        })
-    }
-
-    fn feature_level(&mut self, node: NodeRef) -> Result<u32, Violation> {
-        let replies = self.call_all(&[node], vec![Request::Status])?;
-        Ok(if let [Some(Reply::Status(status))] = replies.as_slice() {
-            status.durability.feature_level
-        } else {
-            0
         })
     }
 
