@@ -39,6 +39,15 @@ impl<T> Queue<T> {
         self.heap.push(Reverse((at, number, place)));
     }
 
+    /// Drops the events after `at` for which `is_dropped` holds.
+    pub fn drop_after(&mut self, at: Time, is_dropped: impl Fn(&T) -> bool) {
+        self.heap.retain(|Reverse((time, _, place))| {
+            let is_kept = *time <= at || self.events[*place].take_if(|event| is_dropped(event)).is_none();
+            self.free.extend((!is_kept).then_some(*place));
+            is_kept
+        });
+    }
+
     /// Takes out the next event, with its time.
     pub fn pop(&mut self) -> Option<(Time, T)> {
         let Reverse((at, _, place)) = self.heap.pop()?;

@@ -117,6 +117,12 @@ impl<M: Machine> Cluster<M> {
         true
     }
 
+    /// Drops the messages that would arrive later than `after` from now, which are the replays of earlier faults.
+    pub fn drop_late_messages(&mut self, after: Duration) {
+        let is_message = |q: &Queued| matches!(q, Queued::Input { input: Input::Message { .. }, .. });
+        self.queue.drop_after(self.network.drained_at().max(self.now + after), is_message);
+    }
+
     /// Makes a process falsely suspect a live member.
     pub fn suspect_wrongly(&mut self, node: NodeId, random: u64) -> Result<(), Violation> {
         let Some(p) = self.processes.get_mut(&node).filter(|p| !p.is_paused) else { return Ok(()) };

@@ -17,6 +17,7 @@ use crate::rng::{RngStream, SimRng};
 use crate::workload::key_per_partition;
 use core::time::Duration;
 use messages::{Reply, Request, RequestId};
+use ring::members::MemberState;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use storage::Loss;
@@ -99,7 +100,10 @@ impl<M: Machine> Run<M> {
     fn await_core(&mut self, is_settled: bool) -> Result<(), Violation> {
         let end = self.cluster.now() + self.settings.scaled(HEAL_TIME) * 2;
         let mut pause = Duration::from_millis(1);
-        while !self.has_core() || is_settled && self.why_not_converged().is_some() {
+        while !self.has_core()
+            || !self.are_members_known()?
+            || is_settled && self.why_not_converged().is_some()
+        {
             if self.cluster.now() > end {
                 let why = self.why_not_converged().unwrap_or_default();
                 return violated("I6", format!("the ring did not heal: {why}\n{}", self.cluster.describe()));
@@ -115,6 +119,37 @@ impl<M: Machine> Run<M> {
         self.operator.as_ref().is_none_or(|o| o.unfinished().is_none() && !o.has_active_fault())
             && self.cluster.processes().all(|p| p.is_serving() && p.ring == ring && !p.clock.is_frozen(now))
             && self.cluster.replication_health(&BTreeSet::new()).spare_min >= 0
+    }
+
+    /// Whether no leader is about to remove a healthy member, which it does at once with one that has no disk and
+    /// that it believes dead. The core would then lose its quorum.
+    fn are_members_known(&mut self) -> Result<bool, Violation> {
+        let nodes = self.cluster.serving();
+        if nodes.iter().all(|n| n.id.is_durable()) {
+            return Ok(true);
+        }
+        if !self.see_each_other(&nodes)? {
+            return Ok(false);
+        }
+        // The placement follows the member table with a delay.
+        self.sleep(self.settings.failover_time() / TICKS_PER_FAILOVER)?;
+        Ok(self.has_core() && self.see_each_other(&self.cluster.serving())?)
+    }
+
+    fn see_each_other(&mut self, nodes: &[NodeRef]) -> Result<bool, Violation> {
+        for node in nodes {
+            let id = self.call(node.id, Request::Members)?;
+            let Some(Some(Reply::Members(views))) = self.take_reply(id) else { return Ok(false) };
+            let is_alive = |n: &NodeRef| {
+                views
+                    .iter()
+                    .any(|v| v.info.node.id == n.id && v.info.state == MemberState::Alive && !v.is_suspected)
+            };
+            if !nodes.iter().all(is_alive) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn new_round(&self, number: u32, seed: u64) -> Round {
@@ -143,6 +178,8 @@ impl<M: Machine> Run<M> {
 
     fn run_round(&mut self, round: &mut Round, number: u32) -> Result<(), Violation> {
         let tick = round.failover_time / TICKS_PER_FAILOVER;
+        // A replayed answer of a sick node would be a sign of life that no real connection can give.
+        self.cluster.drop_late_messages(tick);
         if number > 0 {
             // The faults then meet leases that exist already.
             self.hold(round, tick)?;
