@@ -75,7 +75,9 @@ impl Truth {
         }
         let Some(status) = status else { return vec!["it does not report its status"] };
         let availability = &status.availability;
-        let is_named = |n: &NodeRef| availability.impaired.iter().any(|(named, _)| named.id == n.id);
+        // A node whose messages wait for a batch that it cannot store is rightly listed as absent.
+        let named = || availability.impaired.iter().map(|(node, _)| node).chain(&status.durability.absent);
+        let is_named = |n: &NodeRef| named().any(|named| named.id == n.id);
         let is_hidden = |(a, b): &(NodeRef, NodeRef)| {
             let is_link = |(x, y): &(NodeRef, NodeRef)| [(a.id, b.id), (b.id, a.id)].contains(&(x.id, y.id));
             [a.id, b.id].contains(&node) && !availability.relayed_links.iter().any(is_link)
