@@ -143,13 +143,16 @@ fn indirect_probes_mask_a_one_way_link_failure() {
 }
 
 #[test]
-fn a_one_way_cut_between_two_gives_one_death_and_no_flapping() {
+fn a_one_way_cut_between_two_gives_one_death_each_and_no_flapping() {
     let mut net = Net::new(2, 3);
     net.run(Duration::from_secs(2));
     net.is_cut = Box::new(|_, a, b| a == NodeId(1) && b == NodeId(2));
     net.run(Duration::from_secs(60));
-    assert_eq!(net.seen(MemberEvent::Dead(NodeId(1))).len(), 1);
-    assert_eq!(net.count(is_alarm), 2);
+    // Node 1 still receives the pings of node 2, but no answer to its own.
+    for id in [1, 2] {
+        assert_eq!(net.seen(MemberEvent::Dead(NodeId(id))).len(), 1);
+    }
+    assert_eq!(net.count(is_alarm), 4);
     assert!(net.nodes[&NodeId(1)].me().incarnation <= 3);
     net.is_cut = Box::new(|_, _, _| false);
     net.run(Duration::from_secs(2));

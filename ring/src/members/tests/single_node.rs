@@ -71,7 +71,7 @@ fn the_death_timeout_backs_off_after_indirect_refutations() {
     let mut m = lone(DetectorConfig::default(), 1, 2..4);
     let mut incarnation = 1;
     let events = run_alone(&mut m, Time::from_millis(600_000), |m, now| {
-        m.record_contact(now, NodeId(3));
+        m.record_answer(now, NodeId(3));
         if m.dead_infos().count() == 1 {
             incarnation += 1;
             let members = vec![info(2, incarnation, MemberState::Alive)];
