@@ -99,7 +99,7 @@ pub enum BackupError {
     NotEmpty,
     /// Another restore has taken over.
     Superseded,
-    /// A version is above [`store::restore::FIRST_VERSION_MAX`].
+    /// A version is above [`store::restore::FIRST_VERSION_MAX`], or in a restore above [`store::restore::RESTORED_VERSION_MAX`].
     VersionTooHigh,
     /// An ordinary failure, such as a missing quorum, full memory, or a value above this ring's limit.
     Failed(Failure),

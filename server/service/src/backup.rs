@@ -15,7 +15,7 @@ use proto::v1;
 use runtime::{offload, request_budget};
 use store::Key;
 use store::backup::BackupEntry;
-use store::restore::{FIRST_VERSION_MAX, RestoreId};
+use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId};
 
 /// A block's content is held three times: decompressed, as entries, and in messages to other nodes.
 const CONTENT_COPIES: usize = 3;
@@ -62,7 +62,9 @@ fn backup_error(error: &BackupError) -> ApiError {
         BackupError::VersionTooHigh => (
             errors::VERSION_TOO_HIGH,
             "the version is too high; nothing was applied",
-            format!("the limit is {FIRST_VERSION_MAX}"),
+            format!(
+                "the limit is {FIRST_VERSION_MAX} for raising a revision, and {RESTORED_VERSION_MAX} for a restore"
+            ),
             "pass a lower number to --above",
         ),
         BackupError::Failed(Failure::Unavailable { .. }) => (
