@@ -48,7 +48,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// The caller of a read that the leader makes for itself. No operation has its id, so a reply is dropped.
-    fn nobody(me: NodeRef) -> Caller {
+    fn internal(me: NodeRef) -> Caller {
         Caller {
             node: me,
             operation: 0,

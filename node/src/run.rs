@@ -197,7 +197,7 @@ impl NodeProcess {
             tasks.spawn(opened.cancelled_owned().then(|()| dns.run(api, discovery)));
         }
         let mode = start.mode;
-        let superseded = JoinSet::from_iter([copies::superseded(peers.watch_twins(), handle.clone())]);
+        let superseded = JoinSet::from_iter([copies::superseded(peers.watch_duplicates(), handle.clone())]);
         tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));
         Ok(NodeProcess {
             settings,

@@ -242,7 +242,7 @@ impl Partition {
         expiry.timers.take_if(|timers| timers.is_empty());
         if is_due {
             expiry.is_checking = true;
-            self.queue_read_after(Caller::nobody(ctx.me), ReadTarget::Expiry(now), self.log.last());
+            self.queue_read_after(Caller::internal(ctx.me), ReadTarget::Expiry(now), self.log.last());
         }
         for command in compactions {
             self.propose_internal(command);

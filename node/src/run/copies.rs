@@ -1,7 +1,7 @@
 //! Keeps two copies of one data directory, as from a machine image, from both serving.
 //!
-//! The members of a ring tell a copy that it is one. A directory without other members has nobody to do so, and the
-//! process looks for a twin itself: at its join addresses before it starts, and in every handshake afterwards.
+//! In a ring, the other members detect a duplicate node id. If the directory lists no other members, the process
+//! checks for a duplicate itself: at its join addresses before it starts, and in every handshake afterwards.
 //!
 //! Invariant: only a directory without data and without other members is emptied.
 
@@ -17,19 +17,19 @@ use messages::storage::FEATURE_LEVEL_MAX;
 use messages::{Reply, Request};
 use ring::{NodeId, NodeRef};
 use runtime::handle::NodeHandle;
-use runtime::peer::{Peers, Twin, find_twin};
+use runtime::peer::{Duplicate, Peers, find_duplicate};
 use std::net::SocketAddr;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::info;
 
-/// A twin that started later and still serves after this time will not give way.
-const LATER_TWIN_WAIT: Duration = Duration::from_secs(3);
+/// A duplicate that started later and still serves after this time will not give way.
+const LATER_DUPLICATE_WAIT: Duration = Duration::from_secs(3);
 /// Handshakes that are further apart than this may be with different processes.
-const TWIN_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
+const DUPLICATE_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
 /// Whether the directory of the node `id` is to be emptied, so that the process starts as a new node. Fails if it has
-/// data and a twin serves.
+/// data and a duplicate serves.
 pub(super) async fn needs_new_id(
     id: NodeId,
     replay: &Replay,
@@ -52,36 +52,45 @@ pub(super) async fn needs_new_id(
         return Ok(true);
     }
     let peers = Peers::new(NodeRef { id, addr: sockets.addr }, settings.peers.clone());
-    match find_twin(&sockets.overlay, &peers, &others).await {
+    match find_duplicate(&sockets.overlay, &peers, &others).await {
         None => Ok(false),
-        Some(twin) if has_data => Err(id_in_use(id, twin.addr, settings)),
-        Some(twin) => {
-            info!(former = %id, at = %twin.addr, "another process has the id in this empty data directory: starting as a new node");
+        Some(duplicate) if has_data => Err(id_in_use(id, duplicate.addr, settings)),
+        Some(duplicate) => {
+            info!(former = %id, at = %duplicate.addr, "another process has the id in this empty data directory: starting as a new node");
             Ok(true)
         }
     }
 }
 
-/// Completes with a twin's address when this process has to stop for it.
-pub(super) async fn superseded(mut twins: watch::Receiver<Option<Twin>>, handle: NodeHandle) -> SocketAddr {
+/// Completes with a duplicate's address when this process has to stop for it.
+pub(super) async fn superseded(
+    mut duplicates: watch::Receiver<Option<Duplicate>>,
+    handle: NodeHandle,
+) -> SocketAddr {
     let mut seen: Option<(Instant, Instant)> = None;
-    while twins.changed().await.is_ok() {
+    while duplicates.changed().await.is_ok() {
         // One that does not serve yet gives way by itself.
-        let Some(twin) = twins.borrow_and_update().filter(|twin| twin.is_serving) else { continue };
-        let first = seen.filter(|(_, last)| last.elapsed() < TWIN_FORGOTTEN_AFTER).map(|(first, _)| first);
+        let Some(duplicate) = duplicates.borrow_and_update().filter(|duplicate| duplicate.is_serving) else {
+            continue;
+        };
+        let first =
+            seen.filter(|(_, last)| last.elapsed() < DUPLICATE_FORGOTTEN_AFTER).map(|(first, _)| first);
         let first = first.unwrap_or_else(Instant::now);
         seen = Some((first, Instant::now()));
         let Ok(Reply::Status(status)) = handle.request(Request::Status).await else { break };
         let is_alone = status.members_alive <= 1 && status.members_lost == 0;
-        if is_alone && (twin.is_earlier || status.phase != Phase::Member || first.elapsed() > LATER_TWIN_WAIT)
+        if is_alone
+            && (duplicate.is_earlier
+                || status.phase != Phase::Member
+                || first.elapsed() > LATER_DUPLICATE_WAIT)
         {
-            return twin.addr;
+            return duplicate.addr;
         }
     }
     core::future::pending().await
 }
 
-/// The error of a node that stops for its twin at `addr`.
+/// The error of a node that stops for its duplicate at `addr`.
 pub(super) fn id_in_use(id: NodeId, addr: SocketAddr, settings: &RunSettings) -> RunError {
     let dir = settings.data_dir.as_ref().map_or("the data directory".into(), |dir| dir.to_string_lossy());
     let cause =

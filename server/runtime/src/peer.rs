@@ -20,18 +20,18 @@
 mod accept;
 mod connect;
 mod departed;
+mod duplicates;
 mod frame;
 mod frame_budget;
 mod handshake;
 mod link;
 mod transport;
-mod twins;
 mod writer;
 
 pub use accept::serve_peers;
+pub use duplicates::{Duplicate, find_duplicate};
 pub use handshake::{PACKETS_FIX, PeerError};
 pub use transport::{Peers, Transport};
-pub use twins::{Twin, find_twin};
 
 use crate::node_tls::NodeTls;
 use core::time::Duration;

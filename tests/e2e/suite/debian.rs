@@ -196,12 +196,12 @@ fn restarts_with_data(machine: &Machine, script: &str, read: &str) -> Res<()> {
 /// Makes certificates and users, readable by root alone, and names them in the settings. No token is left for the scripts.
 const SECURE: &str = r#"
 kvnode certs authority; kvnode certs node kv.example 127.0.0.1
-kvnode user --users users.toml add app --write '' >/root/app
+kvnode user --users users.toml add app --write '' >/opt/app.token
 printf '%s = "/etc/kvnode/%s"\n' ca-file ca.pem cert-file node.pem key-file node-key.pem users users.toml >>kvnode.toml
 printf '%s\n' 'tls = "mutual"' 'etcd-listen = "127.0.0.1:2379"' >>kvnode.toml
 "#;
 const READ: &str = "kvnode get config --collection etcd";
-const READ_SECURED: &str = "kvnode get config --collection etcd --token-file /root/app \
+const READ_SECURED: &str = "kvnode get config --collection etcd --token-file /opt/app.token \
     --ca-file ca.pem --cert-file node.pem --key-file node-key.pem";
 
 /// The previous release's package is upgraded on a lone node with only etcd data: as it is installed, and memory-only
@@ -297,7 +297,7 @@ pub(crate) fn secured() -> Res<()> {
         shell(second, MEMORY_ONLY)?;
         shell(second, "cp /srv/*.pem /srv/*.toml .; echo 'join = [\"10.77.0.21\"]' >>kvnode.toml")?;
         shell(second, &format!("{} kvnode-restart", listen(second)))?;
-        shell(second, &format!("echo {} >/root/app", shell(machine, "cat /root/app")?))?;
+        shell(second, &format!("echo {} >/opt/app.token", shell(machine, "cat /opt/app.token")?))?;
         shell(machine, "dpkg --remove kvnode; ! systemctl is-active kvnode")?;
         let value = shell(second, READ_SECURED)?;
         ensure(value == "hello", || format!("the second node has {value}"))?;

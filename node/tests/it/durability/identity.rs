@@ -38,7 +38,7 @@ fn machines_from_an_image_without_data_form_one_ring() {
 }
 
 #[test]
-fn a_copy_with_data_does_not_start_while_its_twin_serves() {
+fn a_copy_with_data_does_not_start_while_its_duplicate_serves() {
     let (folder, at) = (Folder::new("image-data"), [16, 17]);
     let id = image(&folder, 15, true);
     let first = Process::spawn(&folder, "a", at[1], &at, &[]);
@@ -67,10 +67,10 @@ fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
     // The copy must not be older than what the idle original last reports.
     thread::sleep(core::time::Duration::from_secs(2));
     copy(&folder, "a", "copy");
-    let twin = Process::spawn(&folder, "copy", 24, &at, &[]);
+    let duplicate = Process::spawn(&folder, "copy", 24, &at, &[]);
     other.wait_status("one of the two is a fourth node", |s| s["durability"]["members_durable"] == 4);
-    assert_ne!(original.id(), twin.id());
-    assert_ne!(original.has_set_aside(), twin.has_set_aside());
+    assert_ne!(original.id(), duplicate.id());
+    assert_ne!(original.has_set_aside(), duplicate.has_set_aside());
 }
 
 #[test]

@@ -183,7 +183,7 @@ async fn accept_handshake(
             warn!(peer = %hello.sender, ours, theirs = ?theirs, "refused a node with another ring name");
         }
         refusal(HandshakeRejection::WrongNode)
-    } else if peers.note_twin(hello.sender, hello.ring, &identity).is_some() {
+    } else if peers.note_duplicate(hello.sender, hello.ring, &identity).is_some() {
         refusal(HandshakeRejection::WrongNode)
     } else if has_slot {
         hello.respond(peers.me, peers.ring())

@@ -98,7 +98,7 @@ pub enum PeerError {
     },
     /// Another process with this node's id listens at the address.
     #[error("another process with this node's id runs at {addr}")]
-    Twin {
+    Duplicate {
         /// The peer's overlay address.
         addr: SocketAddr,
     },
@@ -150,7 +150,7 @@ impl PeerError {
             PeerError::Connect { .. } => "connect",
             PeerError::Closed { .. } | PeerError::Silent { .. } => "silent",
             PeerError::RingName { .. } => "ring name",
-            PeerError::Twin { .. } => "twin",
+            PeerError::Duplicate { .. } => "duplicate",
             PeerError::Itself { .. } => "itself",
             PeerError::NotKvnode { .. } => "not kvnode",
             PeerError::Malformed { .. } => "malformed",
@@ -174,7 +174,7 @@ impl PeerError {
             | PeerError::Malformed { .. }
             | PeerError::Version { .. }
             | PeerError::WrongNode { .. }
-            | PeerError::Twin { .. }
+            | PeerError::Duplicate { .. }
             | PeerError::Packets { .. }
             | PeerError::Security { .. }
             | PeerError::Refused { .. } => true,
@@ -188,7 +188,7 @@ impl PeerError {
                 "check that a node runs there and that the address and port are right"
             }
             PeerError::RingName { .. } => "give all nodes of one ring the same --ring-name, and check --join",
-            PeerError::Twin { .. } => {
+            PeerError::Duplicate { .. } => {
                 "one data directory is a copy of the other: start one node with an empty directory"
             }
             PeerError::Itself { .. } => "name this node in --join by the address that it advertises",
@@ -326,8 +326,8 @@ pub(super) fn check_welcome(
 ) -> Result<u32, PeerError> {
     if let Some((ours, theirs)) = peers.identity.name_conflict(identity) {
         return Err(PeerError::RingName { addr, theirs: theirs.to_owned(), ours: ours.to_owned() });
-    } else if peers.note_twin(welcome.sender, welcome.ring, identity).is_some() {
-        return Err(PeerError::Twin { addr });
+    } else if peers.note_duplicate(welcome.sender, welcome.ring, identity).is_some() {
+        return Err(PeerError::Duplicate { addr });
     } else if welcome.sender == peers.me && addr != peers.me.addr {
         return Err(PeerError::Itself { addr });
     }

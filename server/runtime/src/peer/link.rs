@@ -365,7 +365,7 @@ fn report(link: &Link, peers: &Peers, problem: &PeerError) {
         PeerError::Closed { .. }
         | PeerError::Silent { .. }
         | PeerError::RingName { .. }
-        | PeerError::Twin { .. }
+        | PeerError::Duplicate { .. }
         | PeerError::Itself { .. }
         | PeerError::NotKvnode { .. }
         | PeerError::Malformed { .. }

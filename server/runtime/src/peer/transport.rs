@@ -1,8 +1,8 @@
 //! The sending half of the transport, and the state that all peer connections share.
 
+use super::duplicates::Duplicate;
 use super::frame_budget::FrameBudget;
 use super::link::{self, Link};
-use super::twins::Twin;
 use super::{PeerError, PeerInputHandler, PeerOptions};
 use crate::memory_budget::MemoryBudget;
 use crate::node_tls::NodeTls;
@@ -38,7 +38,7 @@ pub struct Peers {
     pub(super) options: PeerOptions,
     pub(super) identity: Identity,
     /// The other process with this node's id that was in contact last.
-    pub(super) twin: watch::Sender<Option<Twin>>,
+    pub(super) duplicate: watch::Sender<Option<Duplicate>>,
     ring: AtomicU64,
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
@@ -59,7 +59,7 @@ impl Peers {
         Arc::new(Peers {
             me,
             identity: Identity { ring_name: options.ring_name.clone(), started_unix_ms },
-            twin: watch::Sender::new(None),
+            duplicate: watch::Sender::new(None),
             inbound: FrameBudget::new(options.inbound_bytes_max, &memory_budget),
             outbound: FrameBudget::new(options.outbound_bytes_max, &memory_budget),
             options,

@@ -177,7 +177,7 @@ impl<'a> Cluster<'a> {
         ensure(is_whole && status["tolerated_failures"] == 1, || format!("its status is {status}"))
     }
 
-    /// Returns whether the victim leads the etcd key space. etcd is told to move its leader, and kvnode does so by itself.
+    /// Returns whether the victim leads the etcd key space. etcd needs a leader transfer; kvnode balances leaders itself.
     pub(super) fn give_victim_leadership(&self) -> bool {
         let victim = self.client(self.victim);
         let attempt = async || {

@@ -73,7 +73,7 @@ impl Drop for Writers {
     }
 }
 
-/// A lease that nobody renews.
+/// A lease that is never renewed.
 pub(super) struct Abandoned {
     requested: Instant,
 }

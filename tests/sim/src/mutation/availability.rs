@@ -39,7 +39,7 @@ pub(super) fn node_settings(settings: &Settings) -> Settings {
 #[derive(Debug)]
 pub(super) struct Hearing {
     last_message: Time,
-    /// After this long without one, it hears nobody.
+    /// After this long without one, the node counts as isolated.
     silence: Duration,
 }
 

@@ -377,7 +377,7 @@ pub const RULES: [Mutation; 59] = [
     liveness_mutation(
         Rule::QuorumNeeded,
         "quorum-needed",
-        "a node that hears nobody goes on leading and counting TTLs",
+        "a node that receives no messages keeps leading and counting TTLs",
     ),
     liveness_mutation(Rule::LinksRelayed, "links-relayed", "no message is relayed"),
     liveness_mutation(Rule::ImpairmentGossiped, "impairment-gossiped", "gossip leaves out a member's health"),

@@ -1,0 +1,109 @@
+//! Finds *duplicates*: other processes with this node's id, which come from a copied data directory.
+//!
+//! Either side of a handshake recognises a duplicate by this node's id with another advertised address.
+
+use super::Peers;
+use super::accept::decline;
+use super::connect::ask_identity;
+use core::time::Duration;
+use proto::peer::Identity;
+use ring::{NodeRef, RingId};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// How long a duplicate that started earlier may take to serve or to give up its id.
+const STARTING_DUPLICATE_WAIT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The most handshakes that a starting node answers at once.
+const ANSWERS_MAX: usize = 64;
+
+/// Another process with this node's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Duplicate {
+    /// Its advertised address.
+    pub addr: SocketAddr,
+    /// Whether it is a member of a ring.
+    pub is_serving: bool,
+    /// Whether it started before this process. The two never agree on this.
+    pub is_earlier: bool,
+}
+
+impl Peers {
+    /// Records the other side of a handshake if it is a duplicate, and returns it.
+    pub(super) fn note_duplicate(
+        &self,
+        peer: NodeRef,
+        ring: Option<RingId>,
+        identity: &Identity,
+    ) -> Option<Duplicate> {
+        if peer.id != self.me.id
+            || peer.addr == self.me.addr
+            || self.identity.name_conflict(identity).is_some()
+        {
+            return None;
+        }
+        let is_earlier =
+            (identity.started_unix_ms, peer.addr) < (self.identity.started_unix_ms, self.me.addr);
+        let duplicate = Duplicate { addr: peer.addr, is_serving: ring.is_some(), is_earlier };
+        self.duplicate.send_replace(Some(duplicate));
+        Some(duplicate)
+    }
+
+    /// A receiver that is notified at every handshake with a duplicate.
+    pub fn watch_duplicates(&self) -> watch::Receiver<Option<Duplicate>> {
+        self.duplicate.subscribe()
+    }
+}
+
+/// Asks who is at `addrs`, before this node starts. Returns a duplicate that has precedence: one that serves, or that started
+/// earlier and keeps its id. Duplicates that start at the same time get their answer from `listener` meanwhile.
+pub async fn find_duplicate(
+    listener: &TcpListener,
+    peers: &Arc<Peers>,
+    addrs: &[SocketAddr],
+) -> Option<Duplicate> {
+    let deadline = Instant::now() + STARTING_DUPLICATE_WAIT;
+    let search = async {
+        loop {
+            match ask_all(peers, addrs).await {
+                Some(duplicate) if !duplicate.is_serving && Instant::now() < deadline => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                found => return found,
+            }
+        }
+    };
+    tokio::pin!(search);
+    let mut answers = JoinSet::new();
+    let found = loop {
+        tokio::select! {
+            found = &mut search => break found,
+            Ok((stream, from)) = listener.accept(), if answers.len() < ANSWERS_MAX => {
+                answers.spawn(decline(stream, from, Arc::clone(peers)));
+            }
+            Some(_) = answers.join_next() => {}
+        }
+    };
+    answers.detach_all();
+    found
+}
+
+/// A duplicate at one of `addrs` that serves, or else one that started earlier.
+async fn ask_all(peers: &Arc<Peers>, addrs: &[SocketAddr]) -> Option<Duplicate> {
+    let mut asked = JoinSet::new();
+    for addr in addrs.iter().copied().filter(|addr| *addr != peers.me.addr) {
+        let peers = Arc::clone(peers);
+        asked.spawn(async move {
+            let (welcome, identity) = ask_identity(addr, &peers).await.ok()?;
+            peers.note_duplicate(welcome.sender, welcome.ring, &identity)
+        });
+    }
+    let duplicates = asked.join_all().await.into_iter().flatten();
+    duplicates
+        .filter(|duplicate| duplicate.is_serving || duplicate.is_earlier)
+        .max_by_key(|duplicate| duplicate.is_serving)
+}
