@@ -19,7 +19,12 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Optio
             view.members.iter().map(|(n, is_alive)| (n.id, *is_alive && !is_gone(n.id))).collect();
         votes.values().filter(|can_vote| **can_vote).count() > votes.len() / 2
     };
-    let served: BTreeSet<_> = views.iter().filter(has_quorum).map(|view| view.partition).collect();
+    // Without a replica, a view shows the target placement, which soon leaves out the members that are down. So a known
+    // leader is better evidence of a quorum.
+    let with_quorum = views.iter().filter(has_quorum);
+    let has_leader = with_quorum.clone().any(|view| view.leader.is_some());
+    let served: BTreeSet<_> =
+        with_quorum.filter(|view| view.leader.is_some() == has_leader).map(|view| view.partition).collect();
     if served.is_empty() {
         return None;
     }
