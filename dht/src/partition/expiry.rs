@@ -35,8 +35,8 @@ pub(super) struct Expiry {
     is_started: bool,
     timers: Option<Box<ExpiryTimers>>,
     is_checking: bool,
-    /// Whether the last leadership check was slow.
-    was_slow: bool,
+    /// When the last leadership check ended, if it was slow.
+    slow_check_at: Option<Time>,
     /// No leadership check begins before this.
     paused_until: Time,
     handover: Option<Handover>,
@@ -254,9 +254,12 @@ impl Partition {
         let (config, expiry) = (&ctx.config, &mut self.expiry);
         expiry.is_checking = false;
         let is_slow = ctx.running_time.since(began) > config.ping_interval;
-        if !core::mem::replace(&mut expiry.was_slow, is_slow) && is_slow {
+        let grace = config.attempt_timeout + config.ping_interval;
+        // Slow checks in direct succession mean a slow network. A grace period for each would prevent all expiries.
+        let previous = core::mem::replace(&mut expiry.slow_check_at, is_slow.then_some(ctx.running_time));
+        if is_slow && previous.is_none_or(|at| began.since(at) > grace + config.ping_interval) {
             // The quorum was gone for too short a time to end the term. Gateways now repeat the renewals that were lost.
-            expiry.paused_until = ctx.running_time + config.attempt_timeout + config.ping_interval;
+            expiry.paused_until = ctx.running_time + grace;
             return;
         } else if self.pending.holds.is_active() {
             expiry.paused_until = ctx.running_time + POLL_INTERVAL;

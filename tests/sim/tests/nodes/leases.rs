@@ -86,6 +86,25 @@ fn a_leader_without_a_quorum_proposes_no_expiry() {
 }
 
 #[test]
+fn a_lease_survives_every_short_outage_at_its_deadline() {
+    for outage_ms in [300, 350, 400, 450] {
+        let mut h = durable_ring(config());
+        let grant = Request::Edit { collection: collection(), edit: Edit::Grant { lease: LEASE, ttl_s: 5 } };
+        assert!(matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok()));
+        let [leader, a, b] = h.roles();
+        for outage in 1..=3 {
+            h.advance_ms(4990);
+            h.separate(&[leader], &[a, b]);
+            h.advance_ms(outage_ms);
+            h.heal();
+            // A gateway repeats a lost renewal after its attempt timeout.
+            h.advance_ms(600);
+            assert!(is_renewed(&h.call(a, renewal())), "after outage {outage} of {outage_ms} ms");
+        }
+    }
+}
+
+#[test]
 fn long_ttls_end_in_a_ring_that_is_restarted_more_often() {
     let mut h = durable_ring(Config { wal_slack_bytes: 4 << 10, ..config() });
     grant_both(&mut h, 60);
