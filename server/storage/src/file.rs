@@ -2,7 +2,8 @@
 
 use crate::disk::{DiskFile, SECTOR_BYTES};
 use crate::error::{Error, IoContext};
-use crate::{to_u64, to_usize};
+use crate::to_usize;
+use ring::to_u64;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;

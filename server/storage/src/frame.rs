@@ -13,8 +13,9 @@ use crate::disk::SECTOR_BYTES;
 use crate::error::Error;
 use crate::file::{IO_BYTES_MAX, OpenFile, SECTOR, is_zero};
 use crate::header::{append_checksum, strip_checksum};
-use crate::{to_u64, to_usize};
+use crate::to_usize;
 use bytes::{Buf, BufMut};
+use ring::to_u64;
 
 const STAMP_BYTES: usize = 2;
 const BATCH_STAMP: &[u8] = b"KB";

@@ -4,9 +4,9 @@
 
 use crate::error::{Damage, DamageKind, Error};
 use crate::file::OpenFile;
-use crate::to_u64;
 use bytes::{Buf, BufMut};
 use ring::NodeId;
+use ring::to_u64;
 
 /// The version of the storage format that this release reads and writes.
 pub const FORMAT_VERSION: u32 = 1;

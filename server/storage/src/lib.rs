@@ -35,11 +35,6 @@ pub use maintenance::Maintenance;
 pub use scan::{DamagedChunk, Found, Progress, Report};
 pub use wal::{SEGMENT_BYTES_DEFAULT, Wal};
 
-/// A length in memory as a length on disk.
-fn to_u64(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
-}
-
 /// A length on disk as a length in memory. It saturates, so that a bounds check fails.
 fn to_usize(length: u64) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)

@@ -7,12 +7,13 @@
 mod node;
 mod schema;
 
-use crate::{to_u64, to_usize};
+use crate::to_usize;
 use bytes::Bytes;
 use messages::bounded::DecodeBudget;
 use messages::storage::WalRecord;
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
 use prost::Message;
+use ring::to_u64;
 use ring::{NodeId, PartitionId};
 use schema::Kind;
 use serde::Serialize;

@@ -2,10 +2,11 @@
 
 use super::volume::{FileData, Inode, Loss, Volume, survival};
 use super::{Access, Disk, DiskFile, DiskLock};
-use crate::{to_u64, to_usize};
+use crate::to_usize;
 use parking_lot::{Mutex, MutexGuard};
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
+use ring::to_u64;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -9,6 +9,7 @@ use crate::disk::DiskStats;
 use messages::api::{AvailabilityStatus, Impairment, MemberView, NodeStats, NodeStatus, Phase};
 use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::MemberState;
+use ring::to_u64;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -60,10 +61,6 @@ pub fn scrape(
     member_events(&mut e, traffic);
     peers(&mut e, traffic);
     e
-}
-
-fn to_u64(n: usize) -> u64 {
-    u64::try_from(n).unwrap_or(u64::MAX)
 }
 
 fn status(e: &mut Exposition, s: &NodeStatus) {
