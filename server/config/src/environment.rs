@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. A name close to a setting's is an error that suggests the setting. No other unknown variable prevents
-//!    startup.
+//!    startup, so a setting that was added after 0.3 makes no name an error.
 //! 2. A setting whose value is not UTF-8 is an error. It is never treated as unset.
 //!
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
@@ -26,6 +26,8 @@ const OTHER_VARIABLES: &[&str] = &[
     "KVNODE_TOKEN",
     "KVNODE_TOKEN_FILE",
 ];
+/// Variables that were added after 0.3. A node that started with a similar name in its environment must still start.
+const NEWER_VARIABLES: &[&str] = &["KVNODE_RING_NAME"];
 /// Defaults set by a container image. They apply only if no flag, variable or file key sets the value.
 const IMAGE_VARIABLES: [(&str, &str); 2] =
     [("listen", "KVNODE_DEFAULT_LISTEN"), ("http-listen", "KVNODE_DEFAULT_HTTP_LISTEN")];
@@ -162,7 +164,8 @@ fn closest_variable(rest: &str) -> Option<&'static str> {
     let words = |t: &str| t.split('_').filter(|w| !w.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let (rest, given) = (rest.to_ascii_uppercase(), words(&rest.to_ascii_uppercase()));
     // The Erlang settings end in words as common as NAME and USER, so only a name that mentions Erlang is close to them.
-    let is_candidate = |k: &&str| !k.contains("ERLANG") || rest.contains("ERL");
+    let is_candidate =
+        |k: &&str| !NEWER_VARIABLES.contains(k) && (!k.contains("ERLANG") || rest.contains("ERL"));
     let ours = || known_variables().filter(is_candidate).filter_map(|k| Some((k, k.strip_prefix(PREFIX)?)));
     let joined = |t: &str| t.replace('_', "");
     let by_letters = ours()
@@ -297,6 +300,13 @@ mod tests {
             assert!(warnings.len() == 1 && warnings[0].ends_with(&format!("{right}?")), "{warnings:?}");
         }
         assert_eq!(check_variables(&one("PATH", "/bin")), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn names_close_to_a_newer_setting_do_not_prevent_startup() {
+        for name in ["KVNODE_NODE_NAME", "KVNODE_RING", "KVNODE_RING_SIZE"] {
+            assert!(check_variables(&one(name, "a")).is_ok(), "{name}");
+        }
     }
 
     #[test]
