@@ -28,7 +28,7 @@ struct FaultTolerance {
 fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
     let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
     let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
-    let is_missed = |n: &NodeRef| n.id.is_durable() && !ctx.is_healthy(n.id) && !ctx.process.is_dead(n.id);
+    let is_missed = |n: &NodeRef| n.id.is_durable() && !ctx.can_vote(n.id) && !ctx.process.is_dead(n.id);
     for members in partitions {
         let members = members.as_ref();
         let count = |is: &dyn Fn(NodeId) -> bool| members.iter().filter(|n| is(n.id)).count();
@@ -36,7 +36,8 @@ fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef
         let (quorum, dead) = (members.len() / 2 + 1, count(&|id| ctx.process.is_dead(id)));
         // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
         let is_available = voting >= quorum || dead > 0 && dead < quorum && voting + dead == members.len();
-        s.under_replicated += usize::from(healthy < full || members.iter().any(is_missed));
+        // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
+        s.under_replicated += usize::from(voting < full || members.iter().any(is_missed));
         s.without_quorum += usize::from(!is_available);
         s.tolerated = s.tolerated.min(healthy.saturating_sub(quorum));
     }

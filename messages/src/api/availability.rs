@@ -19,7 +19,7 @@ pub struct AvailabilityStatus {
     pub stuck: Vec<(PartitionId, NodeRef)>,
     /// Replicas that have stopped because an invariant was violated. Only the first few of each node are listed.
     pub stopped: Vec<(PartitionId, NodeRef)>,
-    /// Partitions with fewer live and unimpaired members than they should have.
+    /// Partitions with fewer members that can still vote than they should have.
     pub partitions_under_replicated: usize,
     /// Partitions that have a quorum of live members which can vote, and that this node has been unable to serve for
     /// several seconds: they are stuck, or its replica finds no leader.

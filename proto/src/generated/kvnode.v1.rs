@@ -906,7 +906,7 @@ pub struct Availability {
     /// few of each node are listed.
     #[prost(message, repeated, tag = "5")]
     pub stopped: ::prost::alloc::vec::Vec<PartitionReplica>,
-    /// Partitions with fewer live and unimpaired members than they should have.
+    /// Partitions with fewer members that can still vote than they should have.
     #[prost(uint32, tag = "6")]
     pub partitions_under_replicated: u32,
     /// Partitions that can be neither read nor written, for lack of a quorum.

@@ -5,7 +5,7 @@ use crate::endpoint::{NodeEndpoint, NodeEndpoints};
 use crate::network::{Cut, Network, PacketSizeLimit, namespace};
 use crate::options::Options;
 use crate::volume::Volume;
-use client::v1::{Phase, StatusResponse};
+use client::v1::{Impairment, Phase, StatusResponse};
 use harness::daemon::output;
 use harness::poll::{ensure, until};
 use harness::process::CLIENT_PORT;
@@ -360,7 +360,11 @@ impl Fleet {
                 d.set_open(true);
             }
             let n = u32::try_from(running.len()).unwrap_or(u32::MAX);
-            let tolerated = s.replication_factor.min(n).saturating_sub(1) / 2;
+            // A member whose disk is full does not count towards the tolerance.
+            let impaired = s.availability.iter().flat_map(|a| &a.impaired);
+            let full_disks = impaired.filter(|m| m.impairment() == Impairment::DiskFull).count();
+            let tolerated = (s.replication_factor.min(n).saturating_sub(1) / 2)
+                .saturating_sub(u32::try_from(full_disks).unwrap_or(u32::MAX));
             let is_on_disk =
                 s.durability.as_ref().is_some_and(|d| d.survives_restart && d.partitions_recovering == 0);
             let is_full = s.phase() == Phase::Member

@@ -77,7 +77,7 @@ pub const METRICS: &[Metric] = &[
         Gauge,
         "kvnode_partitions_under_replicated",
         &[],
-        "Partitions of the ring with fewer live and unimpaired members than they should have",
+        "Partitions of the ring with fewer members that can still vote than they should have",
     ),
     metric(
         Gauge,

@@ -67,6 +67,9 @@ fn writes_are_refused_when_the_members_with_space_are_no_quorum() {
     let id = h.put(1, "key");
     assert_eq!(h.reply(id), Some(Reply::Failed(Failure::Full)));
     assert!(h.has(1, "first"));
+    let status = h.status(1);
+    assert!(status.is_fully_replicated, "a full disk loses no replica");
+    assert_eq!(status.tolerated_failures, 0);
 }
 
 #[test]
