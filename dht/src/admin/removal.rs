@@ -5,14 +5,21 @@
 //!
 //! Invariants:
 //! 1. A pending removal is told to no other node, and is no proof of death.
-//! 2. Contact with the member cancels it, and only a forced recovery or a repeated command makes it final.
+//! 2. Contact with the member cancels it.
+//! 3. It becomes final by a forced recovery, or when enough other members are reachable that the command would succeed.
 
 use crate::context::Context;
+use crate::context::peers::PendingRemoval;
 use crate::membership::greetings;
 use crate::replication::Replicas;
+use core::time::Duration;
 use messages::api::{Event, Phase, RemoveOutcome};
 use ring::members::MemberState;
-use ring::{NodeId, NodeKind, NodeRef, Time};
+use ring::{NodeId, NodeKind, NodeRef};
+
+/// How long a removal stays pending after enough other members have returned. When a network heals, its members do not all
+/// make contact at once.
+const CONTACT_GRACE: Duration = Duration::from_secs(10);
 
 /// Removes a node, unless it is still in contact.
 pub(crate) fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) -> RemoveOutcome {
@@ -34,7 +41,8 @@ pub(crate) fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) -> 
     };
     let Some(node) = node else { return RemoveOutcome::Unknown };
     if !ctx.process.is_dead(id) && may_be_outvoted(ctx, replicas) {
-        ctx.peers.pending_removals.insert(id, (node, ctx.now));
+        let removal = PendingRemoval { node, requested_at: ctx.now, outvoted_at: ctx.now };
+        ctx.peers.pending_removals.insert(id, removal);
         return RemoveOutcome::Pending(node);
     }
     greetings::retire(ctx, replicas, id);
@@ -58,28 +66,33 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas) -> bool {
     })
 }
 
-/// Whether there was contact with a member, direct or through others, after `since`.
-fn has_returned(ctx: &Context, id: NodeId, since: Time) -> bool {
-    ctx.members.get(id).is_some_and(|m| m.is_in_ring() || m.last_contact > since)
+/// Whether there was contact with the member, direct or through others, after the command.
+fn has_returned(ctx: &Context, removal: &PendingRemoval) -> bool {
+    ctx.members.get(removal.node.id).is_some_and(|m| m.is_in_ring() || m.last_contact > removal.requested_at)
 }
 
 /// The members whose removal is pending.
 pub(crate) fn pending(ctx: &Context) -> impl Iterator<Item = NodeRef> {
     let all = ctx.peers.pending_removals.values();
-    all.filter(|(n, since)| !has_returned(ctx, n.id, *since) && !ctx.peers.retired.contains(&n.id))
-        .map(|p| p.0)
+    all.filter(|r| !has_returned(ctx, r) && !ctx.peers.retired.contains(&r.node.id)).map(|r| r.node)
 }
 
-/// Forgets the removals that are no longer pending.
-pub(crate) fn maintain(ctx: &mut Context) {
-    for (id, (node, since)) in core::mem::take(&mut ctx.peers.pending_removals) {
+/// Cancels the removals of members that have returned, and completes those that no longer have to wait.
+pub(crate) fn maintain(ctx: &mut Context, replicas: &mut Replicas) {
+    let is_outvoted = !ctx.peers.pending_removals.is_empty() && may_be_outvoted(ctx, replicas);
+    for (id, mut removal) in core::mem::take(&mut ctx.peers.pending_removals) {
+        if is_outvoted {
+            removal.outvoted_at = ctx.now;
+        }
         if ctx.peers.retired.contains(&id) {
             continue;
         }
-        if has_returned(ctx, id, since) {
-            ctx.emit(Event::RemovalCancelled(node));
+        if has_returned(ctx, &removal) {
+            ctx.emit(Event::RemovalCancelled(removal.node));
+        } else if ctx.now.since(removal.outvoted_at) >= CONTACT_GRACE {
+            greetings::retire(ctx, replicas, id);
         } else {
-            ctx.peers.pending_removals.insert(id, (node, since));
+            ctx.peers.pending_removals.insert(id, removal);
         }
     }
 }

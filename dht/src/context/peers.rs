@@ -36,6 +36,15 @@ pub(crate) struct PeerState {
     pub(crate) greeted_at: Option<Time>,
 }
 
+/// A `kvnode remove` that only this node knows of.
+#[derive(Debug)]
+pub(crate) struct PendingRemoval {
+    pub(crate) node: NodeRef,
+    pub(crate) requested_at: Time,
+    /// The last time at which the unreachable members may have been a quorum.
+    pub(crate) outvoted_at: Time,
+}
+
 /// The state that greetings exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -44,8 +53,8 @@ pub(crate) struct Peers {
     older: BTreeMap<NodeId, u32>,
     /// The nodes that were removed, and the durable nodes that have left. It only grows.
     pub(crate) retired: BTreeSet<NodeId>,
-    /// The members whose removal is pending, each with the time of the command. See `admin::removal`.
-    pub(crate) pending_removals: BTreeMap<NodeId, (NodeRef, Time)>,
+    /// The members whose removal is pending. See `admin::removal`.
+    pub(crate) pending_removals: BTreeMap<NodeId, PendingRemoval>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
     pub(crate) to_greet: Vec<NodeRef>,
     pub(crate) feature_level: u32,

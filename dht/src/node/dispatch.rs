@@ -411,7 +411,7 @@ impl DhtNode {
             self.replicas.close_all_dead_sessions(ctx);
         }
         self.greetings.maintain(ctx);
-        removal::maintain(ctx);
+        removal::maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx);
         self.replicas.request_repairs(ctx);
         let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));

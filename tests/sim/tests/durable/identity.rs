@@ -58,6 +58,24 @@ fn a_removal_at_a_cut_off_node_is_cancelled_by_contact() {
 }
 
 #[test]
+fn a_pending_removal_becomes_final_after_the_other_members_return() {
+    let mut h = ring(hosts(), 3);
+    let lost = h.at(2);
+    h.cut_power(2);
+    h.cut_power(3);
+    h.advance_ms(3000);
+    assert!(matches!(h.remove(1, lost), RemoveOutcome::Pending(_)));
+    h.advance_ms(15_000);
+    assert_eq!(h.status(1).durability.pending_removals.len(), 1, "time alone does not make it final");
+
+    h.restart(&[3]);
+    h.advance_ms(5000);
+    assert_eq!(h.status(1).durability.pending_removals.len(), 1, "the member may still make contact");
+    h.advance_ms(10_000);
+    assert_eq!(h.remove(3, lost), RemoveOutcome::AlreadyGone);
+}
+
+#[test]
 fn a_node_that_holds_no_replica_cannot_remove_the_members_that_it_is_cut_off_from() {
     let mut h = hosts();
     [2, 3, 4].into_iter().for_each(|host| _ = h.start_durable(host, &[2, 3, 4]));
