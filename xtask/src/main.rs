@@ -9,6 +9,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   image [TAG]      build a container image from that binary, without a registry (default tag: kvnode)
   packages         build the archive and the Debian package from that binary, into target/packages
   test [ARGS]      run all tests, including the system tests; ARGS go to cargo test
+  test --gate      run what cargo test runs, and one system test for each feature and protocol
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions [COMMIT]
@@ -45,7 +46,9 @@ fn main() -> ExitCode {
         ["image"] => image("kvnode"),
         ["image", tag] if !tag.starts_with('-') => image(tag),
         ["packages"] => packages(),
-        ["test", args @ ..] => test(args),
+        ["test"] => test_all(),
+        ["test", "--gate", args @ ..] => cargo_test("gate", args),
+        ["test", args @ ..] => cargo_test("full", args),
         ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
         ["chaos", args @ ..] => run(&mut release_run("kvnode-chaos", args)),
         ["mixed-versions"] => mixed_versions(None),
@@ -99,23 +102,23 @@ fn binary_under_test() -> Result<PathBuf> {
     std::env::var_os("WIRE_TEST_BINARY").map_or_else(|| build_static("release"), |given| Ok(given.into()))
 }
 
-fn test(args: &[&str]) -> Result {
+/// `scope` is a value of `WIRE_TEST_SCOPE`: `gate` or `full`.
+fn cargo_test(scope: &str, args: &[&str]) -> Result {
     let binary = binary_under_test()?;
     if build_previous("dev", None).is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
-    let cargo_test = |args: &[&str]| {
-        run(cargo()
-            .args(["test", "--workspace", "--locked", "--no-fail-fast"])
-            .args(args)
-            .env("WIRE_TEST_BINARY", &binary))
-    };
-    let result = cargo_test(args);
-    if !args.is_empty() {
-        return result;
-    }
+    run(cargo()
+        .args(["test", "--workspace", "--locked", "--no-fail-fast"])
+        .args(args)
+        .env("WIRE_TEST_BINARY", binary)
+        .env("WIRE_TEST_SCOPE", scope))
+}
+
+fn test_all() -> Result {
+    let result = cargo_test("full", &[]);
     // The slow integration tests, which a plain `cargo test` ignores.
-    result.and(cargo_test(&["--test", "it", "--", "--ignored"]))
+    result.and(cargo_test("full", &["--test", "it", "--", "--ignored"]))
 }
 
 fn mixed_versions(commit: Option<&str>) -> Result {

@@ -49,6 +49,14 @@ const MIXED_RUNS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The runs that every change must pass. `.ci/full` makes the others.
+const GATE: [&str; 4] = [
+    "chaos::money_stays_the_same",
+    "chaos::a_power_cut_loses_nothing",
+    "chaos::a_full_disk_refuses_writes_and_recovers",
+    "chaos::an_upgrade_of_durable_nodes_and_its_rollback_fail_no_call",
+];
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvnode-chaos");
 
 /// Expects the run to pass, or else to fail with all of `reports`.
@@ -90,12 +98,13 @@ fn main() {
     let runs =
         RUNS.iter().chain(MIXED_RUNS).map(|run| (*run, &[][..])).chain([(LOSSY_RUN, &LOSS_REPORTS[..])]);
     let (mut trials, mut skipped) = (Vec::new(), Vec::new());
-    for ((name, args), reports) in runs {
+    for ((name, args), reports) in runs.filter(|((name, _), _)| !binary::is_gate() || GATE.contains(name)) {
         let previous_missing = || MIXED_RUNS.contains(&(name, args)).then(release::previous_program)?.err();
         let reason = if arguments.list { None } else { missing(args).or_else(previous_missing) };
         trials.push(Trial::test(name, move || run(args, reports)).with_ignored_flag(reason.is_some()));
         skipped.extend(reason.map(|reason| format!("skipped: {name}: {reason}")));
     }
+    assert!(trials.len() >= GATE.len(), "the gate names a run that does not exist");
     let conclusion = libtest_mimic::run(&arguments, trials);
     skipped.iter().for_each(|line| println!("{line}"));
     conclusion.exit();

@@ -38,6 +38,11 @@ pub fn given() -> Option<PathBuf> {
     std::env::var_os(BINARY_VARIABLE).map(PathBuf::from)
 }
 
+/// Whether only the system tests of the gate run, as under `cargo xtask test --gate`.
+pub fn is_gate() -> bool {
+    std::env::var_os("WIRE_TEST_SCOPE").is_some_and(|scope| scope == "gate")
+}
+
 /// The program under test: the one that is [`given`], or else a static release build, made on first use.
 pub fn kvnode() -> Res<&'static Path> {
     static BUILT: OnceLock<Res<PathBuf>> = OnceLock::new();
@@ -53,14 +58,17 @@ pub fn debug_kvnode() -> Res<&'static Path> {
 /// The commit whose rings `kvnode copy` reads, beside those of the present version.
 const OLDER: &str = "2134ed3";
 
-/// The program as it was at `OLDER`: the one that `WIRE_TEST_OLDER_BINARY` names, or `target/older/kvnode`.
+/// The program as it was at `OLDER`: the one that `WIRE_TEST_OLDER_BINARY` names, or what `tests/build-previous` has built.
 pub fn older_kvnode() -> Res<PathBuf> {
-    let default_path = target_dir().join("older").join("kvnode");
+    let default_path = target_dir().join("previous").join(OLDER).join("kvnode");
     let program = std::env::var_os("WIRE_TEST_OLDER_BINARY").map_or(default_path, PathBuf::from);
     if program.is_file() {
         return Ok(program);
     }
-    Err(format!("there is no {}: build kvnode of commit {OLDER} and put it there", program.display()))
+    Err(format!(
+        "{} is missing: WIRE_TEST_PREVIOUS_RELEASE={OLDER} tests/build-previous builds it",
+        program.display()
+    ))
 }
 
 fn build_debug() -> Res<PathBuf> {

@@ -25,6 +25,7 @@ mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
 mod expansion;
+mod gate;
 mod kube_apiserver;
 mod kubernetes;
 mod lasting_faults;

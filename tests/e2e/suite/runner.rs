@@ -5,7 +5,7 @@
 //! 2. Nothing runs at the same time as an exclusive case.
 //! 3. Prerequisites are checked, and Python packages installed, before the first case starts.
 
-use crate::{Need, unmet};
+use crate::{Need, gate, unmet};
 use harness::{Res, binary, machines};
 use libtest_mimic::{Arguments, Failed, Trial};
 use std::fs::File;
@@ -118,13 +118,22 @@ fn unrunnable<'a>(cases: impl IntoIterator<Item = &'a Case>) -> Vec<(&'static st
     cases.into_iter().filter_map(|c| Some((c.name, reason(c.needs)?))).collect()
 }
 
+/// The cases of this run: all of them, or the quick ones and those of the gate.
+fn in_scope(cases: &[Case]) -> Vec<&Case> {
+    for name in gate::CASES {
+        assert!(cases.iter().any(|c| c.name == *name), "the gate names {name}, which is no test");
+    }
+    let is_in_gate = |c: &Case| c.class == Class::Quick || gate::CASES.contains(&c.name);
+    cases.iter().filter(|c| !binary::is_gate() || is_in_gate(c)).collect()
+}
+
 fn run_suite(cases: &'static [Case]) -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Concurrent cases mostly wait, but too many at once would starve the nodes' failure detectors.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     arguments.test_threads.get_or_insert(cores + 1);
 
-    let mut cases: Vec<&Case> = cases.iter().collect();
+    let mut cases = in_scope(cases);
     cases.sort_by_key(|c| c.class);
     let trial = |c: &'static Case| Trial::test(c.name, move || c.run_scheduled().map_err(Failed::from));
     let selected = cases.iter().copied().filter(|c| !arguments.list && !arguments.is_filtered_out(&trial(c)));
@@ -150,7 +159,7 @@ pub(crate) fn main(cases: &'static [Case]) -> ExitCode {
     match words.as_slice() {
         [_, flag, name] if flag == CASE_FLAG => run_here(cases, name),
         [_, flag] if flag == INSTALL_FLAG => {
-            for (name, reason) in unrunnable(cases) {
+            for (name, reason) in unrunnable(in_scope(cases)) {
                 println!("unavailable: {name}: {reason}");
             }
             ExitCode::SUCCESS

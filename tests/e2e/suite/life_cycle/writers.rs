@@ -264,7 +264,7 @@ async fn append(kv: Client, ledger: Shared, first: i64) {
                 ledger.acknowledged.log_number = number;
                 ledger.revisions.push(response.header.unwrap_or_default().revision);
             }
-            Err(e) => ledger.lock().failures.push(format!("an etcd write: {e}")),
+            Err(e) => ledger.lock().failures.push(format!("an etcd write: {e:?}")),
         }
         tokio::time::sleep(PAUSE).await;
     }
