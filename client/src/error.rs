@@ -225,6 +225,14 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
             is_connection: true,
         };
     }
+    if is_etcd_refusal(status) {
+        let cause = "the node is joining or has left its ring".to_owned();
+        return FailedAttempt {
+            error: Error::CannotConnect { tried: vec![(endpoint.to_owned(), cause)] },
+            is_safe_to_retry: true,
+            is_connection: true,
+        };
+    }
     let is_refused = is_never_sent(status);
     let mut causes = vec![status.message().to_owned()];
     let mut next = status.source();
@@ -318,6 +326,12 @@ fn is_never_sent(status: &Status) -> bool {
     false
 }
 
+/// Whether a node has refused a call of etcd's API without applying it. That API has no error details, and etcd's own client
+/// retries a write on exactly this text.
+fn is_etcd_refusal(status: &Status) -> bool {
+    status.code() == Code::Unavailable && status.message() == "there is no connection available"
+}
+
 /// Whether connecting timed out. A timeout on an established connection is an OS error instead.
 fn is_connect_timeout(e: &io::Error) -> bool {
     e.get_ref().is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
@@ -346,6 +360,15 @@ fn is_unprocessed_goaway(e: &h2::Error) -> bool {
 mod tests {
     use super::*;
     use core::time::Duration;
+
+    #[test]
+    fn an_etcd_write_is_retried_only_if_the_node_has_refused_it() {
+        for (text, is_safe) in
+            [("there is no connection available", true), ("etcdserver: request timed out", false)]
+        {
+            assert_eq!(failed(&Status::unavailable(text), "n", false).is_safe_to_retry, is_safe, "{text}");
+        }
+    }
 
     #[tokio::test]
     async fn a_connect_timeout_is_reported_as_not_applied() {
