@@ -7,7 +7,7 @@ use harness::poll::{ensure, until};
 use harness::release::previous_program;
 use harness::{Res, binary};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -17,6 +17,8 @@ const PAUSE: Duration = Duration::from_secs(6);
 const LARGE_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const SMALL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
+/// The new leader must fetch, store and send a backlog of up to 200 MiB first, at the speed of the machine's disk.
+const UNBLOCKED_WITHIN: Duration = Duration::from_secs(120);
 /// A ring that takes no write for this long is blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(8);
 
@@ -134,7 +136,9 @@ pub(crate) fn upgraded() -> Res<()> {
 
     setup.ring.use_program(binary::kvnode()?);
     running.iter().try_for_each(|&index| setup.restart(index))?;
-    setup.serves(&running, SERVES_WITHIN).map_err(|e| format!("after the upgrade: {e}"))?;
+    let upgraded_at = Instant::now();
+    setup.serves(&running, UNBLOCKED_WITHIN).map_err(|e| format!("after the upgrade: {e}"))?;
+    println!("the ring serves {:?} after the upgrade", upgraded_at.elapsed());
     setup.ring.start_missing()?;
     setup.ring.finish_upgrade()?;
     setup.serves(&[0, 1, 2], SERVES_WITHIN)
