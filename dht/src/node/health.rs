@@ -65,13 +65,8 @@ impl DhtNode {
 
         let impairment = ctx.impairment(ctx.me.id);
         self.health.impaired_since = impairment.map(|_| self.health.impaired_since.unwrap_or(ctx.now));
-        let is_led = |id: &PartitionId| self.replicas.get(*id).is_some_and(|p| p.log.is_leader());
-        let short: Vec<usize> = self
-            .rebalancer
-            .pending()
-            .filter(is_led)
-            .filter_map(|id| self.spare_members_if_short(id))
-            .collect();
+        let short: Vec<usize> =
+            self.led_off_target().into_iter().filter_map(|id| self.spare_members_if_short(id)).collect();
         let relayed_for: Duration = ctx.config.suspect_after * RELAYED_REPORT_FACTOR;
         let health = Health {
             impairment,
@@ -100,6 +95,20 @@ impl DhtNode {
         self.report_links(&health.relayed);
         self.react_to_stopped_replicas();
         (health != Health::default() && self.ctx.config.peer_protocol_max >= 4).then(|| Arc::new(health))
+    }
+
+    /// The partitions that this node leads, and whose members other nodes cannot derive from the target placement. A member
+    /// that is down may have left the hash ring, and still be in its partitions for lack of a replacement.
+    fn led_off_target(&self) -> BTreeSet<PartitionId> {
+        let ctx = &self.ctx;
+        let mut ids: BTreeSet<PartitionId> = self.rebalancer.pending().collect();
+        if ctx.members.dead_infos().next().is_some() {
+            let placed: BTreeSet<NodeId> = ctx.hash_ring().iter().map(|(_, n)| n.id).collect();
+            let has_unplaced = |p: &&Partition| p.log.members().nodes.iter().any(|n| !placed.contains(&n.id));
+            ids.extend(self.replicas.iter().filter(has_unplaced).map(|p| p.id));
+        }
+        ids.retain(|id| self.replicas.get(*id).is_some_and(|p| p.log.is_leader()));
+        ids
     }
 
     fn overdue_replicas(&self) -> impl Iterator<Item = &Partition> {

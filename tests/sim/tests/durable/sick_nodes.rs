@@ -122,3 +122,14 @@ fn a_leave_fails_if_an_impaired_node_would_have_to_take_its_replicas() {
     assert_eq!(h.call(4, messages::Request::Leave), Reply::Left { is_clean: false });
     h.until("the node is a member again", |h| h.node(4).phase() == messages::api::Phase::Member);
 }
+
+#[test]
+fn a_gateway_knows_that_an_absent_member_has_not_been_replaced() {
+    let mut h = ring(Hosts::with(1, config()), 3);
+    h.start_gateway(4, &[1]);
+    assert!(h.has(4, "first"));
+    h.cut_power(3);
+    h.advance_ms(3 * u64::try_from(config().replace_after.as_millis()).expect("it is short"));
+    assert!(!h.status(1).is_fully_replicated);
+    assert!(!h.status(4).is_fully_replicated);
+}
