@@ -80,7 +80,7 @@ pub(super) struct Copy {
 
 /// Parses an address of a ring or of etcd.
 fn source(text: &str) -> Result<String, String> {
-    errors::text::trimmed(text).strip_prefix(etcd::SCHEME).map_or_else(|| endpoint(text), etcd::endpoint)
+    text::trimmed(text).strip_prefix(etcd::SCHEME).map_or_else(|| endpoint(text), etcd::endpoint)
 }
 
 /// The copy state of every plain key.

@@ -7,11 +7,11 @@ use super::{ClientOptions, collection, json, json_input};
 use clap::Args;
 use client::{Client, Condition, Data, Error, Stale, Value};
 use errors::Diagnostic;
-use errors::text::decode;
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use text::decode;
 
 /// Reads a file, or stdin if the path is `-`.
 fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {

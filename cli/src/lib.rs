@@ -45,7 +45,6 @@ use config::{
     CLIENT_PORT, EffectiveSetting, Settings, check_client_variables, effective_settings, env_value,
     environment,
 };
-use errors::text::trimmed;
 use errors::{Diagnostic, Exit};
 use flags::ServerFlags;
 use output::{Format, Output, print_error, print_stderr};
@@ -56,6 +55,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use text::trimmed;
 
 /// A peer-to-peer, strongly consistent key-value store.
 ///

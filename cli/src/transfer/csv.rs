@@ -80,7 +80,7 @@ fn value_cell(value: &Value) -> (String, &'static str) {
 
 /// A name in a header, without the letter case and spacing that people vary.
 fn column_name(cell: &Cell) -> String {
-    let name = errors::text::trimmed(&cell.text).trim_start_matches('#').trim_start();
+    let name = text::trimmed(&cell.text).trim_start_matches('#').trim_start();
     name.to_lowercase().replace([' ', '-'], "_")
 }
 

@@ -7,11 +7,11 @@ use super::from_base64;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
-use errors::text::look_alike_hint;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use service::json::{number, to_json};
 use store::value::View;
+use text::look_alike_hint;
 
 /// The deepest nesting of a record's JSON, which is what serde_json parses.
 pub(super) const DEPTH_MAX: usize = 127;

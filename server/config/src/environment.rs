@@ -11,10 +11,10 @@
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
 
 use super::{Origin, SETTINGS, SHARED_SETTINGS};
-use errors::text::trimmed;
 use errors::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use text::trimmed;
 
 const PREFIX: &str = "KVNODE_";
 /// Variables that the command line reads but that are not server settings.

@@ -7,11 +7,11 @@ use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
 use crate::validation::{checked, invalid};
 use errors::Diagnostic;
-use errors::text::trimmed;
 use ring::Zone;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
+use text::trimmed;
 use tls::Files;
 
 /// The upper bound of `--value-bytes-max`. A record that a transaction has locked holds both its current and

@@ -8,7 +8,6 @@ use auth::users_file::UsersFile;
 use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
 use config::{Layers, SETTINGS, Settings, parse_file, parse_scalaris_file};
-use errors::text::trimmed;
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use prost::Message;
@@ -30,6 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use storage::codec;
 use store::Value;
+use text::trimmed;
 
 /// Accepts any bytes. Panics only if the decoder under test panics or violates its contract.
 pub type Decoder = fn(&[u8]);

@@ -6,12 +6,9 @@
 //! 1. A code is never reused with another meaning. A test checks that codes are unique.
 //! 2. Each code says whether the operation was not applied or its outcome is unknown: see [`Outcome`].
 
-pub mod text;
-
 use core::fmt;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use text::escape_controls;
 use tonic::Code as Grpc;
 
 /// The documented process exit codes.
@@ -381,6 +378,19 @@ impl fmt::Display for Diagnostic {
 
 impl std::error::Error for Diagnostic {}
 
+/// Escapes control characters, as in `\r` or `\u{1b}`, so that the text fits on one line.
+fn escape_controls(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
+            out.extend(c.escape_debug());
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}
+
 /// Formats a duration for display: "250ms", "5s", "1.5s".
 pub fn duration_text(d: Duration) -> String {
     match d.as_millis() {
@@ -441,6 +451,11 @@ mod tests {
         for c in CATALOGUE.iter().filter(|c| c.code.starts_with("KV-OP") || c.code.starts_with("KV-NODE")) {
             assert!(c.outcome == Outcome::NotDone || c.grpc != Grpc::Unavailable, "{c:?}");
         }
+    }
+
+    #[test]
+    fn control_characters_are_shown_and_letters_stay() {
+        assert_eq!(escape_controls("ä\r\n\u{1b}[1m \"x\""), "ä\\r\\n\\u{1b}[1m \"x\"");
     }
 
     #[test]

@@ -21,19 +21,6 @@ pub fn trimmed(text: &str) -> &str {
     QUOTES.iter().find_map(inner).map_or(text, |t| t.trim_matches(is_nothing))
 }
 
-/// Escapes control characters, as in `\r` or `\u{1b}`, so that the text fits on one line.
-pub fn escape_controls(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
-            out.extend(c.escape_debug());
-        } else {
-            out.push(c);
-        }
-    }
-    out
-}
-
 /// Escapes invalid UTF-8 (`\xFF`) and control characters (`\u{1b}`) other than newline and tab.
 pub fn escape_for_terminal(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
@@ -192,11 +179,6 @@ mod tests {
         assert_eq!(trimmed("\"a"), "\"a", "an unpaired quote stays");
         assert_eq!(trimmed("\""), "\"");
         assert_eq!(trimmed("\"a\",\"b\""), "\"a\",\"b\"", "a list of two");
-    }
-
-    #[test]
-    fn control_characters_are_shown_and_letters_stay() {
-        assert_eq!(escape_controls("ä\r\n\u{1b}[1m \"x\""), "ä\\r\\n\\u{1b}[1m \"x\"");
     }
 
     #[test]
