@@ -39,6 +39,13 @@ pub struct Detail {
     pub endpoint: String,
 }
 
+impl Detail {
+    /// Whether the error has one of these codes.
+    pub(crate) fn is_any_of(&self, entries: &[&errors::Code]) -> bool {
+        entries.iter().any(|entry| entry.code == self.code)
+    }
+}
+
 impl fmt::Display for Detail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (from {}; fix: {})", self.message, self.endpoint, self.fix)
@@ -123,13 +130,13 @@ impl Error {
 
     /// Whether this is a TLS failure.
     pub(crate) fn is_tls_failure(&self) -> bool {
-        self.detail().is_some_and(|d| d.code.starts_with("KV-TLS-"))
+        self.detail().and_then(|d| errors::lookup(&d.code)).is_some_and(errors::Code::is_tls)
     }
 
     /// The deadline passed without a response on an established connection.
     pub(crate) fn timed_out(endpoint: &str, waited: core::time::Duration) -> Error {
         Error::Unknown(Box::new(Detail {
-            code: "KV-OP-002".into(),
+            code: errors::OUTCOME_UNKNOWN.code.into(),
             message: "the request timed out; the operation may or may not have been applied".into(),
             cause: format!("{endpoint} did not answer within {waited:?}"),
             fix: "read the key before retrying; consider a longer deadline".into(),
@@ -142,7 +149,7 @@ impl Error {
     /// A response that is not valid for the method.
     pub(crate) fn malformed_response(endpoint: &str, what: &str) -> Error {
         Error::Unknown(Box::new(Detail {
-            code: "KV-CONN-002".into(),
+            code: errors::NOT_KVNODE.code.into(),
             message: "the response is malformed".into(),
             cause: what.to_owned(),
             fix: "check that client and server have the same version".into(),
@@ -205,7 +212,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
         });
         // Another node may be below its connection limit.
         let may_pass = matches!(status.code(), Code::Unavailable)
-            || matches!(detail.code.as_str(), "KV-OP-003" | "KV-REQ-005" | "KV-CON-004");
+            || detail.is_any_of(&[errors::NODE_BUSY, errors::TOO_MANY_CONNECTIONS, errors::KEY_LOCKED]);
         return FailedAttempt {
             is_safe_to_retry: (is_not_done && may_pass) || (is_read && !is_not_done),
             is_connection: false,
@@ -252,7 +259,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
         };
     }
     let detail = Box::new(Detail {
-        code: "KV-CONN-003".into(),
+        code: errors::CONNECTION_LOST.code.into(),
         message: "the connection broke before the response arrived".into(),
         cause,
         fix: "read the key before retrying: the operation may have been applied".into(),
@@ -263,8 +270,10 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
     let is_foreign =
         matches!(status.code(), Code::Unimplemented | Code::PermissionDenied | Code::Unauthenticated);
     if is_foreign {
+        let entry =
+            if status.code() == Code::Unimplemented { errors::NOT_KVNODE } else { errors::ACCESS_REFUSED };
         let detail = Box::new(Detail {
-            code: if status.code() == Code::Unimplemented { "KV-CONN-002" } else { "KV-CONN-004" }.into(),
+            code: entry.code.into(),
             message: "the endpoint rejected the call".into(),
             fix: "check that the endpoint is the client port (8000) of a kvnode of this version".into(),
             ..*detail
@@ -291,7 +300,7 @@ fn classify_detail(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error
         Error::Conflict { detail, version, value }
     } else if code == Code::FailedPrecondition {
         Error::WrongType(detail)
-    } else if code == Code::Unavailable || matches!(detail.code.as_str(), "KV-OP-003" | "KV-OP-004") {
+    } else if code == Code::Unavailable || detail.is_any_of(&[errors::NODE_BUSY, errors::MEMORY_FULL]) {
         Error::Unavailable(detail)
     } else {
         Error::Rejected(detail)

@@ -16,8 +16,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
 
-/// The error code for a transaction conflict.
-const CONFLICT: &str = "KV-TX-001";
 /// The backoff after the first conflict. It grows linearly with the number of conflicts.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(3);
 
@@ -45,7 +43,7 @@ fn service(channel: Channel) -> TransactionsClient<Channel> {
 }
 
 fn is_conflict(e: &Error) -> bool {
-    e.detail().is_some_and(|d| d.code == CONFLICT)
+    e.detail().is_some_and(|d| d.code == errors::TRANSACTION_CONFLICT.code)
 }
 
 impl Transaction {
@@ -165,7 +163,7 @@ fn committed(answer: &v1::ExecuteResponse, endpoint: &str) -> Result<(), Error> 
     }
     let key = answer.failed_key.clone().unwrap_or_default();
     Err(Error::Rejected(Box::new(Detail {
-        code: "KV-TX-004".into(),
+        code: errors::TRANSACTION_OPERATION_FAILED.code.into(),
         message: format!("the transaction was not committed: its operation on key \"{key}\" failed"),
         cause: "the operation returned an error with the reason".into(),
         fix: "return the operation's error from the closure".into(),

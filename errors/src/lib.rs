@@ -1,4 +1,4 @@
-//! The error catalogue, shared by gRPC, HTTP and the command line.
+//! The error catalogue, shared by the server, the client and the command line.
 //!
 //! Every error has a stable code, a cause with the actual values, and a fix that is a command or a setting.
 //!
@@ -105,6 +105,23 @@ pub struct Code {
     pub summary: &'static str,
 }
 
+impl Code {
+    /// Whether a limit was exceeded, so that a node with higher limits might accept the request.
+    pub fn is_limit_exceeded(&self) -> bool {
+        self.grpc == Grpc::ResourceExhausted
+    }
+
+    /// Whether the operation conflicted with the stored state or with another operation.
+    pub fn is_conflict(&self) -> bool {
+        self.grpc == Grpc::Aborted
+    }
+
+    /// Whether TLS failed, or could not be configured.
+    pub fn is_tls(&self) -> bool {
+        self.code.starts_with("KV-TLS-")
+    }
+}
+
 macro_rules! catalogue {
     ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $grpc:ident, $http:literal, $exit:ident, $outcome:ident;)*) => {
         $($(#[doc = $doc])* pub const $name: &Code = &Code {
@@ -151,6 +168,8 @@ catalogue! {
     LOG_MALFORMED = "KV-TX-002", InvalidArgument, 400, Usage, NotDone;
     /// The transaction exceeds the limit on keys.
     TOO_MANY_KEYS = "KV-TX-003", ResourceExhausted, 413, Usage, NotDone;
+    /// The Rust client did not commit a transaction, because its closure ignored the error of an operation.
+    TRANSACTION_OPERATION_FAILED = "KV-TX-004", FailedPrecondition, 409, Condition, NotDone;
     /// The requested revision has been compacted.
     REVISION_COMPACTED = "KV-COL-001", OutOfRange, 410, Condition, NotDone;
     /// The requested revision is in the future.
@@ -440,10 +459,6 @@ mod tests {
                 assert!(a.code != b.code && a.reason != b.reason, "{a:?} {b:?}");
             }
         }
-        assert_eq!(
-            lookup(proto::codec::MALFORMED_CODE).expect("there").reason,
-            proto::codec::MALFORMED_REASON
-        );
     }
 
     #[test]

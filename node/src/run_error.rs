@@ -119,19 +119,21 @@ impl RunError {
         RunError::Internal { cause: cause.to_string() }
     }
 
-    /// The stable code, as in the catalogue of all errors.
-    pub fn code(&self) -> &'static str {
+    /// Its entry in the error catalogue, which has the stable code and the exit code.
+    pub fn catalogue_entry(&self) -> &'static errors::Code {
         match self {
-            RunError::PortTaken { .. } | RunError::NotOurs { .. } | RunError::Bind { .. } => "KV-BIND-001",
-            RunError::NotAdvertisable { .. } => "KV-CFG-004",
-            RunError::JoinTimeout { .. } => "KV-JOIN-001",
-            RunError::Unresolved { .. } => "KV-JOIN-002",
-            RunError::ReplicationFactor { .. } | RunError::IdTaken { .. } | RunError::Replaced { .. } => {
-                "KV-JOIN-003"
+            RunError::PortTaken { .. } | RunError::NotOurs { .. } | RunError::Bind { .. } => {
+                errors::CANNOT_BIND
             }
-            RunError::Security(e) => e.code(),
-            RunError::Data(d) => d.code.code,
-            RunError::Internal { .. } => "KV-INT-001",
+            RunError::NotAdvertisable { .. } => errors::SETTING_INVALID,
+            RunError::JoinTimeout { .. } => errors::JOIN_TIMEOUT,
+            RunError::Unresolved { .. } => errors::JOIN_UNRESOLVED,
+            RunError::ReplicationFactor { .. } | RunError::IdTaken { .. } | RunError::Replaced { .. } => {
+                errors::RING_CONFLICT
+            }
+            RunError::Security(e) => e.catalogue_entry(),
+            RunError::Data(d) => d.code,
+            RunError::Internal { .. } => errors::INTERNAL,
         }
     }
 
@@ -169,19 +171,6 @@ impl RunError {
             RunError::Data(d) => d.fix.clone(),
             RunError::Security(e) => e.fix().to_owned(),
             RunError::Internal { .. } => "restart the node; if the error recurs, report it with the log".to_owned(),
-        }
-    }
-
-    /// The exit code.
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            RunError::PortTaken { .. } | RunError::NotOurs { .. } | RunError::Bind { .. } => 10,
-            RunError::NotAdvertisable { .. } => 2,
-            RunError::JoinTimeout { .. } | RunError::Unresolved { .. } => 11,
-            RunError::ReplicationFactor { .. } | RunError::IdTaken { .. } | RunError::Replaced { .. } => 12,
-            RunError::Security(e) => errors::lookup(e.code()).map_or(7, |c| c.exit.number()),
-            RunError::Data(d) => d.code.exit.number(),
-            RunError::Internal { .. } => 1,
         }
     }
 }

@@ -8,7 +8,7 @@ use auth::AccessControl;
 use config::erlang::ErlangSettings;
 use config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
 use core::time::Duration;
-use errors::{Diagnostic, INTERNAL, SETTING_INVALID, lookup};
+use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
 use runtime::offload::THREAD_KEEP_ALIVE;
 use runtime::peer::PeerOptions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -150,6 +150,5 @@ fn report(e: &RunError) -> Diagnostic {
     if let RunError::Data(diagnostic) = e {
         return (**diagnostic).clone();
     }
-    let code = lookup(e.code()).unwrap_or(INTERNAL);
-    Diagnostic::new(code, "the node cannot run", e.to_string(), e.fix())
+    Diagnostic::new(e.catalogue_entry(), "the node cannot run", e.to_string(), e.fix())
 }

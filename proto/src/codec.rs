@@ -14,10 +14,6 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 /// The domain of every `google.rpc.ErrorInfo` of this program.
 pub const ERROR_DOMAIN: &str = "kvnode";
-/// The stable error code for a request that cannot be decoded.
-pub const MALFORMED_CODE: &str = "KV-REQ-001";
-/// The `ErrorInfo.reason` for a request that cannot be decoded.
-pub const MALFORMED_REASON: &str = "REQUEST_MALFORMED";
 
 const BUFFER_BYTES: usize = 512;
 const YIELD_BYTES: usize = 32 << 10;
@@ -139,15 +135,16 @@ impl<U: Incoming> Decoder for MessageDecoder<U> {
 pub fn malformed(e: &dyn core::error::Error) -> Status {
     let fix = "send this method's request message as defined in proto/kvnode/v1; keys and strings must be \
                UTF-8, and at most 100 messages may be nested";
+    let entry = errors::REQUEST_MALFORMED;
     let metadata = HashMap::from([
-        ("code".to_owned(), MALFORMED_CODE.to_owned()),
+        ("code".to_owned(), entry.code.to_owned()),
         ("cause".to_owned(), e.to_string()),
         ("fix".to_owned(), fix.to_owned()),
         ("outcome".to_owned(), "not_done".to_owned()),
     ]);
     Status::with_error_details(
         Code::InvalidArgument,
-        format!("{MALFORMED_CODE}: the request is not the expected message: {e}"),
-        ErrorDetails::with_error_info(MALFORMED_REASON, ERROR_DOMAIN, metadata),
+        format!("{}: the request is not the expected message: {e}", entry.code),
+        ErrorDetails::with_error_info(entry.reason, ERROR_DOMAIN, metadata),
     )
 }

@@ -182,26 +182,31 @@ pub enum Error {
 impl Error {
     /// The stable code.
     pub fn code(&self) -> &'static str {
+        self.catalogue_entry().code
+    }
+
+    /// Its entry in the error catalogue.
+    pub fn catalogue_entry(&self) -> &'static errors::Code {
         match self {
-            Error::Expired { .. } => "KV-TLS-001",
-            Error::NotYetValid { .. } | Error::ClockSkew { .. } => "KV-TLS-002",
-            Error::NameMismatch { .. } => "KV-TLS-003",
-            Error::KeyMismatch { .. } => "KV-TLS-004",
-            Error::UnknownAuthority { .. } | Error::AuthorityKeyMismatch { .. } => "KV-TLS-005",
-            Error::NoTls => "KV-TLS-006",
-            Error::OnlyTls => "KV-TLS-007",
+            Error::Expired { .. } => errors::CERTIFICATE_EXPIRED,
+            Error::NotYetValid { .. } | Error::ClockSkew { .. } => errors::CERTIFICATE_NOT_YET_VALID,
+            Error::NameMismatch { .. } => errors::CERTIFICATE_NAME,
+            Error::KeyMismatch { .. } => errors::KEY_OF_ANOTHER,
+            Error::UnknownAuthority { .. } | Error::AuthorityKeyMismatch { .. } => errors::AUTHORITY_UNKNOWN,
+            Error::NoTls => errors::TLS_NOT_SPOKEN,
+            Error::OnlyTls => errors::TLS_REQUIRED,
             Error::CertificateRequired
             | Error::NoCertificate
             | Error::NotForClients { .. }
             | Error::Refused { .. }
-            | Error::NotForNodes { .. } => "KV-TLS-008",
+            | Error::NotForNodes { .. } => errors::CERTIFICATE_REFUSED,
             Error::Unreadable { .. }
             | Error::Missing { .. }
             | Error::Incomplete { .. }
             | Error::EncryptedKey { .. }
             | Error::UnsupportedKey { .. }
-            | Error::Malformed(_) => "KV-TLS-009",
-            Error::Unsupported { .. } | Error::Other(_) => "KV-TLS-010",
+            | Error::Malformed(_) => errors::CERTIFICATE_UNREADABLE,
+            Error::Unsupported { .. } | Error::Other(_) => errors::TLS_FAILED,
         }
     }
 

@@ -10,7 +10,6 @@ use super::Collection;
 use super::edit::{Compare, Edit};
 use super::lease::Lease;
 use super::range::{Item, Range, Span};
-use super::watch::{HISTORY_GONE, REVISION_FUTURE};
 use crate::Value;
 use crate::error::{Detail, Error};
 use std::time::Duration;
@@ -19,9 +18,6 @@ use tonic::Code;
 
 /// The pause before a failed read of the queue is retried.
 const PAUSE: Duration = Duration::from_millis(200);
-
-/// The error code for a waiter whose place in the queue is gone.
-const PLACE_LOST: &str = "KV-COL-003";
 
 /// A place in a queue.
 #[derive(Debug)]
@@ -152,7 +148,10 @@ impl Collection {
         };
         match deleted.await {
             // Since the read, the history may have been compacted, or the ring recreated at a lower revision.
-            Err(e) if e.detail().is_some_and(|d| d.code == HISTORY_GONE || d.code == REVISION_FUTURE) => {
+            Err(e)
+                if e.detail()
+                    .is_some_and(|d| d.is_any_of(&[errors::REVISION_COMPACTED, errors::REVISION_FUTURE])) =>
+            {
                 Ok(())
             }
             result => result,
@@ -181,7 +180,7 @@ async fn wait_until_first(name: &str, place: QueueEntry) -> Result<QueueEntry, E
             _ if place.lease.is_lost() => return Err(lost(name)),
             Ok(true) => return Ok(place),
             Ok(false) => {}
-            Err(e) if e.detail().is_some_and(|d| d.code == PLACE_LOST) => return Err(e),
+            Err(e) if e.detail().is_some_and(|d| d.code == errors::LEASE_NOT_FOUND.code) => return Err(e),
             Err(Error::Unavailable(_) | Error::Unknown(_) | Error::CannotConnect { .. }) => {
                 sleep(PAUSE).await
             }
@@ -192,7 +191,7 @@ async fn wait_until_first(name: &str, place: QueueEntry) -> Result<QueueEntry, E
 
 fn lost(name: &str) -> Error {
     Error::Unavailable(Box::new(Detail {
-        code: PLACE_LOST.into(),
+        code: errors::LEASE_NOT_FOUND.code.into(),
         message: format!("lost the place in the queue for \"{name}\""),
         cause: "its lease could not be renewed in time, its key was deleted, or the ring was recreated"
             .into(),

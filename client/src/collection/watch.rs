@@ -21,10 +21,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status, Streaming};
 
-/// The error code that tells a watcher to read the keys again.
-pub(super) const HISTORY_GONE: &str = "KV-COL-001";
-/// The error code for a revision that the collection has not reached.
-pub(super) const REVISION_FUTURE: &str = "KV-COL-002";
 /// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The pause before reconnecting: a node that stops may close its port a moment after its watches.
@@ -128,10 +124,12 @@ impl Watch {
         let opened = client.run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), name, call).await;
         let ((revision, ring, messages), node) = opened.map_err(|e| match e.detail() {
             // The ring accepted this position before.
-            Some(refusal) if refusal.code == REVISION_FUTURE && self.reached > 0 => history_gone(
-                &refusal.endpoint,
-                format!("the watch was at revision {}, but {}", self.next - 1, refusal.cause),
-            ),
+            Some(refusal) if refusal.code == errors::REVISION_FUTURE.code && self.reached > 0 => {
+                history_gone(
+                    &refusal.endpoint,
+                    format!("the watch was at revision {}, but {}", self.next - 1, refusal.cause),
+                )
+            }
             _ => e,
         })?;
         if let (Some(old), Some(new)) = (self.ring, ring)
@@ -216,7 +214,7 @@ async fn ring_of_older_node(channel: Channel) -> Result<Option<RingId>, Status> 
 /// It has the code of a compacted revision, which callers already handle by reading the keys again.
 fn history_gone(endpoint: &str, cause: String) -> Error {
     Error::Rejected(Box::new(Detail {
-        code: HISTORY_GONE.into(),
+        code: errors::REVISION_COMPACTED.code.into(),
         message: "the watch cannot continue: the ring was recreated or has lost data".into(),
         cause,
         fix: "read the keys again, and watch from the revision of that answer".into(),

@@ -345,16 +345,3 @@ impl Process for VirtualNodes {
         VirtualNodes::kill(self);
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use errors::{Outcome, lookup};
-
-    #[test]
-    fn the_codes_of_json_rpc_are_those_of_the_catalogue() {
-        for (code, reason) in crate::error::CODES {
-            let entry = lookup(code).expect("a code of the catalogue");
-            assert_eq!((entry.reason, entry.outcome), (reason, Outcome::NotDone));
-        }
-    }
-}

@@ -3,17 +3,10 @@
 use crate::envelope::Error;
 use crate::json::Json;
 use crate::value::Unrepresentable;
+use errors::{Code, VALUE_TOO_LONG};
 
 /// The JSON-RPC code of all application errors.
 const SERVER_ERROR: i32 = -32000;
-
-pub(crate) const VALUE_TOO_LONG: &str = "KV-VAL-001";
-pub(crate) const NODE_BUSY: &str = "KV-OP-003";
-pub(crate) const NOT_IMPLEMENTED: &str = "KV-REQ-003";
-
-/// The kvnode error codes that this crate uses, with their names in the error catalogue.
-pub const CODES: [(&str, &str); 3] =
-    [(VALUE_TOO_LONG, "VALUE_TOO_LONG"), (NODE_BUSY, "NODE_BUSY"), (NOT_IMPLEMENTED, "NOT_IMPLEMENTED")];
 
 /// A failure that Scalaris' result objects cannot express.
 #[derive(Clone, Debug)]
@@ -41,9 +34,9 @@ impl From<ApplicationError<'_>> for Error {
     }
 }
 
-/// An error for an operation that was not applied.
-pub(crate) fn refused(code: &str, message: &str, cause: &str, fix: &str) -> Error {
-    ApplicationError { code, message, cause, fix, outcome: "not_done" }.into()
+/// The error for a call that this crate refuses itself.
+pub(crate) fn refused(entry: &Code, message: &str, cause: &str, fix: &str) -> Error {
+    ApplicationError { code: entry.code, message, cause, fix, outcome: entry.outcome.as_str() }.into()
 }
 
 pub(crate) fn unrepresentable_error(e: Unrepresentable) -> Error {

@@ -21,7 +21,7 @@ pub use page::refusal;
 
 use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
-use crate::error::{NODE_BUSY, refused};
+use crate::error::refused;
 use crate::json::Json;
 use crate::node::{Node, ScalarisSettings};
 use core::time::Duration;
@@ -161,7 +161,7 @@ fn ok(value: Json) -> Json {
 fn batch_too_long() -> Error {
     let (seconds, mebibytes) = (BATCH_TIME_MAX.as_secs(), BATCH_BYTES_MAX >> 20);
     refused(
-        NODE_BUSY,
+        errors::NODE_BUSY,
         "the batch is too large; this call was not executed",
         &format!("the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB"),
         "send smaller batches",

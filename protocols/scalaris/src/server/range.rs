@@ -6,7 +6,7 @@
 use super::Server;
 use crate::call::Page;
 use crate::envelope::Error;
-use crate::error::{VALUE_TOO_LONG, refused, unrepresentable_error};
+use crate::error::{refused, unrepresentable_error};
 use crate::json::{Json, parse};
 use crate::node::Node;
 use crate::value::{typed_of_value, value_of_typed};
@@ -161,7 +161,7 @@ fn check_size(found: &RangeScan) -> Result<(), Error> {
         return Ok(());
     }
     Err(refused(
-        VALUE_TOO_LONG,
+        errors::VALUE_TOO_LONG,
         "the range holds too much data for one response",
         &format!("it is more than {ENTRIES_MAX} entries or {BYTES_MAX} bytes"),
         "read smaller ranges, from one position to the next",

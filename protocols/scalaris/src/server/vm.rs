@@ -3,7 +3,7 @@
 use super::{Server, ok};
 use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
-use crate::error::{NOT_IMPLEMENTED, refused};
+use crate::error::refused;
 use crate::json::Json;
 use crate::node::{Node, Process};
 use messages::api::NodeStatus;
@@ -63,7 +63,7 @@ impl<N: Node> Server<N> {
     fn process(&self) -> Result<&Arc<N::Process>, Error> {
         self.node.process().ok_or_else(|| {
             refused(
-                NOT_IMPLEMENTED,
+                errors::NOT_IMPLEMENTED,
                 "this server does not start or stop nodes; nothing was changed",
                 "it was started without a process manager",
                 "use a node that 'kvnode' runs",
@@ -141,7 +141,7 @@ fn is_own(own: &NodeStatus, name: &str) -> bool {
 /// A process serves clients through its first node, which therefore cannot be stopped alone.
 fn own_node(name: &str) -> Error {
     refused(
-        NOT_IMPLEMENTED,
+        errors::NOT_IMPLEMENTED,
         "the main node of a process ends with the process; nothing was changed",
         &format!("{name} is the node through which this process serves clients"),
         "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
