@@ -2,7 +2,7 @@
 
 use core::fmt;
 use proto::client_api::value_from_wire;
-use proto::codec::ERROR_DOMAIN;
+use proto::error::ERROR_DOMAIN;
 use proto::v1;
 use std::collections::BTreeMap;
 use std::error::Error as _;

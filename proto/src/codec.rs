@@ -4,16 +4,13 @@
 //! instead of 8 KiB each. A malformed message is reported as a client error (INVALID_ARGUMENT with an error
 //! code) instead of INTERNAL.
 
+use crate::error::ApiError;
 use bytes::{Buf, Bytes};
 use core::marker::PhantomData;
+use errors::Diagnostic;
 use prost::{EncodeError, Message};
-use std::collections::HashMap;
+use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::{Code, Status};
-use tonic_types::{ErrorDetails, StatusExt};
-
-/// The domain of every `google.rpc.ErrorInfo` of this program.
-pub const ERROR_DOMAIN: &str = "kvnode";
 
 const BUFFER_BYTES: usize = 512;
 const YIELD_BYTES: usize = 32 << 10;
@@ -135,16 +132,6 @@ impl<U: Incoming> Decoder for MessageDecoder<U> {
 pub fn malformed(e: &dyn core::error::Error) -> Status {
     let fix = "send this method's request message as defined in proto/kvnode/v1; keys and strings must be \
                UTF-8, and at most 100 messages may be nested";
-    let entry = errors::REQUEST_MALFORMED;
-    let metadata = HashMap::from([
-        ("code".to_owned(), entry.code.to_owned()),
-        ("cause".to_owned(), e.to_string()),
-        ("fix".to_owned(), fix.to_owned()),
-        ("outcome".to_owned(), "not_done".to_owned()),
-    ]);
-    Status::with_error_details(
-        Code::InvalidArgument,
-        format!("{}: the request is not the expected message: {e}", entry.code),
-        ErrorDetails::with_error_info(entry.reason, ERROR_DOMAIN, metadata),
-    )
+    let message = "the request is not the expected message";
+    ApiError::from(Diagnostic::new(errors::REQUEST_MALFORMED, message, e.to_string(), fix)).into()
 }

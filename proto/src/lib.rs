@@ -5,6 +5,7 @@
 pub mod client_api;
 pub mod codec;
 pub mod collections;
+pub mod error;
 pub mod framing;
 pub mod peer;
 pub mod scan;

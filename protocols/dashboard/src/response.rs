@@ -1,8 +1,8 @@
 //! The responses of the dashboard's JSON API.
 
 use errors::Diagnostic;
+use proto::error::ApiError;
 use serde_json::{Value as Json, json};
-use service::error::ApiError;
 
 /// An HTTP status code and a JSON body.
 pub(super) type JsonResponse = (u16, Json);

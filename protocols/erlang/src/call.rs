@@ -9,7 +9,7 @@ pub(crate) use keys::{Encoding, KeyCall, Shape};
 use crate::error::{CallError, malformed};
 use crate::term::{Reader, Term, Writer};
 use crate::value::Decoder;
-use service::error::ApiError;
+use proto::error::ApiError;
 
 /// No function that is served has more arguments.
 const ARITY_MAX: usize = 4;

@@ -2,7 +2,7 @@
 
 use crate::term::Writer;
 use errors::{Diagnostic, REQUEST_MALFORMED, VALUE_TOO_LONG, size_text};
-use service::error::ApiError;
+use proto::error::ApiError;
 
 /// The failure of a whole call.
 #[derive(Debug)]

@@ -9,8 +9,9 @@ use errors::{Diagnostic, NOT_IMPLEMENTED};
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
 use parking_lot::Mutex;
+use proto::error::ApiError;
 use service::Api;
-use service::error::{ApiError, closed, unexpected};
+use service::error::{closed, unexpected};
 use service::virtual_nodes::VirtualNodes;
 use std::sync::Arc;
 

@@ -20,12 +20,12 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use proto::error::ApiError;
 use proto::framing::put_prefix;
 use proto::scan::Schema;
 use runtime::{offload, request_budget, task};
 use serde_json::{Value as Json, json};
 use serde_value::Value as Plain;
-use service::error::ApiError;
 use service::readiness::Readiness;
 use std::collections::BTreeMap;
 use std::io;

@@ -3,10 +3,10 @@
 use super::errors::TOO_MANY_OPERATIONS;
 use super::request::OPERATIONS_MAX;
 use proto::codec::malformed;
+use proto::error::ApiError;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;
 use runtime::request_budget;
-use service::error::ApiError;
 use std::sync::LazyLock;
 use tonic::Status;
 

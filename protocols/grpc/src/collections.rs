@@ -12,13 +12,14 @@ use messages::collections::{CollectionSummary, LeaseView, Query, QueryData};
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
 };
+use proto::error::ApiError;
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use ring::RingId;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget, task};
 use service::collections::{CollectionError, Watch};
-use service::error::{ApiError, closed, collection_error, unexpected};
+use service::error::{closed, collection_error, unexpected};
 use store::collection::Txn;
 use store::{Edit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;

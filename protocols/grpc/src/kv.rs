@@ -8,6 +8,7 @@ use errors::{Diagnostic, size_text};
 use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
+use proto::error::ApiError;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
@@ -15,8 +16,7 @@ use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
 use proto::v1::{self, BatchRequest, BatchResponse};
 use service::error::{
-    ApiError, closed, failure, not_found, patch_error, refusal, unexpected, value_too_long,
-    version_of_missing_key,
+    closed, failure, not_found, patch_error, refusal, unexpected, value_too_long, version_of_missing_key,
 };
 use service::limits::VALUES_BYTES_MAX;
 use store::patch::Patch;

@@ -6,10 +6,11 @@ use super::kv::check_operations;
 use super::transactions::{EXECUTE, refusal_before_decoding};
 use messages::Failure;
 use proto::codec::malformed;
+use proto::error::ApiError;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;
 use runtime::request_budget;
-use service::error::{ApiError, failure};
+use service::error::failure;
 use service::info::ServerInfo;
 use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
@@ -47,4 +48,33 @@ pub fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), St
         EXECUTE => refusal_before_decoding(message, report).into(),
         _ => ApiError::from(report).into(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::client_api::CONFLICT_VALUE_BYTES_MAX;
+    use proto::error::ApiError;
+    use service::error::{CONFLICT_KEYS_MAX, refusal, transaction_conflict};
+    use store::{ChangeRefusal, Key, Value};
+    use tonic::Status;
+
+    /// The size of an error's trailers, as HTTP/2 counts it.
+    fn trailers_size(problem: ApiError) -> usize {
+        let response = Status::from(problem).into_http::<()>();
+        response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
+    }
+
+    #[test]
+    fn conflicts_on_long_keys_fit_the_trailer_limit() {
+        for letter in ["k", "ü", "鍵", "\u{1}"] {
+            let key =
+                |i: usize| format!("{i:02}{}", letter.repeat((CONFLICT_VALUE_BYTES_MAX - 2) / letter.len()));
+            let keys: Vec<Key> = (0..CONFLICT_KEYS_MAX).map(|i| Key::new(key(i).as_bytes())).collect();
+            let size = trailers_size(transaction_conflict(&keys));
+            assert!(size < 8192, "{size} bytes for keys of {letter:?}");
+            let value = Value::string(&letter.repeat((CONFLICT_VALUE_BYTES_MAX - 1) / letter.len()));
+            let size = trailers_size(refusal(&ChangeRefusal::ValueDiffers, &key(1), u64::MAX, Some(&value)));
+            assert!(size < 8192, "{size} bytes for a value of {letter:?}");
+        }
+    }
 }

@@ -27,7 +27,7 @@ use crate::node::{Node, ScalarisSettings};
 use core::time::Duration;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
-use service::error::ApiError;
+use proto::error::ApiError;
 use service::scalaris::latencies::Latencies;
 use service::scalaris::operation::Outcome;
 use std::sync::Arc;

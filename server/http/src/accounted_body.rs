@@ -6,8 +6,8 @@ use core::task::{Context, Poll, ready};
 use errors::Diagnostic;
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use proto::error::ApiError;
 use runtime::memory_budget::{ConnectionQuota, Reservation};
-use service::error::ApiError;
 use tonic::Status;
 use tonic::body::Body;
 

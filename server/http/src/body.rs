@@ -12,8 +12,8 @@ use http::Request;
 use http::header::CONTENT_LENGTH;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
+use proto::error::ApiError;
 use runtime::memory_budget::Reservation;
-use service::error::ApiError;
 use std::error::Error;
 
 /// An error of a body.

@@ -6,10 +6,10 @@ use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use errors::Diagnostic;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, Prefix};
 use runtime::allocator::reclaim_freed_blocks;
 use runtime::offload::{LARGE_BYTES, add_cost, is_large, needs_offload};
-use service::error::ApiError;
 use service::limits::TRANSACTION_BYTES_MAX;
 use tonic::Status;
 

@@ -5,7 +5,7 @@ use core::fmt::Write;
 use errors::Diagnostic;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
-use service::error::ApiError;
+use proto::error::ApiError;
 use service::readiness::{Check, Readiness};
 use tonic::Status;
 use tonic::body::Body;

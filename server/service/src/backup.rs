@@ -5,12 +5,13 @@ mod stream;
 pub use stream::BackupStream;
 
 use crate::Api;
-use crate::error::{ApiError, failure, unexpected, value_too_long};
+use crate::error::{failure, unexpected, value_too_long};
 use auth::Permission;
 use backup::{Block, ENTRIES_MAX};
 use errors::Diagnostic;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
 use proto::v1;
 use runtime::{offload, request_budget};
 use store::Key;

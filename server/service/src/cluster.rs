@@ -1,7 +1,7 @@
 //! The administrative calls: status, members, placement, forced recovery and leaving.
 
 use super::Api;
-use super::error::{ApiError, closed, failure, phase_text, unexpected};
+use super::error::{closed, failure, phase_text, unexpected};
 use crate::convert::{kind, node, to_u32};
 use crate::slot_ranges::{self, SlotRange};
 use crate::status::{contents, node_list};
@@ -10,6 +10,7 @@ use auth::{Caller, Permission};
 use errors::Diagnostic;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase, ZoneStatus};
 use messages::{Reply, Request};
+use proto::error::ApiError;
 use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
 use ring::NodeKind;

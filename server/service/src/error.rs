@@ -1,116 +1,20 @@
-//! Converts the core's errors to diagnostics, gRPC statuses and batch results.
-//!
-//! Source: `google/rpc/error_details.proto` (ErrorInfo) and the comment of service Kv in `proto/kvnode/v1/kv.proto`.
+//! Turns the core's failures into errors for clients, each with a code, a cause and a fix.
 
 use crate::collections::{CollectionError, RANGE_BYTES_MAX};
 use core::time::Duration;
 use errors::{Code, Diagnostic, duration_text, key_text, size_text};
 use messages::Failure;
 use messages::api::{Phase, Reply};
-use prost::Message;
 use proto::client_api::{CONFLICT_VALUE_BYTES_MAX, value_to_wire};
-use proto::codec::ERROR_DOMAIN;
+use proto::error::ApiError;
 use proto::v1;
 use runtime::handle::HandleError;
-use std::collections::{BTreeMap, HashMap};
 use store::change::NUMBER_BYTES_MAX;
 use store::patch::{PatchError, PatchReason};
 use store::{ChangeRefusal, Key, StoreError, Value};
-use tonic::Status;
-use tonic_types::pb;
-
-/// The size limit of an error's details. They are sent in the trailers, where base64 adds a third. Clients
-/// reject trailers above 8 KiB, and would then not learn that the operation was not applied.
-const DETAILS_BYTES_MAX: usize = 4096;
 
 /// The most conflicting keys that an error lists.
-const CONFLICT_KEYS_MAX: usize = 16;
-
-/// An error for a client: a diagnostic, and the state of any conflicting keys.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ApiError(Box<Inner>);
-
-#[derive(Clone, Debug, PartialEq)]
-struct Inner {
-    diagnostic: Diagnostic,
-    conflicts: Vec<v1::Conflict>,
-}
-
-impl ApiError {
-    /// Whether a limit was exceeded, so that a node with higher limits might accept the request.
-    pub fn is_limit_exceeded(&self) -> bool {
-        self.0.diagnostic.code.grpc == tonic::Code::ResourceExhausted
-    }
-
-    /// Whether the node refuses all requests because it is not a member.
-    pub fn is_not_member(&self) -> bool {
-        self.0.diagnostic.code == errors::NODE_NOT_READY || self.0.diagnostic.code == errors::NODE_STOPPED
-    }
-}
-
-impl From<Diagnostic> for ApiError {
-    fn from(report: Diagnostic) -> ApiError {
-        ApiError(Box::new(Inner { diagnostic: report, conflicts: Vec::new() }))
-    }
-}
-
-impl ApiError {
-    /// The diagnostic: code, message, cause and fix.
-    pub fn diagnostic(&self) -> &Diagnostic {
-        &self.0.diagnostic
-    }
-
-    fn metadata(&self) -> BTreeMap<String, String> {
-        let r = &self.0.diagnostic;
-        let mut all = r.details.clone();
-        all.insert("code".to_owned(), r.code.code.to_owned());
-        all.insert("cause".to_owned(), r.cause.clone());
-        all.insert("fix".to_owned(), r.fix.clone());
-        all.insert("outcome".to_owned(), r.code.outcome.as_str().to_owned());
-        all
-    }
-
-    fn message(&self) -> String {
-        let r = &self.0.diagnostic;
-        format!("{}: {}: {}", r.code.code, r.message, r.cause)
-    }
-
-    /// Converts the error to the result of one operation of a batch or transaction.
-    pub fn into_result(self) -> v1::OperationError {
-        v1::OperationError {
-            code: i32::from(self.0.diagnostic.code.grpc),
-            message: self.message(),
-            reason: self.0.diagnostic.code.reason.to_owned(),
-            metadata: self.metadata(),
-            conflict: self.0.conflicts.into_iter().next(),
-        }
-    }
-}
-
-impl From<ApiError> for Status {
-    fn from(p: ApiError) -> Status {
-        let info = pb::ErrorInfo {
-            reason: p.0.diagnostic.code.reason.to_owned(),
-            domain: ERROR_DOMAIN.to_owned(),
-            metadata: p.metadata().into_iter().collect::<HashMap<_, _>>(),
-        };
-        let any = |name: &str, bytes| prost_types::Any {
-            type_url: format!("type.googleapis.com/{name}"),
-            value: bytes,
-        };
-        let code = p.0.diagnostic.code.grpc;
-        let details = vec![any("google.rpc.ErrorInfo", info.encode_to_vec())];
-        let mut status = pb::Status { code: i32::from(code), message: p.message(), details };
-        for c in &p.0.conflicts {
-            status.details.push(any("kvnode.v1.Conflict", c.encode_to_vec()));
-            if status.encoded_len() > DETAILS_BYTES_MAX {
-                // A later, smaller conflict may still fit.
-                status.details.pop();
-            }
-        }
-        Status::with_details(code, p.message(), status.encode_to_vec().into())
-    }
-}
+pub const CONFLICT_KEYS_MAX: usize = 16;
 
 /// The error for a request that the event loop did not accept or did not answer.
 pub fn closed(c: HandleError) -> ApiError {
@@ -314,7 +218,7 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
         ),
     };
     // A locked key was not read, so there is no state to report.
-    let is_conflict = report.code.grpc == tonic::Code::Aborted && *r != ChangeRefusal::Locked;
+    let is_conflict = report.code.is_conflict() && *r != ChangeRefusal::Locked;
     let report = report.with("key", name);
     let report = if *r == ChangeRefusal::Locked { report } else { report.with("version", version) };
     let conflict = is_conflict.then(|| v1::Conflict {
@@ -324,7 +228,7 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
         exists: value.is_some(),
     });
     let conflicts = conflict.into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
-    ApiError(Box::new(Inner { diagnostic: report, conflicts }))
+    ApiError::with_conflicts(report, conflicts)
 }
 
 /// The error for a patch that is malformed, too large, or does not fit the document.
@@ -380,7 +284,7 @@ pub fn transaction_conflict(keys: &[Key]) -> ApiError {
     let of = |key: String| v1::Conflict { key, version: 0, value: None, exists: false };
     let is_short = |n: &String| n.len() <= CONFLICT_VALUE_BYTES_MAX;
     let conflicts = names.into_iter().filter(is_short).map(of).collect();
-    ApiError(Box::new(Inner { diagnostic: report, conflicts }))
+    ApiError::with_conflicts(report, conflicts)
 }
 
 /// The error for a version condition on a key that does not exist.
@@ -396,7 +300,7 @@ pub fn version_of_missing_key(key: &str, version: u64) -> ApiError {
     .with("version", version);
     let conflict = v1::Conflict { key: key.to_owned(), version, value: None, exists: false };
     let conflicts = Some(conflict).into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
-    ApiError(Box::new(Inner { diagnostic: report, conflicts }))
+    ApiError::with_conflicts(report, conflicts)
 }
 
 /// The error for a key that does not exist.
@@ -486,29 +390,4 @@ pub fn deadline_exceeded(limit: Duration) -> ApiError {
         "read the key to check before you retry, or set a longer deadline",
     )
     .into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The size of an error's trailers, as HTTP/2 counts it.
-    fn trailers_size(problem: ApiError) -> usize {
-        let response = Status::from(problem).into_http::<()>();
-        response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
-    }
-
-    #[test]
-    fn conflicts_on_long_keys_fit_the_trailer_limit() {
-        for letter in ["k", "ü", "鍵", "\u{1}"] {
-            let key =
-                |i: usize| format!("{i:02}{}", letter.repeat((CONFLICT_VALUE_BYTES_MAX - 2) / letter.len()));
-            let keys: Vec<Key> = (0..CONFLICT_KEYS_MAX).map(|i| Key::new(key(i).as_bytes())).collect();
-            let size = trailers_size(transaction_conflict(&keys));
-            assert!(size < 8192, "{size} bytes for keys of {letter:?}");
-            let value = Value::string(&letter.repeat((CONFLICT_VALUE_BYTES_MAX - 1) / letter.len()));
-            let size = trailers_size(refusal(&ChangeRefusal::ValueDiffers, &key(1), u64::MAX, Some(&value)));
-            assert!(size < 8192, "{size} bytes for a value of {letter:?}");
-        }
-    }
 }

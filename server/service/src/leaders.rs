@@ -1,9 +1,10 @@
 //! The leader of each partition, for clients that route.
 
 use crate::Api;
-use crate::error::{ApiError, unexpected};
+use crate::error::unexpected;
 use messages::api::PartitionView;
 use messages::{Reply, Request};
+use proto::error::ApiError;
 use proto::v1;
 use ring::NodeId;
 use std::collections::BTreeMap;

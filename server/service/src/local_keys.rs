@@ -4,11 +4,12 @@
 //! for the next call.
 
 use super::Api;
-use super::error::{ApiError, closed, unexpected};
+use super::error::{closed, unexpected};
 use auth::Permission;
 use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
+use proto::error::ApiError;
 use proto::v1::{HeldKey, HeldRequest, HeldResponse};
 use ring::Position;
 use runtime::handle::NodeHandle;

@@ -2,11 +2,12 @@
 
 use crate::Api;
 use crate::convert::node;
-use crate::error::{ApiError, failure, unexpected};
+use crate::error::{failure, unexpected};
 use crate::status::node_list;
 use errors::{Diagnostic, abbreviate};
 use messages::api::{Failure, MemberView, RemoveOutcome};
 use messages::{Reply, Request};
+use proto::error::ApiError;
 use proto::v1;
 use ring::members::MemberState;
 use ring::{NodeId, NodeRef};

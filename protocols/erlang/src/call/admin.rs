@@ -5,8 +5,8 @@ use crate::error::malformed;
 use crate::term::Term;
 use crate::value::Decoder;
 use auth::Permission;
+use proto::error::ApiError;
 use ring::Position;
-use service::error::ApiError;
 use service::scalaris::executor::check_length;
 use store::Value;
 

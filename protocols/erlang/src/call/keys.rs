@@ -6,7 +6,7 @@ use crate::term::{Term, TermView, Terms};
 use crate::value::Decoder;
 use core::time::Duration;
 use num_bigint::Sign;
-use service::error::ApiError;
+use proto::error::ApiError;
 use service::scalaris::executor::{DELETE_TIMEOUT_MS, check_length};
 use service::scalaris::log::{BadToken, ENTRY_BYTES, Entry, Log};
 use service::scalaris::operation::{Edit, Operation, Part, Request};

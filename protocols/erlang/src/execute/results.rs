@@ -4,8 +4,8 @@ use crate::call::{Encoding, Shape};
 use crate::error::write_reason;
 use crate::term::Writer;
 use crate::value::{NonFinite, encoded_bytes_max, write_value};
+use proto::error::ApiError;
 use runtime::request_budget;
-use service::error::ApiError;
 use service::scalaris::operation::Outcome;
 use store::Value;
 

@@ -7,7 +7,7 @@
 
 use super::{backup_error, backup_result, mismatch};
 use crate::Api;
-use crate::error::{ApiError, closed};
+use crate::error::closed;
 use auth::Caller;
 use backup::{Header, Writer};
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use messages::Request;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
+use proto::error::ApiError;
 use proto::v1::BackupChunk;
 use runtime::handle::HandleError;
 use runtime::{offload, task};

@@ -1,8 +1,9 @@
 //! What Scalaris' administrative calls report about processes and replicas.
 
-use crate::error::{ApiError, unexpected};
+use crate::error::unexpected;
 use messages::Reply;
 use messages::api::MemberView;
+use proto::error::ApiError;
 use ring::Position;
 use ring::members::MemberState;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if asked.
 
 use super::{Executor, read_failed, read_result};
-use crate::error::{ApiError, closed, unexpected};
+use crate::error::{closed, unexpected};
 use crate::limits::VALUES_BYTES_MAX;
 use crate::scalaris::log::Log;
 use crate::scalaris::operation::{Operation, Outcome, Request};
@@ -10,6 +10,7 @@ use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use messages::api::TxRequest;
 use messages::tx::Step;
 use messages::{Reply, Request as CoreRequest};
+use proto::error::ApiError;
 use runtime::offload;
 use std::collections::BTreeMap;
 use store::{Data, Key, Value};
