@@ -2,7 +2,7 @@
 //!
 //! The node appears as a hidden Erlang node that runs a fixed list of functions. A client finds its port through `epmd`, and
 //! proves the cookie in a `handshake`. `connection` then reads its frames, `envelope` finds the function call in each, `call`
-//! parses it, and `execute` runs it through `service::scalaris`. [`term`] is the wire format, and [`value`] maps terms to stored values.
+//! parses it, and `execute` runs it through `scalaris_api`. [`term`] is the wire format, and [`value`] maps terms to stored values.
 //!
 //! Invariants:
 //! 1. A call is never refused by closing its connection, because the Java client would resend it forever.

@@ -5,8 +5,8 @@ use erlang::value::{Decoder, NonFinite, encoded_bytes_max, write_value};
 use num_bigint::BigInt;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use service::scalaris::lists::{characters, read_part};
-use service::scalaris::operation::{Outcome, Part};
+use scalaris_api::lists::{characters, read_part};
+use scalaris_api::operation::{Outcome, Part};
 use store::{Data, Value};
 
 /// Encoded terms, with the alternative tags that Java and Erlang use.

@@ -9,9 +9,9 @@ use crate::json::Json;
 use crate::token::log_of_token;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
 use num_bigint::BigUint;
-use service::scalaris::executor::DELETE_TIMEOUT_MS;
-use service::scalaris::log::Log;
-use service::scalaris::operation::{Edit, Operation, Request};
+use scalaris_api::executor::DELETE_TIMEOUT_MS;
+use scalaris_api::log::Log;
+use scalaris_api::operation::{Edit, Operation, Request};
 use store::{Data, Value};
 
 /// The default timeout of `get_ring_size`.

@@ -6,7 +6,7 @@ use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Item};
 use crate::json::Json;
 use messages::Request;
-use service::scalaris::operation::{Edit, Operation};
+use scalaris_api::operation::{Edit, Operation};
 use store::{Change, Condition, Key};
 
 /// A fast-path call that waits for the core's reply.

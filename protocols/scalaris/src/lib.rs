@@ -2,7 +2,7 @@
 //!
 //! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls.
 //! [`server::Server`] executes them, and depends only on the trait [`node::Node`], which `endpoint` implements for a running
-//! node. Operations and transactions are in `service::scalaris`.
+//! node. Operations and transactions are in `scalaris_api`.
 //!
 //! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
 //! server. Differences are in `docs/reference/scalaris.md`.

@@ -4,7 +4,7 @@ use crate::call::{Call, Page};
 use crate::envelope::Error;
 use core::time::Duration;
 use messages::{Reply, Request};
-use service::scalaris::executor::Executor;
+use scalaris_api::executor::Executor;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@
 
 use crate::json::Json;
 use crate::value::{Unrepresentable, typed_of_value};
-use service::scalaris::operation::Outcome;
+use scalaris_api::operation::Outcome;
 
 /// The result object for the client.
 pub fn outcome_json(outcome: &Outcome) -> Result<Json, Unrepresentable> {

@@ -28,8 +28,8 @@ use core::time::Duration;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
 use proto::error::ApiError;
-use service::scalaris::latencies::Latencies;
-use service::scalaris::operation::Outcome;
+use scalaris_api::latencies::Latencies;
+use scalaris_api::operation::Outcome;
 use std::sync::Arc;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 //! Differences from Scalaris: the token is not an Erlang term, and does not name modules or processes.
 
 use crate::value::{base64_of_bytes, bytes_of_base64};
-use service::scalaris::log::{BadToken, Log};
+use scalaris_api::log::{BadToken, Log};
 
 /// Encodes a log as a token for the client.
 pub fn token_of_log(log: &Log) -> String {
@@ -24,7 +24,7 @@ pub(crate) fn entries_bytes(token: &str) -> usize {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use service::scalaris::log::Entry;
+    use scalaris_api::log::Entry;
     use store::Value;
 
     fn any_log() -> impl Strategy<Value = Log> {

@@ -3,10 +3,10 @@
 use crate::call::{Call, Page, call};
 use crate::json::parse;
 use crate::outcome::outcome_json;
-use service::scalaris::lists::Equality;
-use service::scalaris::log::{Entry, Log};
-use service::scalaris::operation::{Outcome, Request};
-use service::scalaris::transaction::{
+use scalaris_api::lists::Equality;
+use scalaris_api::log::{Entry, Log};
+use scalaris_api::operation::{Outcome, Request};
+use scalaris_api::transaction::{
     EditLimitExceeded, Read, commits, execute, is_commit_misplaced, keys_to_read, refuse,
 };
 use std::collections::BTreeMap;

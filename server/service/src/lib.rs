@@ -24,7 +24,6 @@ mod probe_key;
 pub mod readiness;
 mod removal;
 pub mod sampler;
-pub mod scalaris;
 pub mod slot_ranges;
 pub mod status;
 pub mod virtual_nodes;

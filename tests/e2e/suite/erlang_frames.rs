@@ -164,8 +164,8 @@ pub(crate) fn unknown_outcomes() -> Res<()> {
     });
     expect(single, |t| t.tuple(2).nil().begin_list(2).tuple(1).atom("ok").raw(&timeout).nil())?;
     for keys in [&["a"][..], &["a", "b"]] {
-        let entry = service::scalaris::log::Entry { write: Some(store::Value::int(1)), ..Default::default() }
-            .to_bytes();
+        let entry =
+            scalaris_api::log::Entry { write: Some(store::Value::int(1)), ..Default::default() }.to_bytes();
         let log =
             term(|t| t.list(keys.len(), keys, |t, key| _ = t.tuple(3).integer(0).string(key).binary(&entry)));
         expect(call(stream, "api_tx", "commit", |out| _ = out.begin_list(1).raw(&log).nil()), |t| {

@@ -7,7 +7,7 @@ use crate::value::Decoder;
 use auth::Permission;
 use proto::error::ApiError;
 use ring::Position;
-use service::scalaris::executor::check_length;
+use scalaris_api::executor::check_length;
 use store::Value;
 
 /// A call that names no keys.

@@ -7,9 +7,9 @@ use crate::value::Decoder;
 use core::time::Duration;
 use num_bigint::Sign;
 use proto::error::ApiError;
-use service::scalaris::executor::{DELETE_TIMEOUT_MS, check_length};
-use service::scalaris::log::{BadToken, ENTRY_BYTES, Entry, Log};
-use service::scalaris::operation::{Edit, Operation, Part, Request};
+use scalaris_api::executor::{DELETE_TIMEOUT_MS, check_length};
+use scalaris_api::log::{BadToken, ENTRY_BYTES, Entry, Log};
+use scalaris_api::operation::{Edit, Operation, Part, Request};
 use store::Value;
 
 /// How values travel.

@@ -12,9 +12,9 @@ use messages::api::{MemberView, NodeStatus, Phase};
 use proto::error::ApiError;
 use ring::Position;
 use runtime::offload;
+use scalaris_api::latencies::LatencySummary;
+use scalaris_api::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes};
 use service::error::closed;
-use service::scalaris::latencies::LatencySummary;
-use service::scalaris::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes};
 use std::net::IpAddr;
 use store::{Change, ChangeOutcome, Record, Value};
 

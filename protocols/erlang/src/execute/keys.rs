@@ -9,11 +9,11 @@ use core::time::Duration;
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use proto::error::ApiError;
 use runtime::{offload, request_budget};
+use scalaris_api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome, Executor};
+use scalaris_api::lists::Equality;
+use scalaris_api::log::Log;
+use scalaris_api::operation::{Operation, Outcome, Request};
 use service::limits::VALUES_BYTES_MAX;
-use service::scalaris::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome, Executor};
-use service::scalaris::lists::Equality;
-use service::scalaris::log::Log;
-use service::scalaris::operation::{Operation, Outcome, Request};
 use tokio::time::Instant;
 
 impl Execution<'_> {

@@ -6,7 +6,7 @@ use crate::term::Writer;
 use crate::value::{NonFinite, encoded_bytes_max, write_value};
 use proto::error::ApiError;
 use runtime::request_budget;
-use service::scalaris::operation::Outcome;
+use scalaris_api::operation::Outcome;
 use store::Value;
 
 /// How a caller expects values.

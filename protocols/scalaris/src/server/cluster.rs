@@ -8,8 +8,8 @@ use crate::node::{Node, Process};
 use core::time::Duration;
 use messages::Request;
 use messages::api::MemberView;
-use service::scalaris::latencies::LatencySummary;
-use service::scalaris::process::{ERLANG_VERSION, members_alive};
+use scalaris_api::latencies::LatencySummary;
+use scalaris_api::process::{ERLANG_VERSION, members_alive};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The upper limit for a client's timeout when waiting for the ring's size.

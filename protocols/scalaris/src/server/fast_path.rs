@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::outcome::outcome_json;
 use core::time::Duration;
 use messages::Reply;
-use service::scalaris::executor::{read_outcome, write_outcome};
+use scalaris_api::executor::{read_outcome, write_outcome};
 
 impl<N: Node> Server<N> {
     /// Returns the JSON response for the core's `reply`, and records `took` as the latency.

@@ -8,9 +8,9 @@ use crate::node::Node;
 use crate::outcome::outcome_json;
 use crate::token::token_of_log;
 use core::time::Duration;
-use service::scalaris::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
-use service::scalaris::log::Log;
-use service::scalaris::operation::{Edit, Operation, Outcome, Request};
+use scalaris_api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
+use scalaris_api::log::Log;
+use scalaris_api::operation::{Edit, Operation, Outcome, Request};
 use store::Value;
 use tokio::time::Instant;
 

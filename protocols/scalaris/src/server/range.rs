@@ -15,7 +15,7 @@ use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
 use ring::Position;
-use service::scalaris::process::{ReplicaEntry, ReplicaListing};
+use scalaris_api::process::{ReplicaEntry, ReplicaListing};
 use tokio::time::timeout;
 
 /// How long the other processes may take.

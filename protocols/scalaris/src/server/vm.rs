@@ -7,7 +7,7 @@ use crate::error::refused;
 use crate::json::Json;
 use crate::node::{Node, Process};
 use messages::api::NodeStatus;
-use service::scalaris::process::{ERLANG_VERSION, other_processes, resident_bytes};
+use scalaris_api::process::{ERLANG_VERSION, other_processes, resident_bytes};
 use std::net::SocketAddr;
 use std::sync::Arc;
 

@@ -1,17 +1,17 @@
 //! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if asked.
 
 use super::{Executor, read_failed, read_result};
-use crate::error::{closed, unexpected};
-use crate::limits::VALUES_BYTES_MAX;
-use crate::scalaris::log::Log;
-use crate::scalaris::operation::{Operation, Outcome, Request};
-use crate::scalaris::transaction::{self, EditLimitExceeded, Read};
+use crate::log::Log;
+use crate::operation::{Operation, Outcome, Request};
+use crate::transaction::{self, EditLimitExceeded, Read};
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use messages::api::TxRequest;
 use messages::tx::Step;
 use messages::{Reply, Request as CoreRequest};
 use proto::error::ApiError;
 use runtime::offload;
+use service::error::{closed, unexpected};
+use service::limits::VALUES_BYTES_MAX;
 use std::collections::BTreeMap;
 use store::{Data, Key, Value};
 

@@ -1,11 +1,11 @@
 //! What Scalaris' administrative calls report about processes and replicas.
 
-use crate::error::unexpected;
 use messages::Reply;
 use messages::api::MemberView;
 use proto::error::ApiError;
 use ring::Position;
 use ring::members::MemberState;
+use service::error::unexpected;
 use std::net::SocketAddr;
 use store::Value;
 

@@ -2,7 +2,7 @@
 //!
 //! Source: Scalaris, `util:sublist/3`; the Erlang reference manual, "Term Comparisons".
 
-use super::operation::{Outcome, Part};
+use crate::operation::{Outcome, Part};
 use num_bigint::BigInt;
 use std::collections::BTreeMap;
 use store::value::{Elements, ValueError, View};

@@ -6,9 +6,9 @@
 //!
 //! Source: `docs/reference/scalaris.md`; Scalaris, `src/transactions/rdht_tx*.erl`.
 
-use super::lists::{self, Equality};
-use super::log::{Entry, Log};
-use super::operation::{Edit, Operation, Outcome, Request};
+use crate::lists::{self, Equality};
+use crate::log::{Entry, Log};
+use crate::operation::{Edit, Operation, Outcome, Request};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, ChangeRefusal, Condition, Record, Value};
 

@@ -1,13 +1,13 @@
 //! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
 
 use super::{Executor, WriteResult, change_failed};
-use crate::error::unexpected;
-use crate::scalaris::log::{Entry, Log};
-use crate::scalaris::operation::Outcome;
+use crate::log::{Entry, Log};
+use crate::operation::Outcome;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{TxLog, TxLogEntry};
 use messages::{Reply, Request};
 use proto::error::ApiError;
+use service::error::unexpected;
 use std::collections::BTreeMap;
 use store::{Change, Condition, Key, ObservedState};
 

@@ -6,17 +6,17 @@
 mod commit;
 mod steps;
 
-use super::lists::{self, Equality};
-use super::operation::{Edit, Operation, Outcome};
-use super::transaction;
-use crate::error::{closed, failure, refusal, unexpected};
-use crate::info::ServerInfo;
+use crate::lists::{self, Equality};
+use crate::operation::{Edit, Operation, Outcome};
+use crate::transaction;
 use core::time::Duration;
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use runtime::handle::NodeHandle;
 use runtime::offload;
+use service::error::{closed, failure, refusal, unexpected};
+use service::info::ServerInfo;
 use store::{Change, ChangeOutcome, ChangeRefusal, Condition, Key, Value};
 
 /// The maximum number of concurrent operations in `req_list_commit_each`.
