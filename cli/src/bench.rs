@@ -1,4 +1,4 @@
-//! `bench`: the command-line front end of `service::load`.
+//! `bench`: the command-line front end of `loadgen`.
 
 use super::ClientOptions;
 use super::client_error::diagnose;
@@ -6,8 +6,8 @@ use super::output::{Output, rows};
 use clap::Args;
 use client::Client;
 use errors::Diagnostic;
+use loadgen::{BenchLoad, LoadStats, OperationStats};
 use serde_json::{Value as Json, json};
-use service::load::{BenchLoad, LoadStats, OperationStats};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

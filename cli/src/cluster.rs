@@ -5,9 +5,9 @@ use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
 use clap::Args;
 use errors::{Diagnostic, Exit};
+use formats::status::{self, address_of, id_of, kind_name, phase_name, state_name};
 use proto::v1;
 use serde_json::json;
-use service::status::{self, address_of, id_of, kind_name, phase_name, state_name};
 use std::time::Duration;
 use tokio::time::Instant;
 

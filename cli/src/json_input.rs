@@ -5,9 +5,9 @@
 use client::Value;
 use config::{Layers, Settings};
 use errors::size_text;
+use formats::json;
 use runtime::json_scan::tree_bytes;
 use serde_json::Value as Json;
-use service::json;
 use std::collections::BTreeMap;
 
 /// Input may take this much in any case.

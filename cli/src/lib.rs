@@ -47,9 +47,9 @@ use config::{
 };
 use errors::{Diagnostic, Exit};
 use flags::ServerFlags;
+use formats::json;
 use output::{Format, Output, print_error, print_stderr};
 use runtime::signals::StopSignals;
-use service::json;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -6,8 +6,8 @@ use super::confirm::confirm;
 use super::output::{Output, rows};
 use clap::Args;
 use errors::Diagnostic;
+use formats::status::{self, address_of, id_of};
 use serde_json::json;
-use service::status::{self, address_of, id_of};
 
 /// Retire a node that is down for good.
 #[derive(Debug, Args)]

@@ -5,8 +5,8 @@ use super::client_error::diagnose;
 use super::output::{Output, columns, rows};
 use clap::Args;
 use errors::{Diagnostic, Exit};
+use formats::status;
 use serde_json::json;
-use service::status;
 
 /// Force recovery of partitions that have lost their quorum.
 #[derive(Debug, Args)]

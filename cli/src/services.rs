@@ -13,12 +13,12 @@ use super::stale::StaleFlags;
 use clap::{Args, value_parser};
 use client::{Error, Span, Stale, Value};
 use errors::{Diagnostic, Exit, abbreviate, key_text};
+use formats::discovery::{
+    COLLECTION, DETAILS_BYTES_MAX, Details, check_name, instance_of, key_of, parse_meta, parse_tag,
+};
 use health::HealthCheck;
 use registration::{Health, Registration};
 use serde_json::json;
-use service::discovery::{
-    COLLECTION, DETAILS_BYTES_MAX, Details, check_name, instance_of, key_of, parse_meta, parse_tag,
-};
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::SocketAddr;

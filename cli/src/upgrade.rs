@@ -6,10 +6,10 @@ use super::cluster::version_text;
 use super::output::{Output, columns, rows};
 use clap::{Args, Subcommand};
 use errors::{Diagnostic, Exit};
+use formats::status::{self, address_of, id_of, node_list};
 use proto::v1::FinishUpgradeResponse;
 use proto::v1::member::State;
 use serde_json::json;
-use service::status::{self, address_of, id_of, node_list};
 
 /// Show or finish a rolling upgrade.
 #[derive(Debug, Args)]

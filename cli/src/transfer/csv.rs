@@ -173,7 +173,7 @@ fn parse_value(cell: &str, type_name: &str) -> Result<Value, String> {
             Ok(b) => Ok(Value::encode(&Data::Bool(b))),
             Err(_) => Err(not_a("the value", text, "bool: true or false")),
         },
-        "integer" if !text.starts_with('{') => match service::json::number(integer_text(text)) {
+        "integer" if !text.starts_with('{') => match formats::json::number(integer_text(text)) {
             Ok(data @ Data::Int(_)) => Ok(Value::encode(&data)),
             Ok(_) | Err(_) => Err(not_a("the value", text, "whole number such as -1234")),
         },

@@ -7,9 +7,9 @@ use super::from_base64;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
+use formats::json::{number, to_json};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
-use service::json::{number, to_json};
 use store::value::View;
 use text::look_alike_hint;
 
@@ -115,7 +115,7 @@ fn from_tag(tag: &str, text: &str) -> Result<Value, String> {
         "$bytes" => Ok(Value::bytes(&from_base64(tag, text)?)),
         "$double" => double(text).ok_or_else(|| format!("{tag} is not a number")),
         "$encoded" => Value::try_from_bytes(&from_base64(tag, text)?).map_err(|e| format!("{tag}: {e}")),
-        _ => service::json::parse(&json!({ tag: text }).to_string()),
+        _ => formats::json::parse(&json!({ tag: text }).to_string()),
     }
 }
 

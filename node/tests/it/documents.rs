@@ -4,8 +4,8 @@
 use crate::common::in_process_ring::ring;
 use crate::processes::kvnode;
 use client::{Client, Patch};
+use formats::json::{parse, to_json};
 use serde_json::{Value as Json, json};
-use service::json::{parse, to_json};
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 64;

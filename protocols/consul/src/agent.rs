@@ -2,11 +2,11 @@
 
 use crate::response::Error;
 use core::time::Duration;
+use formats::discovery::COLLECTION;
 use messages::api::PartitionView;
 use messages::{Reply, Request};
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::discovery::COLLECTION;
 use service::error::{closed, unexpected};
 use std::net::SocketAddr;
 use store::Key;

@@ -18,6 +18,7 @@ mod response;
 use auth::{Caller, Permission};
 use endpoint::Endpoint;
 use errors::Diagnostic;
+use formats::discovery::COLLECTION;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
@@ -28,7 +29,7 @@ use params::Params;
 use response::Error;
 use runtime::offload;
 use service::Api;
-use service::discovery::{COLLECTION, Instance};
+use service::discovery::Instance;
 use std::io;
 use tonic::body::Body;
 

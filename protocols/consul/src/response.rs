@@ -3,6 +3,7 @@
 use crate::params::{Consistency, Params};
 use bytes::Bytes;
 use errors::{Diagnostic, abbreviate};
+use formats::discovery::COLLECTION;
 use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
@@ -10,7 +11,7 @@ use proto::error::ApiError;
 use runtime::request_budget;
 use serde::Serialize;
 use service::collections::CollectionError;
-use service::discovery::{CATALOG_BYTES_MAX, COLLECTION, View};
+use service::discovery::{CATALOG_BYTES_MAX, View};
 use service::error::collection_error;
 use std::io;
 use store::Key;

@@ -7,11 +7,11 @@
 use super::response::{JsonResponse, bad_request, error_json};
 use client::Client;
 use errors::Diagnostic;
+use loadgen::{BenchLoad, LoadStats, OperationStats};
 use parking_lot::Mutex;
 use runtime::task;
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::load::{BenchLoad, LoadStats, OperationStats};
 use service::sampler::is_alive;
 use std::sync::Arc;
 use std::time::Duration;

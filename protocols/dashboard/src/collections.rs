@@ -7,12 +7,12 @@
 use super::keys::value_json;
 use super::response::{JsonResponse, api_error_json, bad_request};
 use core::time::Duration;
+use formats::discovery::{self, Details, instance_of};
 use messages::collections::CollectionSummary;
 use messages::{Reply, Request};
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::collections::CollectionError;
-use service::discovery::{self, Details, instance_of};
 use service::error::{closed, collection_error, unexpected};
 use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
 use store::{Key, LeaseId, StoreError};

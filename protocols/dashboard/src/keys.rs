@@ -5,13 +5,14 @@
 use super::response::{JsonResponse, api_error_json, bad_request, error_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use formats::json as typed;
 use messages::api::InspectedReplica;
 use messages::message::ReplicaKeyState;
 use messages::{Reply, Request};
 use runtime::request_budget;
 use serde_json::{Value as Json, json};
+use service::Api;
 use service::error::{closed, failure, refusal, unexpected};
-use service::{Api, json as typed};
 use store::value::View;
 use store::{Change, Condition, Data, Key, Value};
 

@@ -1,13 +1,13 @@
 //! Converts collection results to etcd responses.
 
 use bytes::Bytes;
+use formats::json::to_text;
 use proto::etcd::etcdserverpb::response_op::Response;
 use proto::etcd::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
 };
 use proto::etcd::mvccpb::event::EventType;
 use proto::etcd::mvccpb::{Event, KeyValue};
-use service::json::to_text;
 use store::Value;
 use store::collection::{self as c, CollectionItem, RangeResult, TxnOpResult, TxnResult};
 

@@ -1,9 +1,9 @@
-//! The protocol-neutral API of a node. Every client protocol calls it, and none calls another.
+//! The API of a node. Every client protocol calls it, and it serves none itself.
 //!
 //! [`Api`] submits requests to the core with a caller's permissions. [`collections`] adds paging, leases and watches,
 //! [`cluster`] the administrative calls, and [`error`] turns the core's failures into errors for clients.
 //!
-//! [`json`], [`load`], [`status`] and the data model in [`discovery`] need no running node. The command line uses them too.
+//! Administrative calls return the messages of `kvnode.v1` as plain data, so that a report has one definition.
 
 mod availability;
 pub mod backup;
@@ -15,17 +15,14 @@ pub mod drain;
 mod durability;
 pub mod error;
 pub mod info;
-pub mod json;
 mod leaders;
 pub mod limits;
-pub mod load;
 mod local_keys;
 mod probe_key;
 pub mod readiness;
 mod removal;
 pub mod sampler;
 pub mod slot_ranges;
-pub mod status;
 pub mod virtual_nodes;
 
 use auth::Caller;

@@ -3,8 +3,8 @@
 use crate::Api;
 use crate::convert::node;
 use crate::error::{failure, unexpected};
-use crate::status::node_list;
 use errors::{Diagnostic, abbreviate};
+use formats::status::node_list;
 use messages::api::{Failure, MemberView, RemoveOutcome};
 use messages::{Reply, Request};
 use proto::error::ApiError;

@@ -11,11 +11,12 @@
 //!
 //! The catalog reads with the node's own permissions. Protocols authorize their callers.
 
-use super::{COLLECTION, Snapshot};
+use super::snapshot::Snapshot;
 use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
 use core::convert::Infallible;
 use core::future::pending;
 use core::time::Duration;
+use formats::discovery::COLLECTION;
 use messages::Failure;
 use messages::api::Phase;
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@
 //!
 //! A clone shares the services, and a change copies only the service that it touches.
 
-use super::{Details, instance_of};
+use formats::discovery::{Details, instance_of};
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! The value of an instance's key: its health check, tags and metadata.
 //!
 //! The value is an object `{"check": URL, "tags": [..], "meta": {..}}`. Empty `tags` and `meta` are left out, so an instance without
-//! them has the value that release 3b00043 writes. That release ignores members other than `check`.
+//! them has the value that release 0.2 writes. That release ignores members other than `check`.
 
-use client::{Data, Value};
 use std::collections::BTreeMap;
+use store::{Data, Value};
 
 /// A larger value counts as an instance without details.
 pub const DETAILS_BYTES_MAX: usize = 32 << 10;
