@@ -1,9 +1,13 @@
-//! Argument handling beyond clap: non-UTF-8 arguments, and values that look like flags.
+//! Defines and parses the command line, including values that look like flags.
 
-use super::Cli;
-use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, ArgMatches, CommandFactory};
-use errors::Diagnostic;
+use crate::commands::Command;
+use crate::options::Options;
+use crate::output::Format;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, ValueEnum};
+use config::env_value;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 /// Flags that consume the next argument as their value.
@@ -25,11 +29,42 @@ const FLAGS_WITH_VALUE: &[&str] = &[
 /// Commands that accept arbitrary values.
 const WRITE_COMMANDS: &[&str] = &["put", "set", "cas"];
 
-/// How many arguments are examined for a hint. Each one costs a parse of the command line.
-const CANDIDATES_MAX: usize = 32;
+/// A peer-to-peer, strongly consistent key-value store.
+///
+/// Without a command, runs the server: it bootstraps a new ring, or joins the
+/// one given by --join. Peers use port 14195 and clients use port 8000.
+#[derive(Debug, Parser)]
+#[command(
+    name = "kvnode",
+    version,
+    max_term_width = 80,
+    term_width = 80,
+    after_help = "Examples:\n  kvnode\n  kvnode --listen 10.2.1.4 --join 10.2.1.3"
+)]
+pub(super) struct Cli {
+    #[command(flatten)]
+    pub(super) options: Options,
+    #[command(subcommand)]
+    pub(super) command: Option<Command>,
+}
 
-/// Parses the arguments.
-pub(super) fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
+/// Parses the arguments, and rejects client flags in server mode.
+pub(super) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
+    let matches = matches(args)?;
+    if matches.subcommand().is_none() {
+        for flag in ["endpoint", "timeout", "token", "token_file", "local"] {
+            if matches.value_source(flag) == Some(ValueSource::CommandLine) {
+                let flag = flag.replace('_', "-");
+                let text =
+                    format!("--{flag} is for client commands such as 'status'; a server takes --join HOST");
+                return Err(Cli::command().error(ErrorKind::ArgumentConflict, text));
+            }
+        }
+    }
+    Cli::from_arg_matches(&matches)
+}
+
+fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
     Cli::command().try_get_matches_from(args).or_else(|e| {
         // `put KEY -h` writes the text `-h`, as `put KEY -x` writes `-x`.
         let value = if e.kind() == ErrorKind::DisplayHelp { help_as_value(args) } else { None };
@@ -62,69 +97,22 @@ fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
     Some([before, &flags, &values].concat())
 }
 
-/// A hint on how to pass a value, if `error` may come from parsing it as a flag or from a missing `--`.
-pub(super) fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
-    let parse = |args: &[OsString]| Cli::command().try_get_matches_from(args);
-    let words: Vec<_> =
-        args.iter().map(|arg| arg.to_string_lossy()).take_while(|word| word != "--").collect();
-    let mut root = Cli::command();
-    root.build();
-    let (mut command, mut first) = (&root, 1);
-    for (at, word) in words.iter().enumerate().skip(1) {
-        if let Some(subcommand) = command.find_subcommand(word.as_ref()) {
-            (command, first) = (subcommand, at + 1);
-        }
-    }
-    let candidates = || words.iter().enumerate().skip(first).take(CANDIDATES_MAX);
-    let hyphenated = || candidates().filter(|(_, word)| word.starts_with('-') && word.len() > 1);
-    let parses_with = |at: usize, replaced: usize, word: &str| {
-        let mut args = args.to_vec();
-        args.splice(at..at + replaced, [word.into()]);
-        parse(&args).is_ok()
-    };
-
-    // `--` does not help with the value of a flag.
-    let takes_value = |word: &str| {
-        let flag = command.get_arguments().find(|a| a.get_long().is_some_and(|l| word == format!("--{l}")));
-        flag.is_some_and(|flag| flag.get_action().takes_values())
-    };
-    for (at, value) in hyphenated() {
-        let flag = words.get(at - 1).filter(|flag| takes_value(flag));
-        if let Some(flag) = flag.filter(|_| parses_with(at, 1, "1")) {
-            return Some(format!("if '{value}' is the value of {flag}, write '{flag}={value}'"));
-        }
-    }
-    command.get_positionals().next()?;
-    if command.get_positionals().any(Arg::is_last_set) {
-        let (_, program) =
-            candidates().find(|(at, word)| !word.starts_with('-') && parses_with(*at, 0, "--"))?;
-        return Some(format!("if '{program}' is the command to run, put '--' before it"));
-    }
-    let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
-    let is_unknown = |word: &str| unknown.is_some_and(|flag| word.starts_with(&flag.to_string()));
-    let (_, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).max_by_key(|(at, _)| *at))
-        .or_else(|| hyphenated().find(|(at, word)| is_unknown(word) || parses_with(*at, 0, "--")))?;
-    Some(format!(
-        "if '{value}' is a key or value, put all flags first and '--' before it, as in '-- {value}'"
-    ))
-}
-
-/// The error for an argument that is not UTF-8.
-pub(super) fn invalid_utf_8(args: &[OsString]) -> Diagnostic {
-    let wrong = args.iter().skip(1).find(|a| a.to_str().is_none());
-    let shown = wrong.map_or_else(|| "an argument".to_owned(), |a| format!("{a:?}"));
-    Diagnostic::new(
-        errors::USAGE,
-        "an argument is not UTF-8",
-        format!("{shown} contains an invalid byte; the command was not run"),
-        "use UTF-8 in the terminal and in files; to store binary data, use 'kvnode put KEY --file FILE'",
-    )
+/// Finds the requested output format without clap, so that it also applies to usage errors.
+pub(super) fn requested_format(args: &[OsString], env: Option<&BTreeMap<String, String>>) -> Format {
+    // Everything after `--` is a value or a command to run.
+    let args: Vec<_> = args.iter().map(|a| a.to_string_lossy()).take_while(|a| a.as_ref() != "--").collect();
+    let after =
+        |flag: &str| args.iter().position(|a| a == flag).and_then(|i| args.get(i + 1)).map(AsRef::as_ref);
+    let joined = args.iter().find_map(|a| a.strip_prefix("--output=").or_else(|| a.strip_prefix("-o")));
+    let joined = joined.filter(|v| !v.is_empty()).map(|v| v.trim_start_matches('='));
+    let variable = || env.and_then(|env| env_value(env, "KVNODE_OUTPUT"));
+    let requested = after("-o").or_else(|| after("--output")).or(joined).or_else(variable);
+    requested.and_then(|t| Format::from_str(t, true).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::ffi::OsStringExt;
 
     fn args(text: &str) -> Vec<OsString> {
         text.split(' ').map(OsString::from).collect()
@@ -162,10 +150,21 @@ mod tests {
     }
 
     #[test]
-    fn a_non_utf_8_argument_is_reported() {
-        let mut args = args("kvnode put k");
-        args.push(OsString::from_vec(b"K\xf6ln".to_vec()));
-        assert_eq!(matches(&args).expect_err("no text").kind(), ErrorKind::InvalidUtf8);
-        assert!(invalid_utf_8(&args).cause.contains("K\\xF6ln"), "{}", invalid_utf_8(&args));
+    fn the_command_line_is_well_formed() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn help_is_at_most_80_columns_wide_and_has_examples() {
+        let mut all = vec![Cli::command()];
+        while let Some(c) = all.pop() {
+            all.extend(c.get_subcommands().filter(|s| s.get_name() != "help").cloned());
+            let has_examples = !c.has_subcommands() || c.get_name() == "kvnode";
+            let help = c.term_width(80).render_long_help().to_string();
+            for line in help.lines() {
+                assert!(line.chars().count() <= 80, "{line}");
+            }
+            assert!(!has_examples || help.matches("\n  kvnode").count() >= 2, "{help}");
+        }
     }
 }

@@ -26,7 +26,7 @@ pub(super) use control::Deadline;
 pub(super) use exec::RunUnder;
 pub(super) use guard::{GRACE, Guard};
 
-use super::output::print_stderr;
+use crate::output::print_stderr;
 use control::{Channel, GuardCommand, GuardEvent};
 use errors::{Diagnostic, Exit};
 use exec::{cannot_run, this_program};

@@ -1,6 +1,6 @@
 //! Asks the operator before a step that cannot be undone.
 
-use super::output::print_stderr;
+use crate::output::print_stderr;
 use errors::Diagnostic;
 use std::io::{self, IsTerminal};
 

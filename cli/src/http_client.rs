@@ -116,6 +116,14 @@ impl AsyncWrite for WriteFirst {
     }
 }
 
+/// Adds the cause and fix to a TLS error. Other errors pass through unchanged.
+pub(super) fn explain_tls_error(e: io::Error) -> io::Error {
+    match tls::explain(&e, || None, "its certificate") {
+        Some(cause) => io::Error::other(format!("{cause}; {}", cause.fix())),
+        None => e,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

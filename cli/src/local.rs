@@ -3,7 +3,8 @@
 //! Invariant: the node's credentials go only to a process that the caller named, to the node of this container, or to the address
 //! in the caller's own settings. The machine is never searched for one, since any local user can start a process called `kvnode`.
 
-use super::{ClientOptions, local_node};
+use crate::local_node;
+use crate::options::ClientOptions;
 use auth::users_file::UsersFile;
 use config::{Layers, Settings};
 use errors::Diagnostic;
@@ -47,12 +48,5 @@ impl ClientOptions {
         let users = settings.users.and_then(|path| UsersFile::read(&directory.join(path)).ok());
         self.token = self.token.or(users.map(|file| file.nodes).filter(|token| !token.is_empty()));
         Ok(self)
-    }
-
-    /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only just been switched to
-    /// TLS speaks plain text until it is restarted.
-    pub(super) fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {
-        let is_local = self.local.is_some();
-        builder.takes_any_name(is_local).falls_back_to_plain(is_local)
     }
 }

@@ -1,7 +1,8 @@
 //! Finds the node that runs in this container or on this machine. A health check is a separate process, and
 //! can see the node's arguments only through `/proc`.
 
-use super::{Cli, ServerFlags};
+use crate::options::Options;
+use crate::server_flags::ServerFlags;
 use clap::Parser;
 use config::{Layers, Listen, Settings};
 use errors::Diagnostic;
@@ -70,8 +71,7 @@ fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
     if program != "kvnode" && Some(program) != std::env::args_os().next().as_ref().and_then(name) {
         return None;
     }
-    let cli = Cli::try_parse_from(words).ok()?;
-    cli.command.is_none().then_some(cli.server)
+    Options::try_parse_from(words).ok().map(|options| options.server)
 }
 
 fn only_child_of_init(proc: &Path) -> Option<String> {

@@ -3,10 +3,10 @@
 //! In the first form, a key cannot contain whitespace and a value cannot start with it. The second form is
 //! JSON, and can express any key and value.
 
-use super::json;
-use super::kv::text_as_bytes;
+use crate::value_types::text_as_bytes;
 use client::{Condition, Data, Detail, Error, Operation, Value};
 use errors::Diagnostic;
+use formats::json;
 use serde_json::Value as Json;
 
 /// An operation with its key.
@@ -64,7 +64,7 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Di
     }
     let value = |v: &str| match is_json {
         false => Ok(Value::string(v)),
-        true => crate::json_input::parse(v).map_err(|e| invalid_operation(text, &e)),
+        true => crate::input::parse_json(v).map_err(|e| invalid_operation(text, &e)),
     };
     let is_alone = rest.trim().is_empty();
     let operation = match verb {
@@ -112,7 +112,7 @@ fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
 
 /// `["put", KEY, VALUE]`, with values of any type.
 fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
-    let all = crate::json_input::read(text).map_err(|e| invalid_operation(text, &e))?;
+    let all = crate::input::read_json(text).map_err(|e| invalid_operation(text, &e))?;
     let all = all.as_array().map(Vec::as_slice).unwrap_or_default();
     let value = |j: &Json| json::parse(&j.to_string()).map_err(|e| invalid_operation(text, &e));
     let (verb, key, values) = match all {

@@ -142,3 +142,33 @@ fn error_json(r: &Diagnostic) -> Json {
         }
     })
 }
+
+/// The result of a command that has written one key.
+pub(super) fn written(what: &str, key: &str, version: u64) -> Output {
+    let json = json!({ "key": key, "version": version });
+    let table = rows(&["KEY", "VERSION"], vec![vec![errors::key_text(key), version.to_string()]]);
+    let mut output = Output::new("", json, table);
+    output.notes.push(format!("{what}, version {version}"));
+    output.has_changed = true;
+    output
+}
+
+/// Prints the result of a command, and returns its exit code.
+pub(super) fn print(output: &Output, format: Format) -> Result<Exit, Diagnostic> {
+    output.print(format).or_else(|e| {
+        // The reader closed the pipe, as `head` does.
+        if e.kind() == io::ErrorKind::BrokenPipe {
+            return Ok(output.exit);
+        }
+        if output.has_changed {
+            print_stderr(format!("the command succeeded, but its result cannot be printed: {e}"));
+            return Ok(output.exit);
+        }
+        Err(cannot_print(&e))
+    })
+}
+
+/// The error for a failed write to stdout.
+pub(super) fn cannot_print(e: &io::Error) -> Diagnostic {
+    Diagnostic::new(errors::INTERNAL, "cannot print the result", e.to_string(), "check where stdout goes")
+}

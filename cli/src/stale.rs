@@ -1,7 +1,8 @@
 //! The flags of stale reads, and how a command reports the age of what it has read.
 
-use super::output::Output;
+use crate::output::Output;
 use clap::Args;
+use client::{Collection, Error, Page, Range, Stale};
 use errors::{Diagnostic, duration_text};
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::Staleness;
@@ -15,7 +16,7 @@ pub(super) struct StaleFlags {
     #[arg(long)]
     stale: bool,
     /// Like --stale, but fail if the data may be older than this
-    #[arg(long, value_name = "TIME", value_parser = super::time)]
+    #[arg(long, value_name = "TIME", value_parser = crate::options::duration)]
     pub(super) max_age: Option<Duration>,
 }
 
@@ -23,6 +24,15 @@ impl StaleFlags {
     /// Whether a stale read was asked for.
     pub(super) fn is_set(self) -> bool {
         self.stale || self.max_age.is_some()
+    }
+
+    /// Reads a range as the flags say. Only a stale read has an age.
+    pub(super) async fn read_page(self, collection: &Collection, range: Range) -> Result<Stale<Page>, Error> {
+        if self.is_set() {
+            collection.range_stale(range, self.max_age).await
+        } else {
+            Ok(Stale { value: collection.range(range).await?, age: None })
+        }
     }
 
     /// Adds the age to the result of a stale read. If its JSON is a list, each element gets it.

@@ -56,6 +56,15 @@ pub fn problems(m: &v1::Member) -> Vec<&'static str> {
     impairment_name(m.impairment()).into_iter().chain(others).collect()
 }
 
+/// A member's release for a table: `old` if it predates the reporting of versions, `-` if it is not known.
+pub fn version_text(m: &v1::Member) -> &str {
+    match m.version.as_str() {
+        _ if m.is_old => "old",
+        "" => "-",
+        version => version,
+    }
+}
+
 /// Nodes for a sentence: "n-… at 10.2.1.3:14195, n-… at …".
 pub fn node_list(nodes: &[v1::Node]) -> String {
     nodes.iter().map(|n| format!("{} at {}", n.id, n.overlay_address)).collect::<Vec<_>>().join(", ")

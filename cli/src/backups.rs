@@ -1,0 +1,5 @@
+//! What `backup` and `restore` share.
+
+pub(crate) mod file;
+pub(crate) mod report;
+pub(crate) mod retry;

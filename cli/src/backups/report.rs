@@ -1,0 +1,88 @@
+//! The progress bars and results of `backup` and `restore`.
+
+use crate::output::{Format, Output, rows};
+use backup::{Counts, FORMAT, Summary};
+use errors::{abbreviate, key_text};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::{Value as Json, json};
+use std::path::Path;
+use time::OffsetDateTime;
+
+/// The plain output names this many collections.
+const COLLECTIONS_SHOWN: usize = 10;
+
+/// A bar that is drawn only if stderr is a terminal, and is erased when dropped.
+pub(crate) fn bar(activity: &'static str, length: u64, format: Format) -> ProgressBar {
+    if format == Format::Json {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("[{bar:30}] {percent:>3} %  {msg}, {eta} left");
+    ProgressBar::new(length)
+        .with_style(style.expect("the template is valid").progress_chars("#."))
+        .with_message(activity)
+        .with_finish(ProgressFinish::AndClear)
+}
+
+/// A Unix time in the form of RFC 3339.
+pub(crate) fn time_text(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms / 1000).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
+    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
+}
+
+/// What a backup holds, under a headline.
+pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
+    let Counts { keys, collection_keys, leases } = summary.counts;
+    let header = summary.header.as_ref();
+    let (time, ring) = (header.map(|h| time_text(h.time_ms)), header.map(|h| format!("r-{:016x}", h.ring)));
+    let sha256: String = summary
+        .sha256
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(u32::from(digit), 16))
+        .collect();
+    let names = || {
+        summary.collections.iter().map(|(name, counts)| (String::from_utf8_lossy(name.as_bytes()), counts))
+    };
+
+    let source = match (header, &time, &ring) {
+        (Some(h), Some(time), Some(ring)) => {
+            format!("ring {ring} at {time}, release {}", abbreviate(&h.release))
+        }
+        _ => "etcdctl snapshot save; it has no TTLs, so its leases get 60 s".to_owned(),
+    };
+    let mut fields = vec![
+        ("source", source),
+        ("holds", format!("{keys} plain keys, {collection_keys} keys in collections, {leases} leases")),
+    ];
+    for (name, counts) in names().take(COLLECTIONS_SHOWN) {
+        fields.push((
+            "collection",
+            format!("{}: {} keys, {} leases", key_text(&name), counts.collection_keys, counts.leases),
+        ));
+    }
+    if summary.has_more_collections || summary.collections.len() > COLLECTIONS_SHOWN {
+        fields.push(("collection", "and others; -o json lists up to 1000".to_owned()));
+    }
+    fields.push(("versions", format!("up to {}", summary.version_max)));
+    fields.push(("size", format!("{} bytes", summary.file_bytes)));
+    fields.push(("sha256", sha256.clone()));
+
+    let collections: Vec<Json> = names()
+        .map(|(name, c)| json!({ "name": name, "keys": c.collection_keys, "leases": c.leases }))
+        .collect();
+    let json = json!({
+        "file": path.to_string_lossy(), "kind": if header.is_some() { "backup" } else { "etcd_snapshot" },
+        "format": header.map(|_| FORMAT), "time": time, "ring": ring, "release": header.map(|h| &h.release),
+        "keys": keys, "collection_keys": collection_keys, "leases": leases,
+        "collections": collections, "collections_complete": !summary.has_more_collections,
+        "version_max": summary.version_max, "bytes": summary.file_bytes, "sha256": sha256,
+    });
+    let lines: Vec<String> = fields.iter().map(|(name, text)| format!("  {name:<10}  {text}")).collect();
+    let table = rows(
+        &["FACT", "VALUE"],
+        fields.into_iter().map(|(name, text)| vec![name.to_owned(), text]).collect(),
+    );
+    Output::new(format!("{headline}\n{}", lines.join("\n")), json, table)
+}

@@ -1,0 +1,5 @@
+//! Lists, reads and writes keys in bulk, for `copy`, `export` and `import`.
+
+pub(crate) mod listing;
+pub(crate) mod reader;
+pub(crate) mod writer;

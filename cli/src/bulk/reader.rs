@@ -1,0 +1,180 @@
+//! Reads a collection in key order, one page at a time.
+//!
+//! Invariant: keys are byte-exact. `kvnode.v1` replaces invalid UTF-8 with U+FFFD, so a collection with such keys is read through
+//! etcd's API, which is also the only way to write them.
+
+use crate::client_error::diagnose;
+use client::{Client, Error, Page, Range, Span, Value};
+use errors::Diagnostic;
+use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::etcd::mvccpb::KeyValue;
+use std::collections::VecDeque;
+use tonic::Code;
+
+/// The first page is short. Later ones grow to these limits.
+const FIRST_PAGE_KEYS: u64 = 16;
+const PAGE_KEYS_MAX: u64 = 1000;
+const PAGE_BYTES: usize = 4 << 20;
+
+/// A key of a collection.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Value,
+    pub(crate) lease: i64,
+    pub(crate) created: u64,
+    pub(crate) changed: u64,
+}
+
+impl Item {
+    fn native(item: client::Item) -> Option<Item> {
+        let client::Item { key, value, lease, created, changed, .. } = item;
+        Some(Item { key: key.into_bytes(), value: value?, lease, created, changed })
+    }
+
+    pub(crate) fn etcd(kv: &KeyValue) -> Item {
+        Item {
+            key: kv.key.to_vec(),
+            value: str::from_utf8(&kv.value).map_or_else(|_| Value::bytes(&kv.value), Value::string),
+            lease: kv.lease,
+            created: kv.create_revision.unsigned_abs(),
+            changed: kv.mod_revision.unsigned_abs(),
+        }
+    }
+
+    /// The key, if it is UTF-8.
+    pub(crate) fn text_key(&self) -> Option<&str> {
+        str::from_utf8(&self.key).ok()
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.key.len() + self.value.as_bytes().len()
+    }
+}
+
+/// A cursor over a collection. Each page shows the collection as it is when that page is read.
+pub(crate) struct Reader<'a> {
+    client: &'a Client,
+    name: &'a str,
+    page: VecDeque<Item>,
+    /// Where the next page starts; none after the last page.
+    next: Option<Vec<u8>>,
+    page_keys: u64,
+    has_binary_keys: bool,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(client: &'a Client, name: &'a str) -> Reader<'a> {
+        Reader::starting_at(client, name, b"")
+    }
+
+    /// A cursor before the first key that is not less than `key`.
+    pub(crate) fn starting_at(client: &'a Client, name: &'a str, key: &[u8]) -> Reader<'a> {
+        let (page, next) = (VecDeque::new(), Some(key.to_vec()));
+        Reader { client, name, page, next, page_keys: FIRST_PAGE_KEYS, has_binary_keys: false }
+    }
+
+    /// The key of the next item.
+    pub(crate) async fn peek(&mut self) -> Result<Option<&[u8]>, Diagnostic> {
+        while self.page.is_empty()
+            && let Some(from) = self.next.clone()
+        {
+            match self.read(&from).await {
+                Ok(Some((items, is_more))) => self.accept(items, is_more),
+                Ok(None) => return Err(not_served_to_etcd(self.name)),
+                Err(e) if is_too_large(&e) && self.page_keys > 1 => {
+                    self.page_keys = self.page_keys.div_ceil(4)
+                }
+                Err(e) => return Err(diagnose(e)),
+            }
+        }
+        Ok(self.page.front().map(|item| item.key.as_slice()))
+    }
+
+    /// The item that [`Reader::peek`] has shown.
+    pub(crate) fn take(&mut self) -> Option<Item> {
+        self.page.pop_front()
+    }
+
+    fn accept(&mut self, items: Vec<Item>, is_more: bool) {
+        self.next = items.last().filter(|_| is_more).map(|last| [&last.key[..], b"\0"].concat());
+        let bytes: usize = items.iter().map(Item::size_bytes).sum();
+        let fitting = u64::try_from(PAGE_BYTES * items.len() / bytes.max(1)).unwrap_or(u64::MAX);
+        self.page_keys = fitting.clamp(1, PAGE_KEYS_MAX.min(self.page_keys * 8));
+        self.page = items.into();
+    }
+
+    /// A page, and whether more follow. None if it has binary keys that etcd's API does not show.
+    async fn read(&mut self, from: &[u8]) -> Result<Option<(Vec<Item>, bool)>, Error> {
+        if !self.has_binary_keys {
+            let range = Range::of(Span::from_to(&String::from_utf8_lossy(from), "")).limit(self.page_keys);
+            let page = self.client.collection(self.name).range(range).await?;
+            if self.is_exact(&page).await? {
+                return Ok(Some((page.items.into_iter().filter_map(Item::native).collect(), page.is_more)));
+            }
+            let raw = self.etcd_range(from, page.revision).await?;
+            let is_same = |(kv, item): (&KeyValue, &client::Item)| {
+                String::from_utf8_lossy(&kv.key) == item.key && kv.mod_revision.unsigned_abs() == item.changed
+            };
+            if raw.kvs.is_empty() || !raw.kvs.iter().zip(&page.items).all(is_same) {
+                return Ok(None);
+            }
+            self.has_binary_keys = true;
+        }
+        let raw = self.etcd_range(from, 0).await?;
+        let mut items: Vec<Item> = raw.kvs.iter().map(Item::etcd).collect();
+        self.restore_types(&mut items, raw.header.map_or(0, |h| h.revision.unsigned_abs())).await?;
+        Ok(Some((items, raw.more)))
+    }
+
+    /// Whether every U+FFFD in the page's keys is really part of the key.
+    async fn is_exact(&self, page: &Page) -> Result<bool, Error> {
+        for item in page.items.iter().filter(|i| i.key.contains(char::REPLACEMENT_CHARACTER)) {
+            let range = Range::of(Span::key(&item.key)).at(page.revision).keys_only();
+            let found = self.client.collection(self.name).range(range).await?;
+            if found.items.first().is_none_or(|f| f.changed != item.changed) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn etcd_range(&self, from: &[u8], revision: u64) -> Result<RangeResponse, Error> {
+        let request = RangeRequest {
+            key: if from.is_empty() { vec![0] } else { from.to_vec() }.into(),
+            range_end: vec![0].into(),
+            limit: self.page_keys.cast_signed(),
+            revision: revision.cast_signed(),
+            ..RangeRequest::default()
+        };
+        self.client.etcd_range(request).await
+    }
+
+    /// etcd's API shows every value as bytes, but a key that is text may hold a number or a list.
+    async fn restore_types(&self, items: &mut [Item], revision: u64) -> Result<(), Error> {
+        let mut texts = items.iter().filter_map(Item::text_key);
+        let Some(first) = texts.next() else { return Ok(()) };
+        let span = Span::from_to(first, &format!("{}\0", texts.next_back().unwrap_or(first)));
+        let typed = self.client.collection(self.name).range(Range::of(span).at(revision)).await?.items;
+        for (item, typed) in items.iter_mut().skip_while(|i| i.text_key().is_none()).zip(typed) {
+            if let Some(value) = typed.value {
+                item.value = value;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_too_large(e: &Error) -> bool {
+    e.detail().is_some_and(|d| d.status == Code::ResourceExhausted)
+}
+
+/// Binary keys in a collection that etcd's API does not reach.
+pub(crate) fn not_served_to_etcd(name: &str) -> Diagnostic {
+    Diagnostic::new(
+        errors::USAGE,
+        format!("the collection \"{}\" has keys that are not UTF-8", errors::key_text(name)),
+        "only the etcd API supports such keys, and on one of the rings it serves a different collection",
+        "start the nodes of each ring with this collection as --etcd-collection",
+    )
+}

@@ -1,0 +1,117 @@
+//! Writes a batch of changes to a collection of the destination, atomically and conditionally.
+
+use super::reader::{Item, not_served_to_etcd};
+use crate::client_error::diagnose;
+use client::v1::RevokeRequest;
+use client::{Client, Compare, Data, Edit, Error, Span};
+use errors::Diagnostic;
+use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcd::etcdserverpb::request_op::Request;
+use proto::etcd::etcdserverpb::{self as etcd, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use std::time::Duration;
+
+/// The TTL of the lease by which the destination's etcd collection is recognized.
+const PROBE_TTL: Duration = Duration::from_secs(60);
+
+/// A change of one key.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) item: Item,
+    pub(crate) is_delete: bool,
+    /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it has changed since.
+    pub(crate) expected: u64,
+}
+
+/// Writes to one collection.
+pub(crate) struct Writer<'a> {
+    client: &'a Client,
+    name: &'a str,
+    is_served_to_etcd: bool,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(client: &'a Client, name: &'a str) -> Writer<'a> {
+        Writer { client, name, is_served_to_etcd: false }
+    }
+
+    /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they conflicted with a
+    /// concurrent change or their outcome is unknown: the next pass finds what is left.
+    pub(crate) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Diagnostic> {
+        let applied = if writes.iter().all(|w| w.item.text_key().is_some()) {
+            self.by_edit(writes).await
+        } else if self.is_served_to_etcd().await.map_err(diagnose)? {
+            self.by_etcd_txn(writes).await
+        } else {
+            return Err(not_served_to_etcd(self.name));
+        };
+        match applied {
+            // NotFound: the lease has expired.
+            Err(Error::NotFound(_) | Error::Unknown(_)) => Ok(None),
+            applied => applied.map_err(diagnose),
+        }
+    }
+
+    async fn by_edit(&self, writes: &[Write]) -> Result<Option<u64>, Error> {
+        let mut edit = Edit::new();
+        for Write { item, is_delete, expected } in writes {
+            let key = String::from_utf8_lossy(&item.key);
+            edit = edit.when(Compare::changed(&key, *expected));
+            edit = if *is_delete {
+                edit.delete(Span::key(&key))
+            } else {
+                edit.put_with(&key, &item.value, item.lease)
+            };
+        }
+        let edited = self.client.collection(self.name).edit(edit).await?;
+        Ok(edited.succeeded.then_some(edited.revision))
+    }
+
+    async fn by_etcd_txn(&self, writes: &[Write]) -> Result<Option<u64>, Error> {
+        let mut txn = TxnRequest::default();
+        for Write { item, is_delete, expected } in writes {
+            let key = || item.key.clone().into();
+            txn.compare.push(etcd::Compare {
+                key: key(),
+                target: CompareTarget::Mod.into(),
+                target_union: Some(TargetUnion::ModRevision(expected.cast_signed())),
+                ..etcd::Compare::default()
+            });
+            let request = if *is_delete {
+                Request::RequestDeleteRange(DeleteRangeRequest {
+                    key: key(),
+                    ..DeleteRangeRequest::default()
+                })
+            } else {
+                let value = etcd_value(item).into();
+                Request::RequestPut(PutRequest {
+                    key: key(),
+                    value,
+                    lease: item.lease,
+                    ..PutRequest::default()
+                })
+            };
+            txn.success.push(RequestOp { request: Some(request) });
+        }
+        let done = self.client.etcd_txn(txn).await?;
+        Ok(done.header.filter(|_| done.succeeded).map(|h| h.revision.unsigned_abs()))
+    }
+
+    /// Whether etcd's API writes to this collection: only then it shows a lease that was granted here.
+    async fn is_served_to_etcd(&mut self) -> Result<bool, Error> {
+        if !self.is_served_to_etcd {
+            let lease = self.client.collection(self.name).grant(PROBE_TTL).await?;
+            let seen = self.client.etcd_leases(etcd::LeaseLeasesRequest {}).await;
+            self.client.revoke_lease(RevokeRequest { collection: self.name.to_owned(), lease }).await?;
+            self.is_served_to_etcd = seen?.leases.iter().any(|l| l.id == lease);
+        }
+        Ok(self.is_served_to_etcd)
+    }
+}
+
+/// The value of a binary key. An etcd client wrote it, so it is a string or bytes.
+fn etcd_value(item: &Item) -> Vec<u8> {
+    if let Data::Bytes(bytes) = item.value.decode() {
+        return bytes;
+    }
+    item.value.as_str().unwrap_or_default().into()
+}

@@ -1,0 +1,174 @@
+//! The list of commands, and their dispatch.
+//!
+//! Invariant: no module under `commands` imports another. What two of them need is a module at the crate's root.
+
+mod backup;
+mod bench;
+mod certs;
+mod cluster;
+mod collection;
+mod completions;
+mod config;
+mod copy;
+mod data;
+mod dissolve;
+mod export;
+mod healthcheck;
+mod import;
+mod kv;
+mod lock;
+mod patch;
+mod remove;
+mod restore;
+mod salvage;
+mod services;
+mod txn;
+mod upgrade;
+mod user;
+mod version;
+
+use crate::child;
+use crate::options::ClientOptions;
+use crate::output::{Format, print};
+use crate::process::block_on;
+use clap::Subcommand;
+use errors::{Diagnostic, Exit};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Read a key
+    Get(kv::Get),
+    /// Write a key
+    #[command(alias = "set")]
+    Put(kv::Put),
+    /// Delete a key
+    #[command(aliases = ["delete", "rm"])]
+    Del(kv::Del),
+    /// Compare and swap: write a key if it has the expected value
+    Cas(kv::Cas),
+    /// Increment a number
+    Incr(kv::Incr),
+    /// Change a part of a JSON document
+    Patch(patch::Patch),
+    /// List the keys of a collection in order, or list the collections
+    #[command(alias = "list")]
+    Ls(collection::Ls),
+    /// Stream the changes to a collection
+    Watch(collection::Watch),
+    /// Run a command while holding a distributed lock
+    Lock(lock::Lock),
+    /// Register a service for as long as it is healthy
+    Register(services::Register),
+    /// List healthy services
+    Services(services::Services),
+    #[command(hide = true)]
+    RunUnder(child::RunUnder),
+    #[command(hide = true)]
+    Guard(child::Guard),
+    /// Run several operations as one atomic transaction
+    Txn(txn::Txn),
+    /// Show node and ring status; exit 8 if something needs attention
+    Status(cluster::Status),
+    /// List the members of the ring
+    Members(cluster::Members),
+    /// Show which nodes hold each range of partitions
+    Ring(cluster::Ring),
+    /// Show the replicas of a key
+    Locate(cluster::Locate),
+    /// Make a node hand over its data and leave the ring
+    Leave(cluster::Leave),
+    /// Retire a node that is down for good
+    Remove(remove::Remove),
+    /// Show or finish a rolling upgrade
+    Upgrade(upgrade::Upgrade),
+    /// Save one consistent instant of the whole ring, or verify a backup
+    Backup(backup::Backup),
+    /// Load a backup into an empty ring
+    Restore(restore::Restore),
+    /// Move a collection to a higher revision, after a migration
+    RaiseRevision(restore::RaiseRevision),
+    /// Check or recover the data directory of a stopped node
+    Data(data::Data),
+    /// Force recovery of partitions that have lost their quorum
+    Salvage(salvage::Salvage),
+    /// Resolve a split brain: discard this ring's data and join the other ring
+    Dissolve(dissolve::Dissolve),
+    /// Copy all data from another ring or from etcd while both are online
+    Copy(copy::Copy),
+    /// Write keys to a file, as JSON Lines or CSV
+    Export(export::Export),
+    /// Write the keys of a JSON Lines, CSV or Consul file to the ring
+    Import(import::Import),
+    /// Benchmark a running ring
+    Bench(bench::Bench),
+    /// Create a CA, and issue node and client certificates
+    Certs(certs::Certs),
+    /// Exit 0 if the node on this machine is ready, otherwise 1
+    Healthcheck(healthcheck::Healthcheck),
+    /// Manage users, tokens and permissions in the users file
+    User(user::User),
+    /// Inspect the server configuration
+    Config(config::Config),
+    /// Print a shell completion script
+    Completions(completions::Completions),
+    /// Print the version
+    #[command(after_help = "Examples:\n  kvnode version\n  kvnode version -o json")]
+    Version,
+}
+
+/// What a command may use besides its own arguments.
+pub(super) struct Invocation<'a> {
+    pub(super) target: &'a ClientOptions,
+    pub(super) env: &'a BTreeMap<String, String>,
+    pub(super) format: Format,
+    /// Builds the definition of the whole command line.
+    pub(super) definition: fn() -> clap::Command,
+}
+
+impl Command {
+    /// Runs the command and prints its result.
+    pub(super) fn run(self, invocation: Invocation<'_>) -> Result<Exit, Diagnostic> {
+        let Invocation { target, env, format, definition } = invocation;
+        let output = match self {
+            Command::Config(c) => c.run()?,
+            Command::User(c) => c.run(env)?,
+            Command::Completions(c) => c.run(&mut definition()),
+            Command::Version => version::run(),
+            Command::Certs(c) => c.run()?,
+            Command::Copy(c) => block_on(true, c.run(target, format != Format::Json))??,
+            Command::Export(c) => block_on(false, c.run(target, format))??,
+            Command::Import(c) => block_on(true, c.run(target))??,
+            Command::Bench(c) => block_on(true, c.run(target))??,
+            Command::Healthcheck(c) => block_on(false, c.run(target))??,
+            Command::Get(c) => block_on(false, c.run(target))??,
+            Command::Put(c) => block_on(false, c.run(target))??,
+            Command::Del(c) => block_on(false, c.run(target))??,
+            Command::Cas(c) => block_on(false, c.run(target))??,
+            Command::Incr(c) => block_on(false, c.run(target))??,
+            Command::Patch(c) => block_on(false, c.run(target))??,
+            Command::Ls(c) => block_on(false, c.run(target))??,
+            Command::Services(c) => block_on(false, c.run(target))??,
+            Command::Watch(c) => return block_on(false, c.run(target, format))?,
+            Command::Lock(c) => return block_on(false, c.run(target))?,
+            Command::Register(c) => return block_on(false, c.run(target))?,
+            Command::RunUnder(c) => return Err(c.run()),
+            Command::Guard(c) => return block_on(false, c.run())?,
+            Command::Txn(c) => block_on(false, c.run(target))??,
+            Command::Status(c) => block_on(false, c.run(target))??,
+            Command::Members(c) => block_on(false, c.run(target))??,
+            Command::Ring(c) => block_on(false, c.run(target))??,
+            Command::Locate(c) => block_on(false, c.run(target))??,
+            Command::Leave(c) => block_on(false, c.run(target))??,
+            Command::Remove(c) => block_on(false, c.run(target))??,
+            Command::Upgrade(c) => block_on(false, c.run(target))??,
+            Command::Backup(c) => return c.run(target, format),
+            Command::Restore(c) => block_on(true, c.run(target, format))??,
+            Command::RaiseRevision(c) => block_on(false, c.run(target))??,
+            Command::Data(c) => c.run()?,
+            Command::Salvage(c) => block_on(false, c.run(target))??,
+            Command::Dissolve(c) => block_on(false, c.run(target))??,
+        };
+        print(&output, format)
+    }
+}

@@ -1,0 +1,224 @@
+//! `backup` and `backup verify`.
+//!
+//! Invariant: success is reported, to the user and to the ring's metric, only for a backup that was verified.
+
+mod destination;
+
+use crate::backups::retry::Retry;
+use crate::backups::{file, report};
+use crate::client_error::diagnose_new_call;
+use crate::options::ClientOptions;
+use crate::output::print;
+use crate::output::{Format, Output, print_stderr};
+use crate::process::block_on;
+use backup::{Reader, Summary};
+use clap::{Args, Subcommand};
+use client::Client;
+use destination::Destination;
+use errors::{Diagnostic, Exit};
+use indicatif::ProgressBar;
+use std::io::{self, IsTerminal, Read, Write};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Save one consistent instant of the whole ring to a file.
+#[derive(Debug, Args)]
+#[command(
+    long_about = "Save one consistent instant of the whole ring to a file.\n\nThe ring keeps serving. The file has all \
+    keys, collections and leases, and is compressed but not encrypted. It replaces an existing file only once it is \
+    complete, synced and verified. The user needs to administer the ring and to read all keys.",
+    after_help = "Examples:\n  kvnode backup ring.backup\n  kvnode backup /var/backups/kvnode --keep 14\n  \
+    kvnode backup - | gpg --encrypt -r ops >ring.backup.gpg",
+    override_usage = "kvnode backup [OPTIONS] <FILE>\n       kvnode backup verify [OPTIONS] <FILE>",
+    subcommand_negates_reqs = true,
+    disable_help_subcommand = true
+)]
+pub(crate) struct Backup {
+    /// The file, a directory for a file named by its time, or - for standard output
+    #[arg(required = true)]
+    file: Option<PathBuf>,
+    /// With a directory: delete all but this many of its newest backups
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<NonZeroUsize>,
+    #[command(subcommand)]
+    what: Option<BackupCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Check a backup without a ring, and show what it holds
+    #[command(
+        after_help = "Examples:\n  kvnode backup verify ring.backup\n  kvnode backup verify - <ring.backup"
+    )]
+    Verify {
+        /// The file, or - for standard input
+        file: PathBuf,
+    },
+}
+
+fn usage(cause: &str, fix: &str) -> Diagnostic {
+    Diagnostic::new(errors::USAGE, "no backup was taken", cause, fix)
+}
+
+impl Backup {
+    pub(super) fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
+        let path = match (self.file, self.what) {
+            (Some(path), None) => path,
+            (None, Some(BackupCommand::Verify { file })) => {
+                let summary = file::verify_path(&file, format)?;
+                let headline = format!("{} is a valid backup", file::name(&file));
+                return print(&report::output(&headline, &file, &summary), format);
+            }
+            _ => return Err(usage("both a file and 'verify' were given", "see 'kvnode backup --help'")),
+        };
+        if self.keep.is_some() && !path.is_dir() {
+            return Err(usage("--keep needs an existing directory", "create it, or omit --keep"));
+        }
+        if file::is_standard(&path) {
+            let output = block_on(true, to_stdout(target, format))??;
+            match format {
+                Format::Json => print_stderr(&output.json),
+                Format::Plain | Format::Table => {
+                    print_stderr(String::from_utf8_lossy(&output.plain).trim_end());
+                    output.notes.iter().for_each(print_stderr);
+                }
+            }
+            return Ok(Exit::Done);
+        }
+        let destination = Destination::new(&path)?;
+        print(&block_on(true, to_file(target, &destination, self.keep, format))??, format)
+    }
+}
+
+/// Completes on SIGINT or SIGTERM, which would otherwise leave the temporary file behind.
+async fn stop_signal() {
+    match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
+        (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        },
+        _ => core::future::pending().await,
+    }
+}
+
+async fn to_file(
+    target: &ClientOptions,
+    destination: &Destination,
+    keep: Option<NonZeroUsize>,
+    format: Format,
+) -> Result<Output, Diagnostic> {
+    let client = target.connect().await?;
+    let attempts = async {
+        let mut retry = Retry::new(format);
+        loop {
+            match save(&client, destination, format).await {
+                Ok(saved) => return Ok(saved),
+                Err(report) => retry.after(report).await?,
+            }
+        }
+    };
+    let (path, summary) = tokio::select! {
+        biased;
+        () = stop_signal() => {
+            let (message, fix) = ("the backup was interrupted; no file was changed", "start it again");
+            return Err(Diagnostic::new(errors::BACKUP_INTERRUPTED, message, "the command got a signal", fix));
+        }
+        saved = attempts => saved?,
+    };
+    let mut output = finish(&client, &path, &summary, &format!("saved {}", path.display())).await;
+    if let Some(keep) = keep {
+        let deleted = destination.prune(&path, keep)?;
+        output.notes.extend(deleted.iter().map(|name| format!("deleted {name}")));
+        output.json["deleted"] = deleted.into();
+    }
+    Ok(output)
+}
+
+async fn save(
+    client: &Client,
+    destination: &Destination,
+    format: Format,
+) -> Result<(PathBuf, Summary), Diagnostic> {
+    let mut temporary = destination.create()?;
+    let mut download = Download::start(client, format).await?;
+    while let Some(chunk) = download.next().await? {
+        temporary.write_all(&chunk.data).map_err(|e| destination.error(&e))?;
+    }
+    drop(download);
+    destination.commit(temporary, format)
+}
+
+/// What was written cannot be taken back, so this makes one attempt.
+async fn to_stdout(target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
+    if io::stdout().is_terminal() {
+        return Err(usage("standard output is a terminal", "redirect it, or name a file"));
+    }
+    let client = target.connect().await?;
+    let mut tee = Tee { download: Download::start(&client, format).await?, unread: io::Cursor::default() };
+    let verified = tokio::task::block_in_place(|| backup::verify(Reader::open(&mut tee, "")?));
+    drop(tee);
+    let summary = verified.map_err(|error| {
+        let backup::FileError::Io(e) = error else { return error.diagnose("the backup") };
+        e.downcast::<Diagnostic>().unwrap_or_else(|e| destination::write_error("standard output", &e))
+    })?;
+    Ok(finish(&client, Path::new("-"), &summary, "wrote the backup to standard output").await)
+}
+
+async fn finish(client: &Client, path: &Path, summary: &Summary, headline: &str) -> Output {
+    let mut output = Output { has_changed: true, ..report::output(headline, path, summary) };
+    if let Err(e) = client.acknowledge_backup().await {
+        output.notes.push(format!("the backup is good, but the ring's metric does not show it: {e}"));
+    }
+    output
+}
+
+/// A backup's chunks, with a progress bar.
+struct Download {
+    backup: client::Backup,
+    bar: ProgressBar,
+}
+
+impl Download {
+    async fn start(client: &Client, format: Format) -> Result<Download, Diagnostic> {
+        let backup = client.backup().await.map_err(diagnose_new_call)?;
+        Ok(Download { backup, bar: report::bar("saving", 0, format) })
+    }
+
+    async fn next(&mut self) -> Result<Option<client::v1::BackupChunk>, Diagnostic> {
+        let chunk = self.backup.next().await.map_err(|e| match diagnose_new_call(e) {
+            lost if [errors::CONNECTION_LOST, errors::OUTCOME_UNKNOWN].contains(&lost.code) => {
+                let fix = "start it again; pass several nodes with --endpoint";
+                Diagnostic::new(errors::BACKUP_INTERRUPTED, "the backup was interrupted", lost.cause, fix)
+            }
+            other => other,
+        })?;
+        if let Some(chunk) = &chunk {
+            self.bar.set_length(chunk.entries_estimate.max(chunk.entries));
+            self.bar.set_position(chunk.entries);
+        }
+        Ok(chunk)
+    }
+}
+
+/// Copies a download to standard output as it is read.
+struct Tee {
+    download: Download,
+    unread: io::Cursor<Vec<u8>>,
+}
+
+impl Read for Tee {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let read = self.unread.read(buffer)?;
+            if read > 0 || buffer.is_empty() {
+                return Ok(read);
+            }
+            let chunk = Handle::current().block_on(self.download.next()).map_err(io::Error::other)?;
+            let Some(chunk) = chunk else { return io::stdout().flush().map(|()| 0) };
+            io::stdout().write_all(&chunk.data)?;
+            self.unread = io::Cursor::new(chunk.data.into());
+        }
+    }
+}

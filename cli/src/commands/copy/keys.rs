@@ -1,0 +1,201 @@
+//! Copies a batch of plain keys from one ring to another.
+
+use crate::bulk::listing::Expiry;
+use crate::client_error::diagnose;
+use client::{Client, Condition, Entry, Error, Operation, Value};
+use errors::Diagnostic;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Attempts per key, and the pause after each.
+const TRIES_MAX: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A key to copy or delete.
+#[derive(Clone, Debug)]
+pub(super) struct KeyTask {
+    pub(super) key: String,
+    /// The version that the scan of the source found; 0 if the key has been deleted.
+    pub(super) listed_version: u64,
+    pub(super) bytes: u64,
+    /// When that version expires.
+    pub(super) expiry: Expiry,
+    /// The source version that an earlier pass handled; 0 if there was none.
+    pub(super) handled_version: u64,
+    /// The destination version that an earlier pass wrote or verified.
+    pub(super) destination_version: Option<u64>,
+}
+
+/// The result of copying a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyOutcome {
+    /// The source has not changed since the last pass.
+    Unchanged,
+    /// Written to the destination.
+    Copied { source: u64, destination: u64, bytes: u64 },
+    /// The destination already had this value.
+    AlreadyPresent { source: u64, destination: u64 },
+    /// The destination has a different value, written by another client.
+    Differs { source: u64 },
+    /// The key was deleted at the source, and no copy of it remains at the destination.
+    Gone,
+}
+
+/// Copies plain keys from one ring to another.
+#[derive(Clone, Debug)]
+pub(super) struct KeyCopier {
+    pub(super) from: Client,
+    pub(super) to: Client,
+    pub(super) overwrites: bool,
+    /// The keys that had a TTL at the destination when the copy began.
+    pub(super) expiring_at_destination: Arc<BTreeSet<String>>,
+}
+
+impl KeyCopier {
+    pub(super) async fn copy_batch(
+        &self,
+        batch: Vec<KeyTask>,
+    ) -> Result<Vec<(KeyTask, KeyOutcome)>, Diagnostic> {
+        let gets: Vec<Operation> = batch.iter().map(|w| Operation::get(&w.key)).collect();
+        let answers = self.from.batch(&gets).await.map_err(diagnose)?;
+        let (mut outcomes, mut writes) = (Vec::new(), Vec::new());
+        for (work, answer) in batch.into_iter().zip(answers) {
+            let entry = match answer {
+                Ok(a) => a.value.map(|value| Entry { value, version: a.version }),
+                Err(Error::NotFound(_)) => None,
+                // The partition may have briefly lacked a quorum, or the response may have been too large.
+                Err(_) => self.from.get(&work.key).await.map_err(diagnose)?,
+            };
+            match entry {
+                Some(entry) if entry.version == work.handled_version => {
+                    outcomes.push((work, KeyOutcome::Unchanged))
+                }
+                Some(mut entry) => {
+                    // A newer version than the listed one may have another TTL, so the next pass has to copy it again.
+                    if work.expiry != Expiry::Unknown {
+                        entry.version = entry.version.min(work.listed_version);
+                    }
+                    if let Expiry::At(_) = work.expiry {
+                        // A batch cannot carry a TTL.
+                        let outcome = self.copy_one(&work, &entry, false).await?;
+                        outcomes.push((work, outcome));
+                    } else {
+                        writes.push((work, entry));
+                    }
+                }
+                None => {
+                    self.remove(&work).await?;
+                    outcomes.push((work, KeyOutcome::Gone));
+                }
+            }
+        }
+        let condition = |w: &KeyTask| w.destination_version.map_or(Condition::Absent, Condition::Version);
+        let puts: Vec<Operation> =
+            writes.iter().map(|(w, e)| Operation::put(&w.key, &e.value, condition(w))).collect();
+        // If the batch fails as a whole, each key is checked individually.
+        let answers = if puts.is_empty() { Ok(Vec::new()) } else { self.to.batch(&puts).await };
+        let mut answers = answers.unwrap_or_default().into_iter();
+        for (work, entry) in writes {
+            let outcome = match answers.next() {
+                Some(Ok(a)) => copied(&entry, a.version),
+                Some(Err(Error::Rejected(d))) => return Err(diagnose(Error::Rejected(d))),
+                Some(Err(Error::Conflict { .. })) => self.copy_one(&work, &entry, false).await?,
+                Some(Err(_)) | None => self.copy_one(&work, &entry, true).await?,
+            };
+            outcomes.push((work, outcome));
+        }
+        Ok(outcomes)
+    }
+
+    /// Copies one key that has a TTL, or whose batched write failed or has an unknown outcome.
+    async fn copy_one(
+        &self,
+        work: &KeyTask,
+        entry: &Entry,
+        may_be_applied: bool,
+    ) -> Result<KeyOutcome, Diagnostic> {
+        let mut may_be_applied = may_be_applied;
+        let source = entry.version;
+        let mut last = None;
+        let has_ttl = matches!(work.expiry, Expiry::At(_));
+        let sets_expiry =
+            has_ttl || work.expiry == Expiry::Never && self.expiring_at_destination.contains(&work.key);
+        for _ in 0..TRIES_MAX {
+            let present = self.to.get(&work.key).await.map_err(diagnose)?;
+            let condition = match &present {
+                Some(p) if is_same(&p.value, &entry.value) && sets_expiry => Condition::Version(p.version),
+                Some(p) if is_same(&p.value, &entry.value) && may_be_applied => {
+                    return Ok(copied(entry, p.version));
+                }
+                Some(p) if is_same(&p.value, &entry.value) => {
+                    return Ok(KeyOutcome::AlreadyPresent { source, destination: p.version });
+                }
+                Some(p) if self.overwrites || work.destination_version == Some(p.version) => {
+                    Condition::Version(p.version)
+                }
+                // Another client deleted the copied key at the destination.
+                None if work.destination_version.is_some() && !self.overwrites && !has_ttl => {
+                    return Ok(KeyOutcome::Differs { source });
+                }
+                Some(_) => return Ok(KeyOutcome::Differs { source }),
+                None => Condition::Absent,
+            };
+            let was_present = !may_be_applied && present.is_some_and(|p| is_same(&p.value, &entry.value));
+            match self.put(work, entry.value.clone(), condition).await {
+                Ok(stored) if was_present => {
+                    return Ok(KeyOutcome::AlreadyPresent { source, destination: stored });
+                }
+                Ok(stored) => return Ok(copied(entry, stored)),
+                Err(Error::Rejected(d)) => return Err(diagnose(Error::Rejected(d))),
+                Err(e) => {
+                    may_be_applied |= matches!(e, Error::Unknown(_));
+                    last = Some(e);
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(last.map_or_else(|| contention_error(&work.key), diagnose))
+    }
+
+    /// Writes a key that expires when it does at the source.
+    async fn put(&self, work: &KeyTask, value: Value, condition: Condition) -> Result<u64, Error> {
+        let Expiry::At(at) = work.expiry else { return self.to.put_if(&work.key, value, condition).await };
+        // The TTL is sent in whole milliseconds, and must not be rounded down.
+        let ttl = at.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
+        self.to.put_for(&work.key, value, condition, ttl).await
+    }
+
+    /// Deletes the copy of a key that was deleted at the source.
+    async fn remove(&self, work: &KeyTask) -> Result<(), Diagnostic> {
+        let Some(written_version) = work.destination_version else { return Ok(()) };
+        for _ in 0..TRIES_MAX {
+            match self.to.delete_if(&work.key, Condition::Version(written_version)).await {
+                Ok(_) | Err(Error::NotFound(_)) => return Ok(()),
+                Err(Error::Conflict { version, .. }) if version != written_version => return Ok(()),
+                Err(Error::Conflict { .. } | Error::Unknown(_)) => tokio::time::sleep(PAUSE).await,
+                Err(e) => return Err(diagnose(e)),
+            }
+        }
+        Err(contention_error(&work.key))
+    }
+}
+
+fn copied(entry: &Entry, stored: u64) -> KeyOutcome {
+    let bytes = u64::try_from(entry.value.as_bytes().len()).unwrap_or(u64::MAX);
+    KeyOutcome::Copied { source: entry.version, destination: stored, bytes }
+}
+
+fn is_same(a: &Value, b: &Value) -> bool {
+    a.as_bytes() == b.as_bytes()
+}
+
+fn contention_error(key: &str) -> Diagnostic {
+    Diagnostic::new(
+        errors::KEY_LOCKED,
+        format!("the key \"{}\" cannot be written at the destination", errors::key_text(key)),
+        format!("other clients modified or locked it during each of {TRIES_MAX} attempts"),
+        "wait for the transactions on it to finish",
+    )
+}

@@ -1,0 +1,118 @@
+//! `data check` and `data recover`: offline tools for the data directory of a stopped node.
+
+mod survey;
+
+use crate::confirm::confirm;
+use crate::output::Output;
+use clap::{Args, Subcommand};
+use errors::{Diagnostic, Exit};
+use runtime::wal::{WalSizes, diagnose};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use storage::{DataDir, OsDisk};
+use survey::Survey;
+
+const RECOVERY_WARNING: &str = "Recovery can lose acknowledged writes, also on other nodes. If the other nodes have a quorum, \
+    do not recover: start this node with an empty directory, and retire its old id with 'kvnode remove'.";
+const REMOVAL_NOTE: &str = "recovery undoes the node's removal in this directory only. It stops again if it meets a member that has it \
+    as removed, so stop those members first, and do not start them with their directories again";
+const RESUMED_NOTE: &str =
+    "an interrupted run was finished first: the files from before it are in the preceding set-aside folder";
+
+/// Check or recover the data directory of a stopped node.
+#[derive(Debug, Args)]
+pub(crate) struct Data {
+    #[command(subcommand)]
+    what: DataCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum DataCommand {
+    /// Verify a data directory and show what it holds; exit 8 if it is damaged
+    #[command(
+        long_about = "Verify a data directory and show what it holds; exit 8 if it is damaged.\n\nThe node must be \
+        stopped. Nothing is modified. This loads the data, so it needs as much memory as the node.",
+        after_help = "Examples:\n  kvnode data check /var/lib/kvnode\n  kvnode data check /var/lib/kvnode -o json"
+    )]
+    Check {
+        /// The data directory
+        dir: PathBuf,
+    },
+    /// Last resort: rebuild a data directory from what is still readable
+    #[command(
+        long_about = "Last resort: rebuild a data directory from what is still readable.\n\nThe node forgets the votes \
+        in the unreadable parts, so this can lose acknowledged writes. If the other nodes have a quorum, start this one with \
+        an empty directory instead, and retire its old id with 'kvnode remove'.\n\nThis also makes a node accept a directory \
+        that it has refused as an old copy, and undoes its removal, for when a minority has removed the majority by mistake. \
+        The original files are moved to DIR/set-aside-N and never deleted, so the disk \
+        needs space for a second copy of the data. It is safe to interrupt and repeat. Run it as the user that runs the node.",
+        after_help = "Examples:\n  kvnode data recover /var/lib/kvnode --dry-run\n  kvnode data recover /var/lib/kvnode --yes"
+    )]
+    Recover {
+        /// The data directory
+        dir: PathBuf,
+        /// Only show what would be kept
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+impl Data {
+    pub(super) fn run(self) -> Result<Output, Diagnostic> {
+        match self.what {
+            DataCommand::Check { dir } => {
+                let survey = Survey::read(&open_read_only(&dir)?)?;
+                Ok(survey.output(survey.verdict()))
+            }
+            DataCommand::Recover { dir, dry_run: true, .. } => {
+                let survey = Survey::read(&open_read_only(&dir)?)?;
+                survey.check_recoverable()?;
+                let text = format!(
+                    "this was a dry run; recovery would keep what is listed below. {RECOVERY_WARNING}"
+                );
+                let mut output = survey.output(&text);
+                output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
+                output.json["executed"] = false.into();
+                Ok(output)
+            }
+            DataCommand::Recover { dir, dry_run: false, yes } => recover(&dir, yes),
+        }
+    }
+}
+
+fn open_read_only(path: &Path) -> Result<DataDir, Diagnostic> {
+    DataDir::open_read_only(Arc::new(OsDisk), path).map_err(|e| diagnose(&e))
+}
+
+/// An intact directory is rewritten too: it may be an old copy that no peer has refused yet.
+fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
+    // Opening for writing would create a missing directory.
+    if !path.exists() {
+        return Err(diagnose(&storage::Error::NotFound { path: path.to_owned() }));
+    }
+    let was_interrupted =
+        matches!(DataDir::open_read_only(Arc::new(OsDisk), path), Err(storage::Error::Interrupted { .. }));
+    let dir = DataDir::open(Arc::new(OsDisk), path).map_err(|e| diagnose(&e))?;
+    let survey = Survey::read(&dir)?;
+    let node = survey.check_recoverable()?.id;
+    let kept = format!("{} keys in {} replicas", survey.summary.keys, survey.summary.replicas);
+    if !is_confirmed {
+        confirm(&format!("{kept} are readable. {RECOVERY_WARNING}"))?;
+    }
+    let mut output = survey.output(&format!("recovered {kept}; the node can be started"));
+    output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
+    let sizes = WalSizes::for_capacity(dir.free_bytes().map_err(|e| diagnose(&e))?);
+    let original =
+        dir.install(node, survey.replay.into_recovered(), sizes.segment_bytes).map_err(|e| diagnose(&e))?;
+    let original = original.map(|path| path.display().to_string());
+    output.notes.extend(original.iter().map(|path| format!("the original files are in {path}")));
+    if was_interrupted {
+        output.notes.push(RESUMED_NOTE.to_owned());
+    }
+    output.json["executed"] = true.into();
+    output.json["set_aside"] = original.into();
+    Ok(Output { exit: Exit::Done, has_changed: true, ..output })
+}

@@ -1,0 +1,208 @@
+//! `export`: writes keys to a file, as JSON Lines or CSV.
+//!
+//! Invariants:
+//! 1. A key that exists during the whole export is written exactly once, with a value that it had during the export.
+//! 2. Memory does not grow with the number of keys.
+//! 3. An export that fails never replaces an existing file.
+
+mod plain_keys;
+mod sink;
+
+use crate::bulk::reader::Reader;
+use crate::client_error::diagnose;
+use crate::options::ClientOptions;
+use crate::output::{Format, Output, print_stderr, rows};
+use crate::transfer::Record;
+use clap::{Args, ValueEnum};
+use client::v1::LeasesRequest;
+use client::{Client, Error};
+use errors::{Diagnostic, Exit};
+use plain_keys::PlainKeys;
+use runtime::signals::StopSignals;
+use serde_json::json;
+use sink::Sink;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// How many leases' remaining times are cached.
+const LEASES_MAX: usize = 10_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ExportFormat {
+    /// JSON Lines: one object per key
+    Jsonl,
+    /// A header, and one row per key
+    Csv,
+}
+
+/// Write keys to a file, as JSON Lines or CSV.
+///
+/// Without flags, writes the plain keys and all collections, with their types
+/// and remaining TTLs. The ring stays online, so the result is not a snapshot
+/// of one instant.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kvnode export all.jsonl\n  kvnode export --prefix user/ users.csv\n  \
+    kvnode export --collection etcd | gzip > etcd.jsonl.gz")]
+pub(crate) struct Export {
+    /// The file to write; '-' is stdout
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    /// The file's format [default: csv for a .csv file, otherwise jsonl]
+    #[arg(long, value_enum)]
+    format: Option<ExportFormat>,
+    /// Only keys that start with this text
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Only the keys of this collection
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
+}
+
+#[derive(Default)]
+struct Counts {
+    plain_keys: u64,
+    collection_keys: u64,
+    collections: u64,
+    warnings: Vec<String>,
+}
+
+impl Export {
+    pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
+        let has_csv_name = self.file.extension().is_some_and(|e| e.eq_ignore_ascii_case("csv"));
+        let client = target.connect().await?;
+        let mut sink = Sink::open(&self.file, self.format.map_or(has_csv_name, |f| f == ExportFormat::Csv))?;
+        let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
+        // Returning removes the temporary file. Without one, signals keep their default effect.
+        let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);
+        let stopped = async {
+            match signals {
+                Some(mut signals) => signals.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let written = tokio::select! {
+            written = self.write_all(&client, target, &mut sink) => written,
+            signal = stopped => return Ok(quietly(Exit::Command(signal.exit_code()))),
+        };
+        let counts = match written.and_then(|counts| sink.finish().map(|()| counts)) {
+            // The reader closed the pipe, as `head` does.
+            Err(_) if sink.is_closed() => return Ok(quietly(Exit::Done)),
+            counts => counts?,
+        };
+        let output = counts.output();
+        if !sink.is_stdout() {
+            return Ok(output);
+        }
+        if format == Format::Json {
+            print_stderr(&output.json);
+        } else {
+            print_stderr(String::from_utf8_lossy(&output.plain).trim_end());
+            output.notes.iter().for_each(print_stderr);
+        }
+        Ok(quietly(output.exit))
+    }
+
+    async fn write_all(
+        &self,
+        client: &Client,
+        target: &ClientOptions,
+        sink: &mut Sink,
+    ) -> Result<Counts, Diagnostic> {
+        let mut counts = Counts::default();
+        let mut names: Vec<String> = self.collection.iter().cloned().collect();
+        if names.is_empty() {
+            let mut keys = PlainKeys::new(client, target, &self.prefix);
+            while let Some(records) = keys.next_batch().await? {
+                for record in records {
+                    sink.write(&record)?;
+                    counts.plain_keys += 1;
+                }
+            }
+            if keys.lacks_ttls {
+                counts
+                    .warnings
+                    .push("some nodes are too old to report TTLs, so plain keys may lack theirs".to_owned());
+            }
+            let (all, is_complete) = client.collections().await.map_err(diagnose)?;
+            if !is_complete {
+                counts.warnings.push(
+                    "the list of collections is incomplete, so some may be missing: a member does not answer or has too \
+                     many. Check 'kvnode status', or export them one by one with --collection"
+                        .to_owned(),
+                );
+            }
+            names.extend(all.into_iter().map(|summary| summary.name));
+        }
+        for name in names {
+            let keys = self.write_collection(client, &name, sink).await?;
+            counts.collection_keys += keys;
+            counts.collections += u64::from(keys > 0);
+        }
+        Ok(counts)
+    }
+
+    async fn write_collection(
+        &self,
+        client: &Client,
+        name: &str,
+        sink: &mut Sink,
+    ) -> Result<u64, Diagnostic> {
+        let prefix = self.prefix.as_bytes();
+        let (mut reader, mut ttls, mut keys) =
+            (Reader::starting_at(client, name, prefix), BTreeMap::new(), 0);
+        while reader.peek().await?.is_some_and(|key| key.starts_with(prefix))
+            && let Some(item) = reader.take()
+        {
+            if item.lease != 0 && !ttls.contains_key(&item.lease) {
+                if ttls.len() >= LEASES_MAX {
+                    ttls.clear();
+                }
+                ttls.insert(item.lease, remaining_ttl(client, name, item.lease).await?);
+            }
+            let ttl = match ttls.get(&item.lease) {
+                // The lease has just ended, and the key with it.
+                Some(None) => continue,
+                ttl => ttl.copied().flatten(),
+            };
+            sink.write(&Record { collection: Some(name.to_owned()), key: item.key, value: item.value, ttl })?;
+            keys += 1;
+        }
+        Ok(keys)
+    }
+}
+
+async fn remaining_ttl(
+    client: &Client,
+    collection: &str,
+    lease: i64,
+) -> Result<Option<Duration>, Diagnostic> {
+    match client.leases(LeasesRequest { collection: collection.to_owned(), lease }).await {
+        Ok(found) => Ok(found.leases.first().map(|lease| Duration::from_millis(lease.left_milliseconds))),
+        Err(Error::NotFound(_)) => Ok(None),
+        Err(e) => Err(diagnose(e)),
+    }
+}
+
+impl Counts {
+    fn output(self) -> Output {
+        let Counts { plain_keys, collection_keys, collections, warnings } = self;
+        let exported = plain_keys + collection_keys;
+        let plain = format!("exported {exported}: {plain_keys} plain, {collection_keys} in collections");
+        let json = json!({
+            "exported": exported, "plain_keys": plain_keys, "collection_keys": collection_keys,
+            "collections": collections, "warnings": warnings,
+        });
+        let row = [exported, plain_keys, collection_keys, collections].map(|n| n.to_string()).to_vec();
+        Output {
+            exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
+            notes: warnings,
+            has_changed: true,
+            ..Output::new(
+                plain,
+                json,
+                rows(&["EXPORTED", "PLAIN_KEYS", "COLLECTION_KEYS", "COLLECTIONS"], vec![row]),
+            )
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! `import`: writes the keys of a file to a ring.
+//!
+//! The file is read twice: once to check it, and once to write it.
+//!
+//! Invariants:
+//! 1. A file that is malformed, or has a key twice, changes nothing.
+//! 2. A key with a different value is replaced only with `--overwrite`. So an interrupted import can be repeated.
+//! 3. Each record is counted once: as created, overwritten, unchanged or kept.
+//! 4. Memory does not grow with the number of records.
+
+mod batch;
+mod duplicates;
+
+use crate::options::ClientOptions;
+use crate::output::{Output, rows};
+use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
+use batch::{Batch, Counts, Policy};
+use clap::Args;
+use client::Client;
+use duplicates::Duplicates;
+use errors::{Diagnostic, Exit};
+use serde_json::json;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::PathBuf;
+use tempfile::SpooledTempFile;
+use tokio::task::JoinSet;
+
+const BATCHES_IN_FLIGHT_MAX: usize = 8;
+/// The bytes of all batches in flight, unless there is only one.
+const BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
+/// Input from a pipe is kept in memory up to this size, and in a temporary file beyond it.
+const SPOOL_BYTES_MAX: usize = 8 << 20;
+
+/// Write the keys of a file to the ring.
+///
+/// Reads JSON Lines, CSV, and the output of 'consul kv export'. The whole file
+/// is checked before anything is written.
+///
+/// A key that already exists with a different value is kept, and the exit code
+/// is 8, unless --overwrite is given. No key is ever deleted.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  kvnode import all.jsonl\n  kvnode import users.csv --overwrite --dry-run\n  \
+    consul kv export | kvnode import - --collection config"
+)]
+pub(crate) struct Import {
+    /// The file to read; '-' is stdin
+    file: PathBuf,
+    /// The file's format [default: detected from its contents]
+    #[arg(long, value_enum)]
+    format: Option<FileFormat>,
+    /// Write all keys to this collection, whichever the file names
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    collection: Option<String>,
+    /// Replace keys that exist with a different value
+    #[arg(long)]
+    overwrite: bool,
+    /// Check the file and count what would change, but write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Keeps a copy of what is read from a pipe, for the second pass.
+struct Spooling<'a> {
+    pipe: Box<dyn Read>,
+    copy: &'a mut SpooledTempFile,
+}
+
+impl Read for Spooling<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.pipe.read(buffer)?;
+        self.copy.write_all(&buffer[..bytes]).map_err(|e| {
+            io::Error::other(format!(
+                "cannot keep a copy of the input in the temporary directory (TMPDIR): {e}"
+            ))
+        })?;
+        Ok(bytes)
+    }
+}
+
+impl Import {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let (input, warnings) = self.open_checked()?;
+        let client = target.connect().await?;
+        let mut counts = Counts::default();
+        match self.write_all(&client, input, &mut counts).await {
+            Ok(()) => Ok(self.output(&counts, warnings)),
+            Err(e) if self.dry_run => Err(e),
+            Err(e) => Err(Diagnostic {
+                message: format!(
+                    "the import stopped after {} keys were written: {}",
+                    counts.written(),
+                    e.message
+                ),
+                fix: format!("{}; then run the same command again to resume", e.fix),
+                ..e
+            }
+            .with("created", counts.created)
+            .with("overwritten", counts.overwritten)),
+        }
+    }
+
+    /// Checks the whole input. Returns it from its start, and the warnings about it.
+    fn open_checked(&self) -> Result<(Box<dyn Read>, Vec<String>), Diagnostic> {
+        let unreadable = |e: io::Error| {
+            let (message, fix) =
+                (format!("cannot read {}", self.name()), "pass a readable file, or '-' for stdin");
+            Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
+        };
+        let pipe: Box<dyn Read> = if self.file.as_os_str() == "-" {
+            Box::new(io::stdin())
+        } else {
+            let mut file = File::open(&self.file).map_err(unreadable)?;
+            if file.metadata().map_err(unreadable)?.is_file() {
+                let warnings = self.check(&mut file)?;
+                file.rewind().map_err(unreadable)?;
+                return Ok((Box::new(file), warnings));
+            }
+            Box::new(file)
+        };
+        let mut copy = SpooledTempFile::new(SPOOL_BYTES_MAX);
+        let warnings = self.check(Spooling { pipe, copy: &mut copy })?;
+        copy.rewind().map_err(unreadable)?;
+        Ok((Box::new(copy), warnings))
+    }
+
+    fn check(&self, input: impl Read) -> Result<Vec<String>, Diagnostic> {
+        let refused = |e| {
+            let report = self.invalid(e);
+            Diagnostic { message: format!("{}; nothing was written", report.message), ..report }
+        };
+        let no_space = |e: io::Error| {
+            let fix = "set TMPDIR to a writable directory with 24 bytes of free space per key";
+            Diagnostic::new(errors::FILE_UNREADABLE, "cannot use a temporary file", e.to_string(), fix)
+        };
+        let (mut reader, mut duplicates) =
+            (RecordReader::new(input, self.format).map_err(refused)?, Duplicates::new());
+        while let Some((line, record)) = self.read(&mut reader).map_err(refused)? {
+            duplicates.add(line, &record).map_err(no_space)?;
+        }
+        match duplicates.find().map_err(no_space)? {
+            Some((first, line)) => {
+                let cause = format!("it has the same key as line {first}");
+                Err(refused(ReadError { line, cause, fix: "remove one of the two records" }))
+            }
+            None => Ok(reader.warnings()),
+        }
+    }
+
+    /// The next record, in the collection that it is to be written to.
+    fn read(&self, reader: &mut RecordReader<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
+        let Some((line, mut record)) = reader.read()? else { return Ok(None) };
+        record.collection = self.collection.clone().or(record.collection);
+        let is_untyped = record.value.as_str().is_some() || record.value.as_binary().is_some();
+        if str::from_utf8(&record.key).is_err() && (record.collection.is_none() || !is_untyped) {
+            let cause = "a key that is not UTF-8 can only be written through etcd's API".to_owned();
+            let fix =
+                "give it a string or bytes as its value, and the collection that is served to etcd's clients";
+            return Err(ReadError { line, cause, fix });
+        }
+        Ok(Some((line, record)))
+    }
+
+    async fn write_all(
+        &self,
+        client: &Client,
+        input: impl Read,
+        counts: &mut Counts,
+    ) -> Result<(), Diagnostic> {
+        let mut running = JoinSet::new();
+        let mut result = self.start_batches(client, input, &mut running, counts).await;
+        // Batches in flight are awaited even after an error, so that the counts include them.
+        while !running.is_empty() {
+            result = result.and(join_batch(&mut running, counts).await.map(drop));
+        }
+        result
+    }
+
+    async fn start_batches(
+        &self,
+        client: &Client,
+        input: impl Read,
+        running: &mut JoinSet<BatchResult>,
+        counts: &mut Counts,
+    ) -> Result<(), Diagnostic> {
+        let policy = Policy { overwrites: self.overwrite, is_dry_run: self.dry_run };
+        let mut reader = RecordReader::new(input, self.format).map_err(|e| self.invalid(e))?;
+        let (mut batch, mut bytes_in_flight) = (Batch::default(), 0);
+        loop {
+            let next = self.read(&mut reader).map_err(|e| self.invalid(e))?;
+            if !batch.is_empty() && next.as_ref().is_none_or(|(_, record)| !batch.accepts(record)) {
+                let (full, client) = (std::mem::take(&mut batch), client.clone());
+                bytes_in_flight += full.bytes();
+                running.spawn(async move {
+                    let (bytes, mut counts) = (full.bytes(), Counts::default());
+                    let result = full.import(&client, policy, &mut counts).await;
+                    (counts, result.map(|()| bytes))
+                });
+                while running.len() >= BATCHES_IN_FLIGHT_MAX || bytes_in_flight > BYTES_IN_FLIGHT_MAX {
+                    bytes_in_flight -= join_batch(running, counts).await?;
+                }
+            }
+            let Some((line, record)) = next else { return Ok(()) };
+            batch.push(line, record);
+        }
+    }
+
+    fn name(&self) -> String {
+        if self.file.as_os_str() == "-" { "stdin".to_owned() } else { self.file.display().to_string() }
+    }
+
+    fn invalid(&self, e: ReadError) -> Diagnostic {
+        let (message, cause) =
+            (format!("cannot import {}", self.name()), format!("line {}: {}", e.line, e.cause));
+        Diagnostic::new(errors::FILE_UNREADABLE, message, cause, e.fix).with("line", e.line)
+    }
+
+    fn output(&self, counts: &Counts, mut warnings: Vec<String>) -> Output {
+        let Counts { created, overwritten, unchanged, kept, .. } = *counts;
+        let read = created + overwritten + unchanged + kept;
+        if read == 0 {
+            warnings.push(format!("{} has no records; check the command that wrote it", self.name()));
+        }
+        if let Some((line, key)) = &counts.first_kept {
+            warnings.push(format!(
+                "existing keys with a different value {} kept (first: \"{key}\" on line {line}); --overwrite replaces them",
+                if self.dry_run { "would be" } else { "were" }
+            ));
+        }
+        let plain = match self.dry_run {
+            false => format!(
+                "read {read}: created {created}, overwrote {overwritten}, {unchanged} unchanged, kept {kept} with a different value"
+            ),
+            true => format!(
+                "dry run, read {read}: would create {created}, overwrite {overwritten}, leave {unchanged} unchanged, keep {kept} with a different value"
+            ),
+        };
+        let json = json!({
+            "read": read, "created": created, "overwritten": overwritten, "unchanged": unchanged, "kept": kept,
+            "dry_run": self.dry_run, "warnings": warnings,
+        });
+        let row = [read, created, overwritten, unchanged, kept].map(|n| n.to_string()).to_vec();
+        Output {
+            has_changed: !self.dry_run && counts.written() > 0,
+            exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
+            notes: warnings,
+            ..Output::new(
+                plain,
+                json,
+                rows(&["READ", "CREATED", "OVERWRITTEN", "UNCHANGED", "KEPT"], vec![row]),
+            )
+        }
+    }
+}
+
+/// What a batch has done, and its size if it is complete.
+type BatchResult = (Counts, Result<usize, Diagnostic>);
+
+/// Waits for a batch, adds its counts, and returns its size.
+async fn join_batch(running: &mut JoinSet<BatchResult>, counts: &mut Counts) -> Result<usize, Diagnostic> {
+    let Some(joined) = running.join_next().await else { return Ok(0) };
+    let (done, result) = joined.map_err(|e| {
+        Diagnostic::new(errors::INTERNAL, "an import task failed", e.to_string(), "report this as a bug")
+    })?;
+    counts.add(done);
+    result
+}

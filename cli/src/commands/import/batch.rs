@@ -1,0 +1,295 @@
+//! Imports a batch of records: reads their keys, and writes those that need it on the condition that they have not changed since.
+//!
+//! A record whose write conflicts or has an unknown outcome goes through the same steps again.
+
+use crate::bulk::reader::Item;
+use crate::bulk::writer::{Write, Writer};
+use crate::client_error::diagnose;
+use crate::transfer::Record;
+use client::{Client, Condition, Edit, EditOutcome, Entry, Error, Operation, Range, Span, Value};
+use errors::Diagnostic;
+use futures_util::future::{join, join_all};
+use proto::etcd::etcdserverpb::RangeRequest;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Limits on a batch, unless it is a single record. They are within those of an etcd transaction, in which keys occur twice.
+const KEYS_MAX: usize = 100;
+const BYTES_MAX: usize = 512 << 10;
+/// Attempts per record, and the pause after each.
+const TRIES_MAX: usize = 20;
+const PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+pub(super) struct Policy {
+    pub(super) overwrites: bool,
+    pub(super) is_dry_run: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) created: u64,
+    pub(super) overwritten: u64,
+    pub(super) unchanged: u64,
+    pub(super) kept: u64,
+    /// The line and key of the first record that was not written because its key has a different value.
+    pub(super) first_kept: Option<(u64, String)>,
+}
+
+impl Counts {
+    pub(super) fn add(&mut self, other: Counts) {
+        self.created += other.created;
+        self.overwritten += other.overwritten;
+        self.unchanged += other.unchanged;
+        self.kept += other.kept;
+        self.first_kept = self.first_kept.take().into_iter().chain(other.first_kept).min();
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.created + self.overwritten
+    }
+
+    fn count_written(&mut self, replaced_version: u64) {
+        *if replaced_version == 0 { &mut self.created } else { &mut self.overwritten } += 1;
+    }
+}
+
+struct Task {
+    line: u64,
+    record: Record,
+    /// The version that the last write was to replace, 0 if the key was absent. `None` if no write may have been applied.
+    replaces: Option<u64>,
+}
+
+impl Task {
+    fn key(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.record.key)
+    }
+
+    fn failed(&self, report: Diagnostic) -> Diagnostic {
+        Diagnostic { cause: format!("line {}: {}", self.line, report.cause), ..report }
+            .with("line", self.line)
+    }
+}
+
+/// Records of one key space, whose keys are either all UTF-8 or all binary.
+#[derive(Default)]
+pub(super) struct Batch {
+    tasks: Vec<Task>,
+    bytes: usize,
+}
+
+fn size_bytes(record: &Record) -> usize {
+    record.key.len() + record.value.as_bytes().len()
+}
+
+fn has_text_key(record: &Record) -> bool {
+    str::from_utf8(&record.key).is_ok()
+}
+
+impl Batch {
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn accepts(&self, record: &Record) -> bool {
+        self.tasks.first().is_none_or(|Task { record: first, .. }| {
+            let is_alike =
+                first.collection == record.collection && has_text_key(first) == has_text_key(record);
+            is_alike && self.tasks.len() < KEYS_MAX && self.bytes + size_bytes(record) <= BYTES_MAX
+        })
+    }
+
+    pub(super) fn push(&mut self, line: u64, record: Record) {
+        self.bytes += size_bytes(&record);
+        self.tasks.push(Task { line, record, replaces: None });
+    }
+
+    pub(super) async fn import(
+        self,
+        client: &Client,
+        policy: Policy,
+        counts: &mut Counts,
+    ) -> Result<(), Diagnostic> {
+        let mut tasks = self.tasks;
+        let collection = tasks.first().and_then(|task| task.record.collection.clone());
+        for _ in 0..TRIES_MAX {
+            let mut present = read_together(client, collection.as_deref(), &tasks).await?.into_iter();
+            let mut writes = Vec::new();
+            for task in tasks {
+                let entry = match present.next().flatten() {
+                    Some(entry) => entry,
+                    None => read_one(client, &task).await.map_err(|e| task.failed(diagnose(e)))?,
+                };
+                writes.extend(plan(task, entry, policy, counts));
+            }
+            tasks = match &collection {
+                _ if writes.is_empty() => writes,
+                Some(name) => write_collection(client, name, writes, counts).await?,
+                None => write_plain(client, writes, counts).await?,
+            };
+            if tasks.is_empty() {
+                return Ok(());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        let Some(task) = tasks.first() else { return Ok(()) };
+        Err(task.failed(Diagnostic::new(
+            errors::OUTCOME_UNKNOWN,
+            format!("the key \"{}\" cannot be written", errors::key_text(&task.key())),
+            format!("each of {TRIES_MAX} attempts met another client's write or lock, or got no response"),
+            "check 'kvnode status', and stop the clients that write these keys",
+        )))
+    }
+}
+
+/// Counts a record that needs no write, and returns one that does.
+fn plan(task: Task, present: Option<Entry>, policy: Policy, counts: &mut Counts) -> Option<Task> {
+    let version = present.as_ref().map_or(0, |entry| entry.version);
+    let is_equal = present.is_some_and(|entry| is_same(&entry.value, &task.record));
+    match task.replaces {
+        Some(replaced) if is_equal => counts.count_written(replaced),
+        None if is_equal => counts.unchanged += 1,
+        _ if version != 0 && !policy.overwrites => {
+            let first_kept = Some((task.line, errors::key_text(&task.key())));
+            counts.add(Counts { kept: 1, first_kept, ..Counts::default() });
+        }
+        _ if policy.is_dry_run => counts.count_written(version),
+        _ => return Some(Task { replaces: Some(version), ..task }),
+    }
+    None
+}
+
+/// etcd's API, which carries binary keys, does not tell strings from bytes.
+fn is_same(present: &Value, record: &Record) -> bool {
+    let is_same_text =
+        || present.as_str().map(str::as_bytes).is_some_and(|s| record.value.as_binary() == Some(s));
+    *present == record.value || !has_text_key(record) && is_same_text()
+}
+
+/// Reads the keys in one call. The result is `None`, or ends early, where a key must be read on its own.
+async fn read_together(
+    client: &Client,
+    collection: Option<&str>,
+    tasks: &[Task],
+) -> Result<Vec<Option<Option<Entry>>>, Diagnostic> {
+    let Some(name) = collection else {
+        let gets: Vec<Operation> = tasks.iter().map(|task| Operation::get(&task.key())).collect();
+        let entry = |answer: Result<client::Answer, Error>| match answer {
+            Ok(a) => Some(a.value.map(|value| Entry { value, version: a.version })),
+            Err(Error::NotFound(_)) => Some(None),
+            Err(_) => None,
+        };
+        return Ok(client.batch(&gets).await.map_err(diagnose)?.into_iter().map(entry).collect());
+    };
+    if !tasks.iter().all(|task| has_text_key(&task.record)) {
+        return Ok(Vec::new());
+    }
+    let reads = tasks.iter().fold(Edit::new(), |edit, task| edit.read(Range::of(Span::key(&task.key()))));
+    // The values may be too large for one response.
+    let results = client.collection(name).edit(reads).await.map(|edited| edited.results).unwrap_or_default();
+    let entry = |result| {
+        if let EditOutcome::Read(mut page) = result { Some(entry_of(page.items.pop())) } else { None }
+    };
+    Ok(results.into_iter().map(entry).collect())
+}
+
+fn entry_of(item: Option<client::Item>) -> Option<Entry> {
+    item.and_then(|item| Some(Entry { value: item.value?, version: item.changed }))
+}
+
+async fn read_one(client: &Client, task: &Task) -> Result<Option<Entry>, Error> {
+    match &task.record.collection {
+        None => client.get(&task.key()).await,
+        Some(name) if has_text_key(&task.record) => {
+            client.collection(name).get(&task.key()).await.map(entry_of)
+        }
+        Some(_) => {
+            let request = RangeRequest { key: task.record.key.clone().into(), ..RangeRequest::default() };
+            let item = client.etcd_range(request).await?.kvs.first().map(Item::etcd);
+            Ok(item.map(|item| Entry { value: item.value, version: item.changed }))
+        }
+    }
+}
+
+/// Writes plain keys, and returns those that must be tried again.
+async fn write_plain(
+    client: &Client,
+    tasks: Vec<Task>,
+    counts: &mut Counts,
+) -> Result<Vec<Task>, Diagnostic> {
+    let condition =
+        |task: &Task| task.replaces.filter(|v| *v != 0).map_or(Condition::Absent, Condition::Version);
+    // A batch cannot carry a TTL.
+    let (lasting, expiring): (Vec<Task>, Vec<Task>) = tasks.into_iter().partition(|t| t.record.ttl.is_none());
+    let puts: Vec<Operation> =
+        lasting.iter().map(|t| Operation::put(&t.key(), &t.record.value, condition(t))).collect();
+    let batch = async { if puts.is_empty() { Ok(Vec::new()) } else { client.batch(&puts).await } };
+    let mut singles = Vec::new();
+    for task in &expiring {
+        let (value, condition, ttl) =
+            (task.record.value.clone(), condition(task), task.record.ttl.unwrap_or_default());
+        singles.push(async move { client.put_for(&task.key(), value, condition, ttl).await.map(drop) });
+    }
+    let (batched, singles) = join(batch, join_all(singles)).await;
+    let batched: Vec<Result<(), Error>> = match batched {
+        Ok(answers) => answers.into_iter().map(|answer| answer.map(drop)).collect(),
+        Err(e) => vec![Err(e); lasting.len()],
+    };
+    let (mut again, mut failure) = (Vec::new(), None);
+    for (task, result) in lasting.into_iter().chain(expiring).zip(batched.into_iter().chain(singles)) {
+        match result {
+            Ok(()) => counts.count_written(task.replaces.unwrap_or(0)),
+            // The conflict may be with an earlier attempt whose outcome was unknown.
+            Err(Error::Conflict { .. } | Error::NotFound(_) | Error::Unknown(_)) => again.push(task),
+            Err(Error::Unavailable(d)) if d.code != errors::MEMORY_FULL.code => again.push(task),
+            Err(e) => failure = failure.or_else(|| Some(task.failed(diagnose(e)))),
+        }
+    }
+    failure.map_or(Ok(again), Err)
+}
+
+/// Writes keys of a collection in one revision, and returns them if they must be tried again.
+async fn write_collection(
+    client: &Client,
+    name: &str,
+    tasks: Vec<Task>,
+    counts: &mut Counts,
+) -> Result<Vec<Task>, Diagnostic> {
+    // Keys with the same TTL in seconds share a lease.
+    let (mut leases, mut writes) = (BTreeMap::from([(0, 0)]), Vec::new());
+    for task in &tasks {
+        let Record { key, value, ttl, .. } = task.record.clone();
+        let seconds = ttl.map_or(0, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
+        let lease = match leases.get(&seconds) {
+            Some(lease) => *lease,
+            None => {
+                let granted = client.collection(name).grant(Duration::from_secs(seconds)).await;
+                granted.map_err(|e| task.failed(diagnose(e)))?
+            }
+        };
+        leases.insert(seconds, lease);
+        let item = Item { key, value, lease, created: 0, changed: 0 };
+        writes.push(Write { item, is_delete: false, expected: task.replaces.unwrap_or(0) });
+    }
+    let applied = Writer::new(client, name).apply(&writes).await.map_err(|report| {
+        let culprit = match report.code {
+            code if code == errors::KEY_TOO_LONG => tasks.iter().max_by_key(|t| t.record.key.len()),
+            code if code == errors::VALUE_TOO_LONG => {
+                tasks.iter().max_by_key(|t| t.record.value.as_bytes().len())
+            }
+            _ => tasks.first(),
+        };
+        culprit.map_or(report.clone(), |task| task.failed(report))
+    })?;
+    if applied.is_none() {
+        return Ok(tasks);
+    }
+    tasks.iter().for_each(|task| counts.count_written(task.replaces.unwrap_or(0)));
+    Ok(Vec::new())
+}

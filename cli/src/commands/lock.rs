@@ -1,0 +1,129 @@
+//! `lock`: runs a command while holding a lock.
+//!
+//! Invariant: the command's whole process tree is gone before the lock is released, and before its lease can expire.
+
+use crate::child::{Deadline, Forward, GRACE, Running};
+use crate::client_error::diagnose;
+use crate::options::ClientOptions;
+use crate::output::print_stderr;
+use clap::Args;
+use errors::{Diagnostic, Exit, key_text};
+use runtime::signals::StopSignals;
+use std::ffi::OsString;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// Run a command while holding a lock.
+#[derive(Debug, Args)]
+#[command(after_help = "Waits for the lock, then runs the command with a fencing token in LOCK_TOKEN.\n\
+    The command and all its descendants are stopped before the lock is released,\n\
+    and before it can expire if it cannot be renewed (exit code 4).\n\n\
+    Examples:\n  kvnode lock backup -- ./backup.sh\n  kvnode lock nightly --ttl 30s -- sh -c 'echo $LOCK_TOKEN'")]
+pub(crate) struct Lock {
+    /// The lock's name
+    name: String,
+    /// The lock expires this long after its last renewal
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = crate::options::duration)]
+    ttl: Duration,
+    /// The collection that holds the lock; 'etcdctl lock' uses etcd
+    #[arg(long, value_name = "NAME", default_value = "locks")]
+    collection: String,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// When to send SIGTERM and SIGKILL if the lease is not renewed. The last tenth of the TTL is a margin for scheduling delays
+/// and clock drift.
+fn stop_times(expires_at: Instant, ttl: Duration) -> (Instant, Instant) {
+    let kill = expires_at - ttl / 10;
+    (kill - GRACE.min(ttl / 5), kill)
+}
+
+/// Waits for a stop signal if this is PID 1, which the kernel does not terminate by default. Otherwise it waits forever.
+async fn stopped_as_init() -> Exit {
+    match (std::process::id() == 1).then(StopSignals::new) {
+        Some(Ok(mut signals)) => Exit::Command(signals.next().await.exit_code()),
+        Some(Err(_)) | None => std::future::pending().await,
+    }
+}
+
+/// Why the command could not run to its end.
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    NotRenewed,
+    Removed,
+}
+
+impl Lock {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
+        let acquire = async {
+            let collection = target.connect().await?.collection(&self.collection);
+            collection.lock(&self.name, self.ttl).await.map_err(diagnose)
+        };
+        let lock = tokio::select! {
+            biased;
+            exit = stopped_as_init() => return Ok(exit),
+            lock = acquire => lock?,
+        };
+        let ttl = lock.lease().ttl();
+        let result = self.hold(&lock).await.and_then(|held| held.map_err(|loss| self.lost(loss, ttl)));
+        match timeout_at(lock.lease().expires_at(), lock.unlock()).await {
+            Ok(Ok(())) => {}
+            _ if result.is_err() => {}
+            Ok(Err(e)) => print_stderr(format!("cannot release the lock, which will expire instead: {e}")),
+            Err(_) => print_stderr("cannot release the lock, which will expire instead: no node answers"),
+        }
+        result
+    }
+
+    /// Runs the command. No process of it is left when this returns.
+    async fn hold(&self, lock: &client::Lock) -> Result<Result<Exit, Loss>, Diagnostic> {
+        let lease = lock.lease();
+        // After a failover in the queue, the lease may be too close to its end to start on.
+        tokio::select! {
+            biased;
+            _ = lease.renewed_past(Instant::now() + lease.ttl() / 2) => {}
+            () = lease.lost() => return Ok(Err(Loss::NotRenewed)),
+        }
+        let mut expires_at = lease.expires_at();
+        let (mut terminate, mut kill) = stop_times(expires_at, lease.ttl());
+        let variables = [("LOCK_TOKEN", lock.token().to_string())];
+        let deadline = Some(Deadline::new(terminate, kill));
+        let mut running = Running::start(&self.command, &variables, Forward::ToGroup, deadline)?;
+        let loss = loop {
+            tokio::select! {
+                biased;
+                exit = running.finish() => {
+                    return Ok(if running.has_expired() { Err(Loss::NotRenewed) } else { Ok(exit) });
+                }
+                later = lease.renewed_past(expires_at) => {
+                    expires_at = later;
+                    (terminate, kill) = stop_times(expires_at, lease.ttl());
+                    running.extend(Deadline::new(terminate, kill));
+                }
+                // The guard kills the tree at the same moment, unless it has been suspended.
+                () = sleep_until(kill) => break Loss::NotRenewed,
+                // The next holder may already be running, so there is no grace period.
+                () = lock.lost() => break Loss::Removed,
+            }
+        };
+        running.kill().await;
+        Ok(Err(loss))
+    }
+
+    fn lost(&self, loss: Loss, ttl: Duration) -> Diagnostic {
+        let message = format!("lost the lock \"{}\"; the command was stopped", key_text(&self.name));
+        let (cause, fix) = match loss {
+            Loss::NotRenewed => (
+                format!("its lease of {} could not be renewed in time", errors::duration_text(ttl)),
+                "check 'kvnode status'; a longer --ttl survives longer outages",
+            ),
+            Loss::Removed => (
+                "its lease was revoked, its key was deleted, or the ring was recreated".to_owned(),
+                "check what the command left unfinished, then run it again",
+            ),
+        };
+        Diagnostic::new(errors::LOCK_LOST, message, cause, fix)
+    }
+}

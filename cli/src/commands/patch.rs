@@ -1,0 +1,130 @@
+//! `patch`: changes a part of a JSON document.
+
+use crate::client_error::{diagnose, diagnose_new_call};
+use crate::input::{self, read_text};
+use crate::options::ClientOptions;
+use crate::output::{Output, written};
+use clap::{Args, ValueEnum};
+use client::{Condition, Error, Patch as DocumentPatch};
+use core::fmt;
+use errors::Diagnostic;
+use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum PatchFormat {
+    /// JSON Merge Patch (RFC 7396)
+    Merge,
+    /// JSON Patch (RFC 6902)
+    Json,
+}
+
+/// Change a part of a JSON document.
+#[derive(Debug, Args)]
+#[command(after_help = "An object is a JSON Merge Patch: its members are set, and null removes one.\n\
+    A list is a JSON Patch. Concurrent patches of different fields never conflict.\n\n\
+    Examples:\n  kvnode patch user/7 '{\"city\": \"Oslo\", \"phone\": null}'\n  \
+    kvnode patch user/7 '[{\"op\": \"add\", \"path\": \"/tags/-\", \"value\": \"admin\"}]'\n  \
+    kvnode patch user/7 --file change.json --if-version 12")]
+pub(crate) struct Patch {
+    /// The key
+    key: String,
+    /// The patch, as JSON
+    #[arg(required_unless_present = "file", conflicts_with = "file")]
+    patch: Option<String>,
+    /// Read the patch from a file; '-' is stdin
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The patch's format [default: merge for an object, json for a list]
+    #[arg(long = "type", value_enum, value_name = "TYPE")]
+    format: Option<PatchFormat>,
+    /// Only if the key has this version
+    #[arg(long, value_name = "N")]
+    if_version: Option<u64>,
+}
+
+/// An operation of a JSON Patch. The RFC forbids duplicate members, of which a JSON parser would silently keep the last.
+struct UniqueMembers;
+
+impl<'de> Deserialize<'de> for UniqueMembers {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<UniqueMembers, D::Error> {
+        from.deserialize_map(UniqueMembers)
+    }
+}
+
+impl<'de> Visitor<'de> for UniqueMembers {
+    type Value = UniqueMembers;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with \"op\" and \"path\"")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<UniqueMembers, A::Error> {
+        let mut names = BTreeSet::new();
+        while let Some((name, IgnoredAny)) = members.next_entry::<String, _>()? {
+            if let Some(name) = names.replace(name) {
+                return Err(A::Error::custom(format!(
+                    "an operation has \"{}\" twice",
+                    errors::key_text(&name)
+                )));
+            }
+        }
+        Ok(UniqueMembers)
+    }
+}
+
+fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagnostic> {
+    let invalid = |cause: String| {
+        let fix = "pass an object such as '{\"a\": 1}' or a list of operations; see 'kvnode patch --help'";
+        Diagnostic::new(errors::VALUE_MALFORMED, "the patch is not valid", cause, fix)
+    };
+    let value = input::parse_json(text).map_err(invalid)?;
+    match (format, value.type_name()) {
+        (Some(PatchFormat::Merge), _) | (None, "object") => Ok(DocumentPatch::Merge(value)),
+        (Some(PatchFormat::Json), _) | (None, "list") => {
+            serde_json::from_str::<Vec<UniqueMembers>>(text).map_err(|e| invalid(e.to_string()))?;
+            Ok(DocumentPatch::Operations(value))
+        }
+        (None, other) => Err(invalid(format!("it is of type {other}, and would replace the whole document"))),
+    }
+}
+
+impl Patch {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let text = match &self.file {
+            Some(path) => read_text(path)?,
+            None => self.patch.unwrap_or_default(),
+        };
+        let patch = parse(&text, self.format)?;
+        let condition = self.if_version.map_or(Condition::Always, Condition::Version);
+        match target.connect().await?.patch_if(&self.key, &patch, condition).await {
+            Ok(version) => Ok(written("patched", &self.key, version)),
+            Err(Error::WrongType(detail)) if detail.code == errors::VALUE_WRONG_TYPE.code => {
+                let fix = "store the document with 'kvnode put KEY --json'; without --json it is only text"
+                    .to_owned();
+                Err(Diagnostic { fix, ..diagnose(Error::WrongType(detail)) })
+            }
+            Err(e) => Err(diagnose_new_call(e)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_follows_from_the_type_unless_it_is_given() {
+        assert!(matches!(parse("{}", None), Ok(DocumentPatch::Merge(_))));
+        assert!(matches!(parse("[]", None), Ok(DocumentPatch::Operations(_))));
+        assert!(matches!(parse("[1]", Some(PatchFormat::Merge)), Ok(DocumentPatch::Merge(_))));
+        assert!(parse("null", None).is_err() && parse("{}", Some(PatchFormat::Json)).is_err());
+    }
+
+    #[test]
+    fn example_a_13_of_rfc_6902_is_refused() {
+        let refused = parse(r#"[{"op": "add", "path": "/baz", "value": "qux", "op": "remove"}]"#, None);
+        assert!(refused.is_err_and(|e| e.cause.contains("\"op\" twice")));
+    }
+}
