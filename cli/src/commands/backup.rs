@@ -8,13 +8,12 @@ use crate::backups::retry::Retry;
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
-use crate::output::print;
-use crate::output::{Format, Output, print_stderr};
+use crate::output::{Format, Output, print, print_stderr};
 use crate::process::block_on;
 use backup::{Reader, Summary};
 use clap::{Args, Subcommand};
 use client::Client;
-use destination::Destination;
+use destination::{Destination, usage};
 use errors::{Diagnostic, Exit};
 use indicatif::ProgressBar;
 use std::io::{self, IsTerminal, Read, Write};
@@ -56,10 +55,6 @@ enum BackupCommand {
         /// The file, or - for standard input
         file: PathBuf,
     },
-}
-
-fn usage(cause: &str, fix: &str) -> Diagnostic {
-    Diagnostic::new(errors::USAGE, "no backup was taken", cause, fix)
 }
 
 impl Backup {

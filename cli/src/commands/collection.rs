@@ -2,8 +2,7 @@
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
-use crate::output::cannot_print;
-use crate::output::{Format, Output, print_stderr, rows};
+use crate::output::{Format, Output, cannot_print, print_stderr, rows};
 use crate::stale::StaleFlags;
 use clap::Args;
 use client::{Client, Collection, Item, Range, Revision, Span, Stale, Summary, Value};

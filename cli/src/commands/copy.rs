@@ -10,23 +10,25 @@
 //! 4. Anything that may not have been copied produces a warning and exit code 8.
 
 mod collections;
+mod counts;
 mod etcd;
 mod keys;
 mod leases;
 mod progress;
+mod rings;
 
 use crate::bulk::listing::{Expiry, KeyScanner, Listing};
-use crate::client_error::diagnose;
-use crate::options::ClientOptions;
-use crate::options::endpoint;
+use crate::options::{ClientOptions, endpoint};
 use crate::output::{Output, rows};
 use clap::Args;
 use client::Client;
 use collections::CollectionCopier;
+use counts::{Counts, keys_text};
 use errors::{Diagnostic, Exit};
 use etcd::EtcdFlags;
 use indicatif::ProgressBar;
 use keys::{KeyCopier, KeyOutcome, KeyTask};
+use rings::{connect, ring_of};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -97,20 +99,6 @@ struct KeyLedger {
     /// How many of the deleted keys existed in an earlier pass.
     removed: usize,
     bytes: u64,
-}
-
-/// The totals of plain keys and collections.
-#[derive(Debug, Default)]
-struct Counts {
-    copied: usize,
-    skipped: usize,
-    changed: usize,
-    removed: usize,
-    differing: usize,
-    first_differing: Option<String>,
-    bytes: u64,
-    collections: usize,
-    leases: usize,
 }
 
 impl KeyLedger {
@@ -229,27 +217,6 @@ fn batches(work: Vec<KeyTask>) -> Vec<Vec<KeyTask>> {
     all
 }
 
-async fn connect(endpoints: &[String], target: &ClientOptions) -> Result<Client, Diagnostic> {
-    let builder = target.client(endpoints.to_vec()).connections(2);
-    // A batch spans many partitions, so it goes to the given endpoints rather than to a leader.
-    builder.routes_to_home(false).connect().await.map_err(diagnose)
-}
-
-/// The id of the ring that a client is connected to.
-async fn ring_of(client: &Client, flag: &str) -> Result<String, Diagnostic> {
-    let ring = client.status().await.map_err(diagnose)?.ring;
-    if ring.is_empty() {
-        let message = format!("the node given by --{flag} is not in a ring");
-        return Err(Diagnostic::new(
-            errors::NODE_NOT_READY,
-            message,
-            "it has not joined yet",
-            "use another node",
-        ));
-    }
-    Ok(ring)
-}
-
 impl Copy {
     pub(super) async fn run(
         self,
@@ -257,7 +224,7 @@ impl Copy {
         shows_progress: bool,
     ) -> Result<Output, Diagnostic> {
         if self.is_from_etcd()? {
-            return self.etcd.run(&self, target, shows_progress).await;
+            return self.etcd.run(&self.from, &self.to, self.overwrite, target, shows_progress).await;
         }
         let mut read = target.clone();
         read.token = self.from_token.clone().or(read.token);
@@ -305,7 +272,7 @@ impl Copy {
             warnings.push(format!(
                 "the source's version does not report TTLs: any TTL among its {} outside collections was dropped, and \
                  such a key never expires at the destination. To keep TTLs, upgrade the source's nodes and copy again",
-                keys(unknown)
+                keys_text(unknown)
             ));
         }
         if !collections.are_all_listed {
@@ -346,10 +313,6 @@ impl Copy {
     }
 }
 
-fn keys(n: usize) -> String {
-    if n == 1 { "1 key".to_owned() } else { format!("{n} keys") }
-}
-
 fn interrupted(why: Diagnostic, counts: &Counts) -> Diagnostic {
     let fix = format!("{}; then run the same command again to resume", why.fix);
     let message = format!("the copy was interrupted: {}", why.message);
@@ -367,7 +330,7 @@ fn result(
     if let Some(first) = &counts.first_differing {
         warnings.push(format!(
             "{} had a different value at the destination, which was kept (first: {first}); --overwrite copies the source's value",
-            keys(differing)
+            keys_text(differing)
         ));
     }
     if !has_converged {
@@ -379,7 +342,7 @@ fn result(
     }
     let mut plain = format!(
         "copied {}, skipped {skipped} that had the same value, {changed} changed meanwhile",
-        keys(copied)
+        keys_text(copied)
     );
     if collections > 0 {
         plain.push_str(&format!("; collections: {collections}, leases: {leases}"));

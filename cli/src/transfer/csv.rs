@@ -4,8 +4,9 @@
 
 mod row;
 
+use super::record::{ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
-use super::{ReadError, Record, from_base64, ttl_from_ms, value};
+use super::value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};

@@ -2,9 +2,9 @@
 //!
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
+use super::record::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value::{self, DEPTH_MAX};
-use super::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Value;

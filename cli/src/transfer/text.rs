@@ -2,7 +2,7 @@
 //!
 //! Invariant: decoding is never lossy. The text before an invalid byte is delivered, and then an error with that byte's line.
 
-use super::{RECORD_BYTES_MAX, ReadError};
+use super::record::{RECORD_BYTES_MAX, ReadError};
 use std::io::Read;
 use text::{EncodingError, detect_utf_16};
 

@@ -3,7 +3,7 @@
 //! The notation is that of `kvnode get -o json`, with two more tags: `{"$double": "NaN"}` for doubles that JSON has no number
 //! for, and `{"$encoded": BASE64}` with the canonical encoding of a value that could not be read back otherwise.
 
-use super::from_base64;
+use super::record::from_base64;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};

@@ -23,6 +23,11 @@ pub(super) struct Destination {
     file: Option<PathBuf>,
 }
 
+/// The error for a destination or flags with which no backup can be taken.
+pub(super) fn usage(cause: &str, fix: &str) -> Diagnostic {
+    Diagnostic::new(errors::USAGE, "no backup was taken", cause, fix)
+}
+
 pub(super) fn write_error(name: &str, error: &io::Error) -> Diagnostic {
     let fix = "check that the destination exists, is writable and has space";
     Diagnostic::new(
@@ -45,7 +50,7 @@ impl Destination {
             Ok(found) if found.is_dir() => return Ok(Destination { directory: path.to_owned(), file: None }),
             // Renaming would replace the device or pipe itself.
             Ok(found) if !found.is_file() => {
-                return Err(super::usage(
+                return Err(usage(
                     &format!("{} is not a regular file", path.display()),
                     "pass -, and redirect it",
                 ));

@@ -5,8 +5,8 @@
 //!
 //! Invariant: leased keys are created one by one in their original order, because locks and elections queue by create revision.
 
+use super::counts::Counts;
 use super::leases::Leases;
-use super::{BATCH_KEYS_MAX, Counts};
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
@@ -16,6 +16,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+const BATCH_KEYS_MAX: usize = 100;
 /// Bytes of one batch, unless it is a single key. Keys are sent twice, and etcd's API takes 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Attempts to get a complete list of collections, and the pause between them.

@@ -13,13 +13,17 @@ mod changes;
 mod compare;
 mod connection;
 mod destination;
+mod diagnostics;
 mod leases;
 mod mirror;
 
+use super::counts::keys_text;
+use super::rings;
 use crate::options::ClientOptions;
 use crate::output::{Output, print_stderr, rows};
 use clap::Args;
 use connection::{Connection, Login};
+use diagnostics::diverged;
 use errors::{Diagnostic, Exit};
 use mirror::{Mirror, Report};
 use serde_json::json;
@@ -71,15 +75,17 @@ pub(super) fn endpoint(address: &str) -> Result<String, String> {
 impl EtcdFlags {
     pub(super) async fn run(
         &self,
-        copy: &super::Copy,
+        from: &[String],
+        to: &[String],
+        overwrites: bool,
         target: &ClientOptions,
         is_human_readable: bool,
     ) -> Result<Output, Diagnostic> {
         let began = Instant::now();
-        let source = self.connect(&copy.from, target.timeout()).await?;
-        let ring = super::connect(&copy.to, target).await?;
+        let source = self.connect(from, target.timeout()).await?;
+        let ring = rings::connect(to, target).await?;
         // This call makes sure that the destination is not etcd. The copy itself does not need the permission for it.
-        match super::ring_of(&ring, "to").await {
+        match rings::ring_of(&ring, "to").await {
             Err(e) if e.code != errors::RIGHT_MISSING => return Err(e),
             Ok(_) | Err(_) => {}
         }
@@ -90,7 +96,7 @@ impl EtcdFlags {
             let fix = "pass the address of etcd with --from";
             return Err(Diagnostic::new(errors::USAGE, "a ring cannot be copied into itself", cause, fix));
         }
-        let options = mirror::Options { overwrites: copy.overwrite, shows_progress: is_human_readable };
+        let options = mirror::Options { overwrites, shows_progress: is_human_readable };
         let collection = self.to_collection.as_deref().unwrap_or("etcd");
         let mut mirror = Mirror::start(source, destination, collection, options).await?;
         let report = match self.follow {
@@ -156,25 +162,6 @@ async fn follow(mirror: &mut Mirror, is_human_readable: bool) -> Result<Report, 
     }
 }
 
-/// The error for a destination that is not known to equal the source.
-fn diverged(message: &str, cause: String) -> Diagnostic {
-    let fix = "keep clients away from the destination, and run the copy again with --overwrite, which makes it equal to the source";
-    Diagnostic::new(errors::COPY_DIVERGED, message, cause, fix)
-}
-
-fn compacted(revision: i64) -> Diagnostic {
-    Diagnostic::new(
-        errors::REVISION_COMPACTED,
-        "the source has compacted history that the copy still needs",
-        format!("the copy is at revision {revision}, which the source no longer has"),
-        "compact the source less often while it is copied, and run the copy again with --overwrite",
-    )
-}
-
-fn key_text(key: &[u8]) -> String {
-    format!("\"{}\"", errors::key_text(&String::from_utf8_lossy(key)))
-}
-
 fn output(report: &Report, (from, to): (String, String), took: Duration) -> Output {
     let Report { copied, skipped, removed, changed, verified, leases, source_revision, revision, is_settled } =
         *report;
@@ -188,7 +175,7 @@ fn output(report: &Report, (from, to): (String, String), took: Duration) -> Outp
     let plain = format!(
         "copied {copied}, skipped {skipped} that had the same value, removed {removed}, applied {changed} later changes; \
          leases: {leases}\nverified {}; the revision is {revision}, and the source's {source_revision}",
-        super::keys(verified)
+        keys_text(verified)
     );
     let json = json!({
         "from": from, "to": to, "copied": copied, "skipped": skipped, "removed": removed, "changed": changed,

@@ -3,7 +3,7 @@
 //! The `csv` crate is not used because it accepts unbalanced quotes, so that a missing one silently merges rows, and because it
 //! does not bound the length of a row.
 
-use super::super::ReadError;
+use super::super::record::ReadError;
 use super::super::text::Text;
 use std::io::Read;
 

@@ -3,6 +3,7 @@
 //! Invariant: each revision is delivered complete, once and in order, or the copy ends with an error.
 
 use super::connection::{ALL, Connection};
+use super::diagnostics::compacted;
 use errors::Diagnostic;
 use futures_util::{FutureExt, StreamExt, stream};
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
@@ -57,7 +58,7 @@ impl Changes {
             };
             match message {
                 Ok(Some(response)) if response.compact_revision > 0 => {
-                    return Err(super::compacted(self.delivered));
+                    return Err(compacted(self.delivered));
                 }
                 Ok(Some(response)) if response.canceled && response.created => {
                     return Err(self.source.refused(&Status::permission_denied(response.cancel_reason)));

@@ -1,6 +1,7 @@
 //! Reads the source and the destination side by side, in key order, a page at a time.
 
 use super::connection::{ALL, Connection};
+use super::diagnostics::key_text;
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::RangeRequest;
 use proto::etcd::mvccpb::KeyValue;
@@ -70,7 +71,7 @@ impl Pair {
             Pair::OnlyAtSource(kv) => (kv, "is missing at the destination"),
             Pair::OnlyAtDestination(kv) => (kv, "exists only at the destination"),
         };
-        Some(format!("the key {} {how}", super::key_text(&kv.key)))
+        Some(format!("the key {} {how}", key_text(&kv.key)))
     }
 }
 

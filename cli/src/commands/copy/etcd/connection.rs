@@ -1,5 +1,6 @@
 //! Calls of etcd's API at either end of a copy, with failover, login, and errors that name the end.
 
+use super::diagnostics::{compacted, diverged};
 use crate::client_error::diagnose;
 use client::{Channel, Client, Error};
 use errors::Diagnostic;
@@ -181,11 +182,11 @@ impl Connection {
         let revision = request.revision;
         let response = self.try_call(request, |c, r| async move { kv(c).range(r).await }).await?;
         response.map_err(|status| match status.code() == Code::OutOfRange {
-            true if status.message().contains("future") => super::diverged(
+            true if status.message().contains("future") => diverged(
                 &format!("the revision of the {} has gone back", self.side),
                 format!("it no longer has revision {revision}, so it was restored or replaced"),
             ),
-            true if self.side == SOURCE => super::compacted(revision),
+            true if self.side == SOURCE => compacted(revision),
             _ => self.refused(&status),
         })
     }

@@ -7,7 +7,7 @@
 //! 3. Each change gets a revision above the one that it has at the source.
 
 use super::connection::{ALL, Connection, kv};
-use super::{diverged, key_text};
+use super::diagnostics::{diverged, key_text};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request as Op;

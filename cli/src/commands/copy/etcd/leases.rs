@@ -5,7 +5,7 @@
 //! 2. It is revoked only after the copy has passed the revision at which it was found to have ended, when it has no keys left.
 
 use super::connection::Connection;
-use super::diverged;
+use super::diagnostics::diverged;
 use errors::Diagnostic;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;

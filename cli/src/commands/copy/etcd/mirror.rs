@@ -8,7 +8,7 @@ use super::changes::Changes;
 use super::compare::{Comparison, Pair};
 use super::connection::{ALL, Connection};
 use super::destination::Destination;
-use super::diverged;
+use super::diagnostics::diverged;
 use super::leases::Leases;
 use errors::Diagnostic;
 use indicatif::ProgressBar;

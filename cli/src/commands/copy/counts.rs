@@ -1,0 +1,20 @@
+//! What a copy reports.
+
+/// The totals of plain keys and collections.
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    pub(super) copied: usize,
+    pub(super) skipped: usize,
+    pub(super) changed: usize,
+    pub(super) removed: usize,
+    pub(super) differing: usize,
+    pub(super) first_differing: Option<String>,
+    pub(super) bytes: u64,
+    pub(super) collections: usize,
+    pub(super) leases: usize,
+}
+
+/// "1 key", or "2 keys".
+pub(super) fn keys_text(n: usize) -> String {
+    if n == 1 { "1 key".to_owned() } else { format!("{n} keys") }
+}
