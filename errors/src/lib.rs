@@ -122,10 +122,12 @@ impl Code {
     }
 }
 
+/// An entry's reason is its name, unless `reason` gives the one that it was released with.
 macro_rules! catalogue {
-    ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $grpc:ident, $http:literal, $exit:ident, $outcome:ident;)*) => {
+    ($($(#[doc = $doc:literal])* $name:ident $(reason $reason:ident)? = $code:literal, $grpc:ident, $http:literal, $exit:ident, $outcome:ident;)*) => {
         $($(#[doc = $doc])* pub const $name: &Code = &Code {
-            code: $code, reason: stringify!($name), grpc: Grpc::$grpc, http: $http, exit: Exit::$exit,
+            code: $code, reason: [$(stringify!($reason),)? stringify!($name)][0],
+            grpc: Grpc::$grpc, http: $http, exit: Exit::$exit,
             outcome: Outcome::$outcome, summary: concat!($($doc),*).trim_ascii(),
         };)*
         /// All error codes.
@@ -237,17 +239,17 @@ catalogue! {
     /// The endpoint requires TLS or a token, or rejected the credentials.
     ACCESS_REFUSED = "KV-CONN-004", PermissionDenied, 403, Auth, NotDone;
     /// The CSRF check rejected a cross-site browser request.
-    FOREIGN_PAGE = "KV-ACC-001", PermissionDenied, 403, Auth, NotDone;
+    CROSS_ORIGIN reason FOREIGN_PAGE = "KV-ACC-001", PermissionDenied, 403, Auth, NotDone;
     /// The request is not authenticated.
-    NOT_KNOWN = "KV-ACC-002", Unauthenticated, 401, Auth, NotDone;
+    UNAUTHENTICATED reason NOT_KNOWN = "KV-ACC-002", Unauthenticated, 401, Auth, NotDone;
     /// The user lacks the required permission.
-    RIGHT_MISSING = "KV-ACC-003", PermissionDenied, 403, Auth, NotDone;
+    PERMISSION_DENIED reason RIGHT_MISSING = "KV-ACC-003", PermissionDenied, 403, Auth, NotDone;
     /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
     /// The memory budget for in-flight requests is exhausted.
-    REQUESTS_FULL = "KV-REQ-007", ResourceExhausted, 507, Timeout, NotDone;
+    REQUEST_MEMORY_EXHAUSTED reason REQUESTS_FULL = "KV-REQ-007", ResourceExhausted, 507, Timeout, NotDone;
     /// The memory budget is exhausted by responses that clients have not read.
-    ANSWERS_FULL = "KV-REQ-008", ResourceExhausted, 507, Timeout, Unknown;
+    RESPONSE_MEMORY_EXHAUSTED reason ANSWERS_FULL = "KV-REQ-008", ResourceExhausted, 507, Timeout, Unknown;
     /// A certificate has expired.
     CERTIFICATE_EXPIRED = "KV-TLS-001", Unauthenticated, 401, Auth, NotDone;
     /// A certificate is not valid yet, or a clock is wrong.
@@ -255,7 +257,7 @@ catalogue! {
     /// The server's certificate does not match the requested host name.
     CERTIFICATE_NAME = "KV-TLS-003", Unauthenticated, 401, Auth, NotDone;
     /// The private key does not match the certificate.
-    KEY_OF_ANOTHER = "KV-TLS-004", Unauthenticated, 401, Auth, NotDone;
+    PRIVATE_KEY_MISMATCH reason KEY_OF_ANOTHER = "KV-TLS-004", Unauthenticated, 401, Auth, NotDone;
     /// The certificate was issued by an untrusted CA.
     AUTHORITY_UNKNOWN = "KV-TLS-005", Unauthenticated, 401, Auth, NotDone;
     /// The remote side does not support TLS.
@@ -458,6 +460,20 @@ mod tests {
             for b in &CATALOGUE[i + 1..] {
                 assert!(a.code != b.code && a.reason != b.reason, "{a:?} {b:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_renamed_entry_keeps_its_released_reason() {
+        for (entry, reason) in [
+            (UNAUTHENTICATED, "NOT_KNOWN"),
+            (PERMISSION_DENIED, "RIGHT_MISSING"),
+            (CROSS_ORIGIN, "FOREIGN_PAGE"),
+            (PRIVATE_KEY_MISMATCH, "KEY_OF_ANOTHER"),
+            (RESPONSE_MEMORY_EXHAUSTED, "ANSWERS_FULL"),
+            (REQUEST_MEMORY_EXHAUSTED, "REQUESTS_FULL"),
+        ] {
+            assert_eq!(entry.reason, reason);
         }
     }
 

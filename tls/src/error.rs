@@ -191,7 +191,7 @@ impl Error {
             Error::Expired { .. } => errors::CERTIFICATE_EXPIRED,
             Error::NotYetValid { .. } | Error::ClockSkew { .. } => errors::CERTIFICATE_NOT_YET_VALID,
             Error::NameMismatch { .. } => errors::CERTIFICATE_NAME,
-            Error::KeyMismatch { .. } => errors::KEY_OF_ANOTHER,
+            Error::KeyMismatch { .. } => errors::PRIVATE_KEY_MISMATCH,
             Error::UnknownAuthority { .. } | Error::AuthorityKeyMismatch { .. } => errors::AUTHORITY_UNKNOWN,
             Error::NoTls => errors::TLS_NOT_SPOKEN,
             Error::OnlyTls => errors::TLS_REQUIRED,

@@ -18,7 +18,7 @@ const TRANSIENT: [&Code; 11] = [
     errors::NODE_LOST,
     errors::CANNOT_CONNECT,
     errors::CONNECTION_LOST,
-    errors::REQUESTS_FULL,
+    errors::REQUEST_MEMORY_EXHAUSTED,
 ];
 
 /// Whether another attempt may succeed.

@@ -29,8 +29,8 @@ pub(crate) struct Error {
 impl From<Diagnostic> for Error {
     fn from(report: Diagnostic) -> Error {
         let (status, consul_text) = match report.code {
-            code if code == errors::NOT_KNOWN => (StatusCode::FORBIDDEN, Some("ACL not found")),
-            code if code == errors::RIGHT_MISSING => (StatusCode::FORBIDDEN, Some("Permission denied")),
+            code if code == errors::UNAUTHENTICATED => (StatusCode::FORBIDDEN, Some("ACL not found")),
+            code if code == errors::PERMISSION_DENIED => (StatusCode::FORBIDDEN, Some("Permission denied")),
             code if code == errors::NO_QUORUM => {
                 (StatusCode::INTERNAL_SERVER_ERROR, Some("No cluster leader"))
             }

@@ -3,7 +3,7 @@
 //! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
 //! automatically.
 
-use errors::NOT_KNOWN;
+use errors::UNAUTHENTICATED;
 use messages::Failure;
 use runtime::handle::HandleError;
 use service::collections::CollectionError;
@@ -82,7 +82,7 @@ pub(super) fn to_status(error: CollectionError) -> Status {
         CollectionError::Store(fault) => store_error_status(fault),
         CollectionError::Failure(failure) => failure_status(&failure),
         // This makes a client whose credentials are no longer valid authenticate again.
-        CollectionError::Closed(HandleError::Refused(r)) if r.code == NOT_KNOWN => {
+        CollectionError::Closed(HandleError::Refused(r)) if r.code == UNAUTHENTICATED => {
             Status::unauthenticated(INVALID_TOKEN)
         }
         CollectionError::Closed(HandleError::Refused(_)) => Status::permission_denied(DENIED),

@@ -81,7 +81,7 @@ const FIX_UNTRUSTED_HOST: &str = "if the name is yours, start the node with --ht
 
 fn refused(cause: String, fix: &str) -> Diagnostic {
     let message = "cross-site browser request refused; nothing was applied";
-    Diagnostic::new(errors::FOREIGN_PAGE, message, cause, fix)
+    Diagnostic::new(errors::CROSS_ORIGIN, message, cause, fix)
 }
 
 /// The original hosts that proxies report in `X-Forwarded-Host` and `Forwarded`.

@@ -111,7 +111,7 @@ impl AccessControl {
         let name = name.unwrap_or_default();
         loaded.users.read().by_name(name).map(|user| Caller::user(user, None)).ok_or_else(|| {
             Diagnostic::new(
-                errors::NOT_KNOWN,
+                errors::UNAUTHENTICATED,
                 "the user for Erlang clients does not exist",
                 format!("--erlang-user is \"{name}\", which is not in the users file"),
                 "add the user with 'kvnode user', or set --erlang-user (KVNODE_ERLANG_USER) to an existing one",
@@ -175,7 +175,7 @@ impl LoadedUsers {
 
 fn unauthenticated(cause: &str) -> Diagnostic {
     Diagnostic::new(
-        errors::NOT_KNOWN,
+        errors::UNAUTHENTICATED,
         "authentication is required; nothing was applied",
         cause,
         "authenticate with --token TOKEN (KVNODE_TOKEN) or 'Authorization: Bearer TOKEN', or log in on the dashboard; \

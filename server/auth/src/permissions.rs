@@ -187,7 +187,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     let Some(entry) = entry.as_deref() else {
         let cause = format!("the user {name}, or the credential that it authenticated with, was removed");
         return Err(Diagnostic::new(
-            errors::NOT_KNOWN,
+            errors::UNAUTHENTICATED,
             "the credentials were revoked; nothing was applied",
             cause,
             "log in again",
@@ -203,7 +203,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
         return Ok(());
     }
     let report = Diagnostic::new(
-        errors::RIGHT_MISSING,
+        errors::PERMISSION_DENIED,
         format!("the user {name} may not {permission}; nothing was applied"),
         "the users file does not grant this permission",
         format!("ask an administrator to run 'kvnode user set {name} {flag}'"),

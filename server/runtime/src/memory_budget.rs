@@ -235,7 +235,7 @@ impl QuotaExceeded {
     fn request_error(&self) -> Diagnostic {
         let fix = "send less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
         Diagnostic::new(
-            errors::REQUESTS_FULL,
+            errors::REQUEST_MEMORY_EXHAUSTED,
             "not enough memory to read the request; nothing was applied",
             self.cause(),
             fix,
@@ -246,7 +246,7 @@ impl QuotaExceeded {
         let message = "not enough memory for the response, because earlier ones are unread; a write may have been applied";
         let fix =
             "read the pending responses, request less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
-        Diagnostic::new(errors::ANSWERS_FULL, message, self.cause(), fix)
+        Diagnostic::new(errors::RESPONSE_MEMORY_EXHAUSTED, message, self.cause(), fix)
     }
 }
 

@@ -86,7 +86,7 @@ impl EtcdFlags {
         let ring = rings::connect(to, target).await?;
         // This call makes sure that the destination is not etcd. The copy itself does not need the permission for it.
         match rings::ring_of(&ring, "to").await {
-            Err(e) if e.code != errors::RIGHT_MISSING => return Err(e),
+            Err(e) if e.code != errors::PERMISSION_DENIED => return Err(e),
             Ok(_) | Err(_) => {}
         }
         let destination = Connection::new(ring, "destination", None, target.timeout());

@@ -155,7 +155,7 @@ impl Registration {
             why = changed => match why {
                 Ok(why) => why,
                 // A user who may write but not read can only follow the lease.
-                Err(e) if e.detail().is_some_and(|d| d.code == errors::RIGHT_MISSING.code) => {
+                Err(e) if e.detail().is_some_and(|d| d.code == errors::PERMISSION_DENIED.code) => {
                     print_stderr(format!("cannot watch the entry of {}: {e}", self.label));
                     lease.lost().await;
                     "its lease has ended".to_owned()
