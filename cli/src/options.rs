@@ -146,12 +146,12 @@ impl ClientOptions {
     /// TLS speaks plain text until it is restarted.
     fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {
         let is_local = self.local.is_some();
-        builder.takes_any_name(is_local).falls_back_to_plain(is_local)
+        builder.danger_skip_host_verification(is_local).falls_back_to_plain(is_local)
     }
 
     /// A client for one command.
     pub(super) async fn connect(&self) -> Result<client::Client, Diagnostic> {
-        self.client(self.endpoints()).routes_to_home(false).connect().await.map_err(diagnose)
+        self.client(self.endpoints()).route_to_leader(false).connect().await.map_err(diagnose)
     }
 
     pub(super) fn endpoints(&self) -> Vec<String> {

@@ -28,7 +28,7 @@ mod collection;
 mod error;
 mod hedge;
 mod pool;
-mod replication;
+mod raw;
 mod route;
 mod stale;
 mod tls_connector;
@@ -143,9 +143,15 @@ impl Builder {
     /// Whether to discover the members and send each request first to the leader of its key or collection. The
     /// leaders are refreshed every three seconds. A request goes to one of the other nodes, which forwards it, if
     /// the leader has failed recently or is unreachable at its advertised address. Default: true.
-    pub fn routes_to_home(mut self, is_routing: bool) -> Builder {
+    pub fn route_to_leader(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;
         self
+    }
+
+    /// The former name of [`Builder::route_to_leader`].
+    #[deprecated(since = "0.4.0", note = "renamed to `route_to_leader`")]
+    pub fn routes_to_home(self, is_routing: bool) -> Builder {
+        self.route_to_leader(is_routing)
     }
 
     /// Sets the CA certificate (PEM) used to verify servers. Endpoints without a scheme then use TLS, like those
@@ -170,9 +176,15 @@ impl Builder {
 
     /// Whether to skip host name verification and accept any server certificate signed by the CA. Use it only if
     /// the CA issues server certificates to this ring's nodes alone; they can then have any address. Default: false.
-    pub fn takes_any_name(mut self, takes_any_name: bool) -> Builder {
-        self.security.takes_any_name = takes_any_name;
+    pub fn danger_skip_host_verification(mut self, skips: bool) -> Builder {
+        self.security.skips_host_verification = skips;
         self
+    }
+
+    /// The former name of [`Builder::danger_skip_host_verification`].
+    #[deprecated(since = "0.4.0", note = "renamed to `danger_skip_host_verification`")]
+    pub fn takes_any_name(self, skips: bool) -> Builder {
+        self.danger_skip_host_verification(skips)
     }
 
     /// Whether endpoints without a scheme fall back to plaintext if the server does not speak TLS. Use it while
@@ -436,4 +448,21 @@ impl Client {
 fn jittered(pause: Duration) -> Duration {
     let percent = RandomState::new().hash_one(0u8) % 50;
     pause + pause * u32::try_from(percent).unwrap_or(0) / 100
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[allow(deprecated, reason = "it tests the deprecated names")]
+    fn the_former_names_of_the_builder_set_the_same_options() {
+        for value in [false, true] {
+            let old = Client::builder(["node"]).routes_to_home(value).takes_any_name(!value);
+            let new = Client::builder(["node"]).route_to_leader(value).danger_skip_host_verification(!value);
+            for builder in [old, new] {
+                assert_eq!((builder.is_routing, builder.security.skips_host_verification), (value, !value));
+            }
+        }
+    }
 }

@@ -17,7 +17,7 @@ use tower_service::Service;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientTlsOptions {
     pub(crate) files: Files,
-    pub(crate) takes_any_name: bool,
+    pub(crate) skips_host_verification: bool,
     pub(crate) falls_back_to_plain: bool,
 }
 
@@ -61,8 +61,11 @@ impl ClientTlsOptions {
             socket.set_nodelay(true).map(|()| socket)
         };
         let credentials = self.files.load().map_err(io::Error::other)?;
-        let config =
-            if self.takes_any_name { credentials.to_node(&["h2"]) } else { credentials.to_server(&["h2"]) };
+        let config = if self.skips_host_verification {
+            credentials.to_node(&["h2"])
+        } else {
+            credentials.to_server(&["h2"])
+        };
         match tls::connect(config.map_err(io::Error::other)?, &host, open().await?).await {
             Err(e) if scheme == Scheme::Either && tls::is_plain(&e) => {
                 open().await.map(MaybeTlsStream::Plain)

@@ -84,7 +84,7 @@ fn spread(endpoints: &[String], client_index: u64) -> Res<String> {
 }
 
 async fn connect(endpoint: String) -> Res<Client> {
-    let builder = Client::builder([endpoint]).deadline(CLIENT_DEADLINE).routes_to_home(false);
+    let builder = Client::builder([endpoint]).deadline(CLIENT_DEADLINE).route_to_leader(false);
     builder.connect().await.map_err(|e| e.to_string())
 }
 

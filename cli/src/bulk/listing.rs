@@ -148,7 +148,7 @@ impl KeyScanner {
     }
 
     async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
-        self.target.client([endpoint]).routes_to_home(false).connect().await
+        self.target.client([endpoint]).route_to_leader(false).connect().await
     }
 }
 

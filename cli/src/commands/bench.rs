@@ -88,7 +88,7 @@ impl Bench {
             let builder = target
                 .client([endpoint].into_iter().chain(others).cloned())
                 .connections(self.connections)
-                .routes_to_home(self.route);
+                .route_to_leader(self.route);
             clients.push(builder.connect().await.map_err(diagnose)?);
         }
         Ok(clients)

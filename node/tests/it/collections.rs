@@ -15,7 +15,7 @@ fn ring(first: u8) -> Vec<Node> {
 
 async fn client(nodes: &[Node]) -> Client {
     let endpoints = nodes.iter().map(|n| format!("{}:8000", n.ip));
-    Client::builder(endpoints).routes_to_home(false).connect().await.unwrap()
+    Client::builder(endpoints).route_to_leader(false).connect().await.unwrap()
 }
 
 fn code(e: &Error) -> &str {

@@ -16,7 +16,7 @@ async fn clients_that_patch_different_fields_lose_no_update_and_see_no_conflict(
     let ring = ring().await;
     let mut clients = JoinSet::new();
     for (n, endpoint) in (0..CLIENTS).zip(ring.clients.iter().cycle()) {
-        let kv = Client::builder([endpoint]).routes_to_home(false).connect().await.unwrap();
+        let kv = Client::builder([endpoint]).route_to_leader(false).connect().await.unwrap();
         clients.spawn(async move {
             let value = |json: Json| parse(&json.to_string()).unwrap();
             kv.patch("document", &Patch::Merge(value(json!({n.to_string(): []})))).await.unwrap();

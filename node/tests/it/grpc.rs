@@ -85,7 +85,7 @@ async fn conflicts_are_aborted_with_the_present_state() {
 async fn the_client_retries_unapplied_writes_but_never_unknown_outcomes() {
     let node = fake_node().await;
     let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(1));
-    let kv = builder.routes_to_home(false).connect().await.unwrap();
+    let kv = builder.route_to_leader(false).connect().await.unwrap();
     let e = kv.put(LOST_KEY, Value::int(1)).await.unwrap_err();
     assert_eq!(e.outcome(), Outcome::Unknown);
     assert_eq!(node.changes.load(Ordering::SeqCst), 1);
@@ -106,7 +106,7 @@ async fn a_write_fails_over_from_a_proxy_whose_node_is_down() {
             drop(connection);
         }
     });
-    let kv = Client::builder(endpoints).routes_to_home(false).connect().await.unwrap();
+    let kv = Client::builder(endpoints).route_to_leader(false).connect().await.unwrap();
     kv.put("k", Value::int(1)).await.unwrap();
     resetting.abort();
 }
@@ -125,7 +125,7 @@ async fn a_write_skips_an_endpoint_that_is_not_ready() {
     tokio::time::timeout(Duration::from_secs(30), not_ready).await.unwrap();
 
     let endpoints = [isolated.ip, ready.ip].map(|ip| format!("{ip}:8000"));
-    let builder = Client::builder(endpoints).routes_to_home(false).deadline(Duration::from_secs(4));
+    let builder = Client::builder(endpoints).route_to_leader(false).deadline(Duration::from_secs(4));
     builder.connect().await.unwrap().put("k", Value::int(1)).await.unwrap();
     assert_eq!(ready.run_cli(&["get", "k"]).0, Some(0));
 }
@@ -135,7 +135,7 @@ async fn a_write_skips_an_endpoint_that_is_not_ready() {
 async fn a_write_fails_over_from_an_endpoint_that_accepts_connections_and_stays_silent() {
     let (node, silent) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
     let endpoints = [silent.local_addr().unwrap().to_string(), node.addr.to_string()];
-    let kv = Client::builder(endpoints).routes_to_home(false).connect().await.unwrap();
+    let kv = Client::builder(endpoints).route_to_leader(false).connect().await.unwrap();
     kv.put("k", Value::int(1)).await.unwrap();
 }
 

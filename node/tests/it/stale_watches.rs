@@ -57,7 +57,7 @@ async fn watches_leave_a_paused_node_before_its_connection_times_out() {
     let command = Background::start(&endpoints, &["kvnode", "watch", "--collection", "config"]);
     command.await_output("watching");
     // Many watches of one client fail over at the same moment.
-    let client = Client::builder(nodes.iter().map(|node| format!("{}:8000", node.ip))).routes_to_home(false);
+    let client = Client::builder(nodes.iter().map(|node| format!("{}:8000", node.ip))).route_to_leader(false);
     let config = client.connect().await.unwrap().collection("config");
     let mut watchers = JoinSet::new();
     for _ in 0..WATCHES {

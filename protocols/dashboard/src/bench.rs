@@ -281,7 +281,7 @@ async fn connect(api: &Api) -> Vec<Client> {
             Some(token) => client.token(token),
             None => client,
         };
-        clients.extend(client.routes_to_home(false).connect().await);
+        clients.extend(client.route_to_leader(false).connect().await);
     }
     clients
 }

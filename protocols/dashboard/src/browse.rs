@@ -107,7 +107,7 @@ impl NodeClients<'_> {
                     None => builder,
                 };
                 let client =
-                    builder.connect_timeout(CALL_TIME_MAX).routes_to_home(false).connect().await.ok()?;
+                    builder.connect_timeout(CALL_TIME_MAX).route_to_leader(false).connect().await.ok()?;
                 self.clients.entry(at).or_insert(client)
             }
         };

@@ -207,6 +207,6 @@ impl NodeTls {
     /// Configures a client for other nodes with this node's TLS settings.
     pub fn configure(&self, builder: client::Builder) -> client::Builder {
         let builder = builder.files(self.security.files.clone());
-        builder.takes_any_name(true).falls_back_to_plain(self.accepts_plain())
+        builder.danger_skip_host_verification(true).falls_back_to_plain(self.accepts_plain())
     }
 }

@@ -134,7 +134,7 @@ async fn fetch_history(
             .client_of(address.to_owned())
             .deadline(CALL_DEADLINE)
             .connect_timeout(CALL_DEADLINE)
-            .routes_to_home(false);
+            .route_to_leader(false);
         let builder = match token {
             Some(token) => builder.token(token),
             None => builder,

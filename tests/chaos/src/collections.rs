@@ -56,7 +56,7 @@ impl Collections {
                 let watch = until("a watch opens", RECOVERY_TIMEOUT, || {
                     let opening = async {
                         let builder =
-                            Client::builder(endpoints.clone()).deadline(DEADLINE).routes_to_home(false);
+                            Client::builder(endpoints.clone()).deadline(DEADLINE).route_to_leader(false);
                         builder.connect().await?.collection(&subject.name).watch(Span::all(), None).await
                     };
                     campaign.runtime.block_on(opening).map_err(|e| e.to_string())

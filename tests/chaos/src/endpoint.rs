@@ -61,7 +61,7 @@ impl NodeEndpoint {
         let client = Client::builder([self.endpoint.clone()])
             .deadline(deadline)
             .connect_timeout(CONNECT_TIMEOUT)
-            .routes_to_home(false)
+            .route_to_leader(false)
             .connect()
             .await?;
         clients.insert(deadline, client.clone());

@@ -88,7 +88,7 @@ impl Campaign {
         for client_index in 0..self.options.clients.0 {
             // Half of the clients use only the configured endpoints; the others route to each key's node.
             let connecting =
-                Client::builder(endpoints.clone()).routes_to_home(client_index % 2 == 0).connect();
+                Client::builder(endpoints.clone()).route_to_leader(client_index % 2 == 0).connect();
             let caller = RollingClient {
                 client_index,
                 prefix: format!("{}-{pass}", self.options.seed),

@@ -23,7 +23,7 @@ pub struct Direct {
 impl Direct {
     /// `builder` has one endpoint and the credentials. A call fails after `timeout`.
     pub fn new(builder: Builder, timeout: Duration) -> Direct {
-        Direct { builder: builder.routes_to_home(false).deadline(timeout), client: Arc::default(), timeout }
+        Direct { builder: builder.route_to_leader(false).deadline(timeout), client: Arc::default(), timeout }
     }
 
     /// Makes one call with a generated client.

@@ -47,7 +47,8 @@ impl Setup {
     fn write_large(&self, count: usize, bytes: usize) -> JoinSet<Res<String>> {
         let mut writes = JoinSet::new();
         for key in (0..count).map(|number| format!("large-{number}")) {
-            let builder = self.ring.client([self.leader]).routes_to_home(false).deadline(LARGE_WRITE_TIMEOUT);
+            let builder =
+                self.ring.client([self.leader]).route_to_leader(false).deadline(LARGE_WRITE_TIMEOUT);
             let write = async move {
                 let collection = builder.connect().await.map_err(|e| e.to_string())?.collection("etcd");
                 collection.put(&key, &Value::bytes(&vec![7; bytes])).await.map_err(|e| e.to_string())?;

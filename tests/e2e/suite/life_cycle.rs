@@ -118,7 +118,7 @@ impl Life {
     }
 
     fn client(&self, index: usize) -> Res<Client> {
-        self.runtime.block_on(self.ring.client([index]).routes_to_home(false).connect()).map_err(text)
+        self.runtime.block_on(self.ring.client([index]).route_to_leader(false).connect()).map_err(text)
     }
 
     fn bootstrap_and_grow(&mut self, program: &Path) -> Res<(Observers, Writers)> {

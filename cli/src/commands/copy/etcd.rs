@@ -120,7 +120,8 @@ impl EtcdFlags {
             _ => None,
         };
         let addresses = endpoints.iter().map(|endpoint| endpoint.trim_start_matches(SCHEME));
-        let builder = client::Client::builder(addresses).deadline(timeout).files(files).routes_to_home(false);
+        let builder =
+            client::Client::builder(addresses).deadline(timeout).files(files).route_to_leader(false);
         let client = builder.connect().await.map_err(|e| connection::unanswered(connection::SOURCE, e))?;
         Ok(Connection::new(client, connection::SOURCE, login, timeout))
     }

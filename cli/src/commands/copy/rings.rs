@@ -8,7 +8,7 @@ use errors::Diagnostic;
 pub(super) async fn connect(endpoints: &[String], target: &ClientOptions) -> Result<Client, Diagnostic> {
     let builder = target.client(endpoints.to_vec()).connections(2);
     // A batch spans many partitions, so it goes to the given endpoints rather than to a leader.
-    builder.routes_to_home(false).connect().await.map_err(diagnose)
+    builder.route_to_leader(false).connect().await.map_err(diagnose)
 }
 
 /// The id of the ring that a client is connected to.
