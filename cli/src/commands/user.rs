@@ -21,7 +21,7 @@ const ACL_BYTES_MAX: usize = 64 << 10;
 
 /// Manage users, tokens and permissions in the users file
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode user --users users.toml add alice --write '' --watch\n  \
+#[command(after_help = "Examples:\n  kvnode user --users users.toml add alice --write '' --monitor\n  \
     kvnode user --users users.toml add shop --read prices/ --write carts/\n  \
     kvnode --listen 10.2.1.3 --users users.toml")]
 pub(crate) struct User {
@@ -41,7 +41,7 @@ enum UserCommand {
     Add(UserArgs),
     /// Replace a user's permissions
     #[command(
-        after_help = "Examples:\n  kvnode user set alice --read '' --watch\n  kvnode user set shop --write carts/"
+        after_help = "Examples:\n  kvnode user set alice --read '' --monitor\n  kvnode user set shop --write carts/"
     )]
     Set(UserArgs),
     /// Issue an additional token for a user
@@ -77,11 +77,12 @@ struct UserArgs {
     /// Allow reading and writing keys with this prefix; '' for all keys. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     write: Vec<String>,
-    /// Allow viewing nodes, load, settings and the dashboard
-    #[arg(long)]
-    watch: bool,
+    /// Allow viewing nodes, load, settings and the dashboard; --watch is its
+    /// deprecated name
+    #[arg(long, alias = "watch")]
+    monitor: bool,
     /// Allow adding, removing and stopping nodes, administering the ring and
-    /// running benchmarks; implies --watch
+    /// running benchmarks; implies --monitor
     #[arg(long)]
     administer: bool,
     /// Authenticate by this name in a client certificate, and issue no token.
@@ -94,8 +95,8 @@ impl UserArgs {
     /// Builds the user's entry, keeping its existing tokens.
     fn entry(self, before: UserEntry) -> UserEntry {
         let certificates = if self.certificate.is_empty() { before.certificates } else { self.certificate };
-        let UserArgs { read, write, watch, administer, .. } = self;
-        UserEntry { tokens: before.tokens, certificates, read, write, watch, administer }
+        let UserArgs { read, write, monitor, administer, .. } = self;
+        UserEntry { tokens: before.tokens, certificates, read, write, monitor, administer }
     }
 }
 
@@ -202,7 +203,7 @@ fn list(file: &UsersFile) -> Output {
     let row = |(name, e): (&String, &UserEntry)| {
         let ring = if e.administer {
             "administer"
-        } else if e.watch {
+        } else if e.monitor {
             "watch"
         } else {
             ""
@@ -225,7 +226,7 @@ fn list(file: &UsersFile) -> Output {
         .iter()
         .map(|(name, e)| {
             json!({
-                "user": name, "read": e.read, "write": e.write, "watch": e.watch, "administer": e.administer,
+                "user": name, "read": e.read, "write": e.write, "watch": e.monitor, "administer": e.administer,
                 "tokens": e.tokens.len(), "certificates": e.certificates,
             })
         })
@@ -287,4 +288,28 @@ fn write(path: &Path, file: &UsersFile) -> Result<(), Diagnostic> {
         let fix = "run this as root or as the file's owner, with write access to its directory";
         Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::FromArgMatches;
+
+    #[test]
+    fn both_names_of_the_monitor_flag_write_the_released_file_format() {
+        for flag in ["--monitor", "--watch"] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("users.toml");
+            let run = |words: &[&str]| {
+                let args = [&["user", "--users", path.to_str().unwrap()], words].concat();
+                let matches =
+                    User::augment_args(clap::Command::new("user")).try_get_matches_from(args).unwrap();
+                User::from_arg_matches(&matches).unwrap().run(&BTreeMap::new()).unwrap()
+            };
+            run(&["add", "alice", flag]);
+            let text = std::fs::read_to_string(&path).unwrap();
+            assert!(text.contains("\nwatch = true\n") && !text.contains("\nmonitor"), "{text}");
+            assert_eq!(run(&["list"]).json["users"][0]["watch"], true);
+        }
+    }
 }

@@ -146,7 +146,7 @@ impl Dashboard {
             return response;
         }
         match path.as_str() {
-            "/events" => match self.api.handle().caller().authorize(Permission::Watch) {
+            "/events" => match self.api.handle().caller().authorize(Permission::Monitor) {
                 Ok(()) => self.events(),
                 Err(report) => Dashboard::error_response("/events", &report),
             },
@@ -240,7 +240,7 @@ impl Dashboard {
     }
 
     async fn handle_get(&self, verb: &str, query: Option<&str>) -> JsonResponse {
-        if let Err(report) = self.api.handle().caller().authorize(Permission::Watch) {
+        if let Err(report) = self.api.handle().caller().authorize(Permission::Monitor) {
             return error_json(&report);
         }
         match verb {

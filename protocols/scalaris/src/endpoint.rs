@@ -249,7 +249,7 @@ impl Node for ScalarisNode {
                 | VmCall::GetInfo
                 | VmCall::NumberOfNodes
                 | VmCall::GetNodes
-                | VmCall::GetOtherVms(_) => Permission::Watch,
+                | VmCall::GetOtherVms(_) => Permission::Monitor,
                 VmCall::AddNodes(_) => Permission::Administer("add nodes"),
                 VmCall::ShutdownNodes(_) | VmCall::KillNodes(_) => Permission::Administer("stop nodes"),
                 VmCall::ShutdownVm | VmCall::KillVm => Permission::Administer("stop the process"),
@@ -257,7 +257,7 @@ impl Node for ScalarisNode {
             Call::GetReplicationFactor
             | Call::Monitor(_)
             | Call::GetRingSize { .. }
-            | Call::WaitForRingSize { .. } => may(Permission::Watch),
+            | Call::WaitForRingSize { .. } => may(Permission::Monitor),
             Call::Benchmark(_) => may(Permission::Administer("benchmark")),
         }
     }

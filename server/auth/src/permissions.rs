@@ -21,7 +21,7 @@ pub enum Permission<'a> {
     /// Write or delete this key.
     Write(&'a [u8]),
     /// View nodes, load and settings.
-    Watch,
+    Monitor,
     /// Run the named administrative action on nodes or the ring.
     Administer(&'static str),
 }
@@ -31,7 +31,8 @@ impl fmt::Display for Permission<'_> {
         let (verb, key) = match self {
             Permission::Read(key) => ("read", key),
             Permission::Write(key) => ("write", key),
-            Permission::Watch => return write!(f, "watch the ring"),
+            // Clients get this text in the detail `right`, so it stays as released.
+            Permission::Monitor => return write!(f, "watch the ring"),
             Permission::Administer(what) => return write!(f, "administer the ring ({what})"),
         };
         match key {
@@ -136,7 +137,7 @@ impl Caller {
             | Request::Locate { .. }
             | Request::ForceRecovery { is_dry_run: true }
             | Request::FinishUpgrade { is_dry_run: true }
-            | Request::Dissolve { ring: None } => Permission::Watch,
+            | Request::Dissolve { ring: None } => Permission::Monitor,
             Request::ForceRecovery { is_dry_run: false } => Permission::Administer("salvage"),
             Request::Dissolve { ring: Some(_) } => Permission::Administer("dissolve"),
             Request::Leave | Request::Stop => Permission::Administer("leave"),
@@ -196,7 +197,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     let (is_granted, flag) = match permission {
         Permission::Read(key) => (may_read(entry, key), "--read PREFIX"),
         Permission::Write(key) => (has_prefix(&entry.write, key), "--write PREFIX"),
-        Permission::Watch => (entry.watch || entry.administer, "--watch"),
+        Permission::Monitor => (entry.monitor || entry.administer, "--monitor"),
         Permission::Administer(_) => (entry.administer, "--administer"),
     };
     if is_granted {

@@ -69,7 +69,7 @@ impl Users {
             }
         }
         if !file.nodes.is_empty() {
-            add(&hash_of(&file.nodes), NODES, &Arc::new(UserEntry { watch: true, ..UserEntry::default() }));
+            add(&hash_of(&file.nodes), NODES, &Arc::new(UserEntry { monitor: true, ..UserEntry::default() }));
         }
         for (credential, user) in &before.by_credential {
             user.revoke_unless(by_credential.get(credential));
@@ -80,7 +80,8 @@ impl Users {
         if let Some(user) = &before.anonymous {
             user.revoke_unless(anonymous.as_ref());
         }
-        let may_read = Arc::new(UserEntry { read: vec![String::new()], watch: true, ..UserEntry::default() });
+        let may_read =
+            Arc::new(UserEntry { read: vec![String::new()], monitor: true, ..UserEntry::default() });
         let nodes = Some(User::updated(before.nodes.as_ref(), NODES, &may_read));
         Users { file, by_credential, by_name, anonymous, nodes }
     }

@@ -45,9 +45,10 @@ pub struct UserEntry {
     pub read: Vec<String>,
     /// Key prefixes that the user may read and write.
     pub write: Vec<String>,
-    /// Whether the user may view nodes, load and settings.
-    pub watch: bool,
-    /// Whether the user may stop nodes and administer the ring. Implies `watch`.
+    /// Whether the user may view nodes, load and settings. Earlier releases refuse a file with any other key for it.
+    #[serde(rename = "watch")]
+    pub monitor: bool,
+    /// Whether the user may stop nodes and administer the ring. Implies `monitor`.
     pub administer: bool,
 }
 

@@ -67,7 +67,7 @@ impl AdminCall {
             | AdminCall::ServiceInfo
             | AdminCall::Performance
             | AdminCall::RingSize
-            | AdminCall::CheckRing => Permission::Watch,
+            | AdminCall::CheckRing => Permission::Monitor,
         })
     }
 }

@@ -96,7 +96,7 @@ impl Execution<'_> {
 
     /// The result has a word for each replica. A delete is one decision, so they are all the same.
     async fn delete(&self, key: &str, timeout: Duration, out: &mut Writer) -> Result<(), ApiError> {
-        // A user who may write the key need not be permitted to watch the ring.
+        // A user who may write the key need not be permitted to monitor the ring.
         let replicas = usize::from(crate::nodes::node_status(&self.server.api).await?.replication_factor);
         let (deleted, word) = match self.executor().delete(key, timeout).await? {
             DeleteOutcome::Deleted => (replicas, "ok"),
