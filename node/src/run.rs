@@ -169,7 +169,7 @@ impl NodeProcess {
         let internal = RunError::internal;
         let server =
             ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
-        let opened = gate::opens(start.mode == StartMode::Create, server.first_read(), &shutdown);
+        let opened = gate::open(start.mode == StartMode::Create, server.first_read(), &shutdown);
         let server = server.with_second_listener(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
         clients.spawn(server.ended());

@@ -49,8 +49,8 @@ impl NodeVerifier {
 }
 
 /// The error for a TLS 1.2 signature. Connections that use this verifier allow only TLS 1.3.
-fn too_old() -> rustls::Error {
-    PeerIncompatible::Tls13RequiredForQuic.into()
+fn tls13_required() -> rustls::Error {
+    PeerIncompatible::Tls12NotOfferedOrEnabled.into()
 }
 
 impl ServerCertVerifier for NodeVerifier {
@@ -71,7 +71,7 @@ impl ServerCertVerifier for NodeVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(too_old())
+        Err(tls13_required())
     }
 
     fn verify_tls13_signature(
@@ -108,7 +108,7 @@ impl ClientCertVerifier for NodeVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(too_old())
+        Err(tls13_required())
     }
 
     fn verify_tls13_signature(

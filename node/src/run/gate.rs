@@ -12,18 +12,19 @@ use tokio_util::sync::CancellationToken;
 /// A node that cannot serve after this time accepts clients anyway, so that probes and `status` can tell why.
 const CLOSED_MAX: Duration = Duration::from_secs(5);
 
-/// A token that is cancelled when clients are to be served: if it `waits`, once the node `serves` or shuts down, else at once.
-pub(super) fn opens(
-    waits: bool,
-    serves: impl Future<Output = ()> + Send + 'static,
+/// Returns a token that is cancelled when clients are to be accepted. That is at once, or with `wait_until_serving` when
+/// `serving` completes, the node shuts down or [`CLOSED_MAX`] has passed.
+pub(super) fn open(
+    wait_until_serving: bool,
+    serving: impl Future<Output = ()> + Send + 'static,
     shutdown: &CancellationToken,
 ) -> CancellationToken {
     let opened = shutdown.child_token();
-    let open = opened.clone().drop_guard();
-    if waits {
+    let open_on_drop = opened.clone().drop_guard();
+    if wait_until_serving {
         task::spawn(async move {
-            let _ = timeout(CLOSED_MAX, serves).await;
-            drop(open);
+            let _ = timeout(CLOSED_MAX, serving).await;
+            drop(open_on_drop);
         });
     }
     opened
