@@ -42,6 +42,8 @@ COPY LICENS[E] ${BINARY} /
 FROM ${RUST} AS build
 WORKDIR /src
 COPY . .
+# The commit that `kvnode version` prints: --build-arg KVNODE_BUILD_COMMIT=$(git rev-parse --short=8 HEAD)
+ARG KVNODE_BUILD_COMMIT
 # With --target the flags reach the program but not the procedural macros, which cannot be static.
 RUN host="$(rustc -vV | sed -n 's/^host: //p')" \
  && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked -p kvnode --target "$host" \

@@ -112,7 +112,7 @@ pub(super) enum Command {
     Config(config::Config),
     /// Print a shell completion script
     Completions(completions::Completions),
-    /// Print the version
+    /// Print the version, and the commit if the build knows it
     #[command(after_help = "Examples:\n  kvnode version\n  kvnode version -o json")]
     Version,
 }
@@ -122,6 +122,8 @@ pub(super) struct Invocation<'a> {
     pub(super) target: &'a ClientOptions,
     pub(super) env: &'a BTreeMap<String, String>,
     pub(super) format: Format,
+    /// The commit that the program was built from, if it is known.
+    pub(super) commit: Option<&'a str>,
     /// Builds the definition of the whole command line.
     pub(super) definition: fn() -> clap::Command,
 }
@@ -129,12 +131,12 @@ pub(super) struct Invocation<'a> {
 impl Command {
     /// Runs the command and prints its result.
     pub(super) fn run(self, invocation: Invocation<'_>) -> Result<Exit, Diagnostic> {
-        let Invocation { target, env, format, definition } = invocation;
+        let Invocation { target, env, format, commit, definition } = invocation;
         let output = match self {
             Command::Config(c) => c.run()?,
             Command::User(c) => c.run(env)?,
             Command::Completions(c) => c.run(&mut definition()),
-            Command::Version => version::run(),
+            Command::Version => version::run(commit),
             Command::Certs(c) => c.run()?,
             Command::Copy(c) => block_on(true, c.run(target, format != Format::Json))??,
             Command::Export(c) => block_on(false, c.run(target, format))??,

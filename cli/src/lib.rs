@@ -39,14 +39,14 @@ use std::process::ExitCode;
 /// Runs the server until shutdown.
 pub type Serve = fn(Settings, Vec<EffectiveSetting>) -> Result<(), Diagnostic>;
 
-/// Runs the program.
-pub fn main(serve: Serve) -> ExitCode {
+/// Runs the program, which was built from `commit` if that is known.
+pub fn main(serve: Serve, commit: Option<&str>) -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let env = environment();
     let format = arguments::requested_format(&args, env.as_ref().ok());
     let exit = match arguments::parse(&args) {
         Err(e) => usage_error::print(&e, &args, format),
-        Ok(cli) => match env.and_then(|env| run(cli, &env, format, serve)) {
+        Ok(cli) => match env.and_then(|env| run(cli, &env, format, serve, commit)) {
             Ok(exit) => exit,
             Err(report) => print_error(&report, format),
         },
@@ -54,7 +54,13 @@ pub fn main(serve: Serve) -> ExitCode {
     ExitCode::from(exit.number())
 }
 
-fn run(cli: Cli, env: &BTreeMap<String, String>, format: Format, serve: Serve) -> Result<Exit, Diagnostic> {
+fn run(
+    cli: Cli,
+    env: &BTreeMap<String, String>,
+    format: Format,
+    serve: Serve,
+    commit: Option<&str>,
+) -> Result<Exit, Diagnostic> {
     let Cli { mut options, command } = cli;
     if command.is_some() {
         check_client_variables(env)?;
@@ -76,5 +82,5 @@ fn run(cli: Cli, env: &BTreeMap<String, String>, format: Format, serve: Serve) -
     let mut target = options.target;
     target.files = options.server.files(env);
     let target = target.with_local_settings()?;
-    command.run(Invocation { target: &target, env, format, definition: Cli::command })
+    command.run(Invocation { target: &target, env, format, commit, definition: Cli::command })
 }

@@ -7,5 +7,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cli::main(kvnode::serve::serve)
+    // Only this crate reads the variable, so a new commit recompiles no library.
+    cli::main(kvnode::serve::serve, option_env!("KVNODE_BUILD_COMMIT"))
 }

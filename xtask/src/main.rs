@@ -24,6 +24,8 @@ test, chaos, mixed-versions and lasting-faults build a static release binary, un
 
 /// The exit code of a chaos run that is not possible.
 const CHAOS_SKIPPED: u8 = 77;
+/// The variable from which the build takes the commit that `kvnode version` prints.
+const COMMIT_VARIABLE: &str = "KVNODE_BUILD_COMMIT";
 
 enum Error {
     /// The task could not be carried out.
@@ -74,12 +76,28 @@ fn main() -> ExitCode {
 /// Builds `kvnode` with the C library linked in, and returns its path.
 fn build_static(profile: &str) -> Result<PathBuf> {
     let host = host()?;
+    // Only what is shipped names its commit: every other build would be linked again after each one.
+    let commit = (profile == "dist").then(commit).flatten();
     // With --target the flags reach the program but not the procedural macros, which cannot be static.
     run(cargo()
         .args(["build", "--locked", "--profile", profile, "--package", "kvnode", "--target", &host])
         .env("RUSTFLAGS", "-C target-feature=+crt-static")
+        .envs(commit.map(|commit| (COMMIT_VARIABLE, commit)))
         .env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
     Ok(target_dir().join(host).join(profile).join("kvnode"))
+}
+
+/// The commit that is checked out, unless the caller has named one or the source is no git repository.
+fn commit() -> Option<String> {
+    // An unpacked archive may lie inside another project's repository.
+    if std::env::var_os(COMMIT_VARIABLE).is_some() || !workspace().join(".git").exists() {
+        return None;
+    }
+    let output = command("git")
+        .args(["describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"])
+        .output()
+        .ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn image(tag: &str) -> Result {

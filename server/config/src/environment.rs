@@ -217,6 +217,12 @@ mod tests {
     }
 
     #[test]
+    fn the_variable_that_names_the_commit_of_a_build_is_ignored() {
+        let env = one("KVNODE_BUILD_COMMIT", "0123abcd");
+        assert_eq!((check_variables(&env), check_client_variables(&env)), (Ok(Vec::new()), Ok(())));
+    }
+
+    #[test]
     fn platform_service_variables_are_ignored_for_any_service_name() {
         for name in [
             "KVNODE",
