@@ -19,6 +19,8 @@ pub mod operation;
 mod options;
 mod output;
 mod process;
+#[cfg(test)]
+mod reference;
 mod server_flags;
 mod stale;
 #[doc(hidden)]
