@@ -16,6 +16,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Keys of one batch.
 const BATCH_KEYS_MAX: usize = 100;
 /// Bytes of one batch, unless it is a single key. Keys are sent twice, and etcd's API takes 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 512 << 10;
