@@ -35,6 +35,7 @@ use clap::Subcommand;
 use errors::{Diagnostic, Exit};
 use std::collections::BTreeMap;
 
+// A doc comment on a variant would discard the long description of its arguments' type, so those variants set `about`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Read a key
@@ -78,23 +79,23 @@ pub(super) enum Command {
     Locate(cluster::Locate),
     /// Make a node hand over its data and leave the ring
     Leave(cluster::Leave),
-    /// Retire a node that is down for good
+    #[command(about = "Retire a node that is down for good")]
     Remove(remove::Remove),
     /// Show or finish a rolling upgrade
     Upgrade(upgrade::Upgrade),
-    /// Save one consistent instant of the whole ring, or verify a backup
+    #[command(about = "Save one consistent instant of the whole ring, or verify a backup")]
     Backup(backup::Backup),
-    /// Load a backup into an empty ring
+    #[command(about = "Load a backup into an empty ring")]
     Restore(restore::Restore),
-    /// Move a collection to a higher revision, after a migration
+    #[command(about = "Move a collection to a higher revision, after a migration")]
     RaiseRevision(restore::RaiseRevision),
     /// Check or recover the data directory of a stopped node
     Data(data::Data),
-    /// Force recovery of partitions that have lost their quorum
+    #[command(about = "Force recovery of partitions that have lost their quorum")]
     Salvage(salvage::Salvage),
-    /// Resolve a split brain: discard this ring's data and join the other ring
+    #[command(about = "Resolve a split brain: discard this ring's data and join the other ring")]
     Dissolve(dissolve::Dissolve),
-    /// Copy all data from another ring or from etcd while both are online
+    #[command(about = "Copy all data from another ring or from etcd while both are online")]
     Copy(copy::Copy),
     /// Write keys to a file, as JSON Lines or CSV
     Export(export::Export),

@@ -91,6 +91,14 @@ fn page() -> String {
 }
 
 #[test]
+fn long_descriptions_reach_the_help() {
+    let root = Cli::command();
+    for name in ["remove", "backup", "restore", "raise-revision", "salvage", "dissolve", "copy"] {
+        assert!(root.find_subcommand(name).is_some_and(|c| c.get_long_about().is_some()), "{name}");
+    }
+}
+
+#[test]
 fn the_commands_page_is_current() {
     let (text, path) = (page(), Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md"));
     if std::env::var_os("UPDATE_EXPECT").is_some() {

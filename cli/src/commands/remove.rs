@@ -16,8 +16,8 @@ use serde_json::json;
     return with its data. If its machine or disk is lost, this command tells the ring so. The node can never rejoin with its \
     data directory. Make sure that it is off: a node that is only cut off may hold the newest copy of some keys. To take out \
     a running node, use 'kvnode leave'.\n\nIf the members that this node cannot reach are a quorum, they may still be \
-    serving, and the removal is only pending: contact with the member cancels it, and 'kvnode salvage --yes' at the same \
-    node makes it final.",
+    serving, and the removal is only pending: contact with the member cancels it. It becomes final once enough other \
+    members are back, or by 'kvnode salvage --yes' at the same node.",
     after_help = "Examples:\n  kvnode remove n-5c1f0e8a7b3d2946\n  kvnode remove 10.2.1.5 --yes"
 )]
 pub(crate) struct Remove {
