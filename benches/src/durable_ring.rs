@@ -1,7 +1,8 @@
 //! Three nodes with data directories.
 
 use harness::Res;
-use harness::process::{Node, loopback};
+use harness::address::loopback;
+use harness::process::Node;
 use std::path::{Path, PathBuf};
 
 /// The last octets of the durable nodes' addresses.

@@ -1,8 +1,8 @@
 //! Three members of the installed `etcd`, for comparisons.
 
 use harness::Res;
+use harness::address::loopback;
 use harness::daemon::Daemon;
-use harness::process::loopback;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,8 +1,10 @@
 //! `status`, the health checks and the metrics tell the truth about lasting faults.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::folder::run;
+use crate::common::launch::{self, Requests, kvnode, wait};
 use crate::common::{FakeNode, fake_node, http1};
-use crate::processes::{Node, kvnode, wait};
+use harness::process::Node;
 use messages::api::{Impairment, NodeStatus};
 use ring::{NodeId, NodeRef, PartitionId};
 use serde_json::Value as Json;
@@ -21,7 +23,7 @@ fn member(last: u8) -> NodeRef {
 async fn cli(node: &FakeNode, args: &[&str]) -> (Option<i32>, String) {
     let mut command = kvnode();
     command.args(args).env("KVNODE_ENDPOINT", node.addr.to_string());
-    tokio::task::spawn_blocking(move || crate::encryption::run(&mut command)).await.unwrap()
+    tokio::task::spawn_blocking(move || run(&mut command)).await.unwrap()
 }
 
 /// Waits until `/readyz` and the gRPC health check both give this answer.
@@ -149,7 +151,7 @@ async fn a_node_is_ready_exactly_if_it_serves_every_partition_with_a_quorum() {
 
 #[test]
 fn a_node_stays_ready_when_the_partition_of_its_probe_has_no_quorum() {
-    let nodes = [140, 141, 142, 143].map(|last| Node::start(last, 140, ""));
+    let nodes = launch::ring::<4>();
     let metric =
         |node: &Node, line: &str| node.http_get("/metrics").is_some_and(|page| page.body.contains(line));
     wait("the replicas are in place", || {
@@ -159,8 +161,8 @@ fn a_node_stays_ready_when_the_partition_of_its_probe_has_no_quorum() {
     });
     let located = nodes[0].run_cli(&["locate", "kvnode/self-probe"]).1;
     let (mut holders, others): (Vec<_>, Vec<_>) =
-        nodes.iter().partition(|n| located.contains(&format!("{}:", n.ip)));
-    holders.drain(..2).for_each(|node| node.signal("STOP"));
+        nodes.iter().partition(|n| located.contains(&format!("{}:", n.ip())));
+    holders.drain(..2).for_each(|node| node.signal("STOP").unwrap());
     for node in holders.into_iter().chain(others) {
         wait("it has noticed", || node.run_cli(&["status"]).1.contains("partitions have no quorum"));
         assert_ne!(node.run_cli(&["get", "kvnode/self-probe", "--timeout", "1s"]).0, Some(3));

@@ -1,7 +1,7 @@
 //! Commands that run in the background of a test, with a scratch directory for their scripts.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, wait};
+use crate::common::launch::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::Write;
@@ -81,15 +81,4 @@ impl Drop for Background {
 /// Sends a signal to the process whose ID a script has written down.
 pub(crate) fn signal(pid: &str, signal: Signal) {
     kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), signal).unwrap();
-}
-
-/// Three nodes, and their endpoints.
-pub(crate) fn ring(first: u8) -> (Vec<Node>, String) {
-    let nodes: Vec<Node> = (first..first + 3).map(|last| Node::start(last, first, "")).collect();
-    wait("the ring is fully replicated", || {
-        let (code, status) = nodes[0].run_cli(&["status"]);
-        code == Some(0) && status.starts_with("3 nodes")
-    });
-    let endpoints = nodes.iter().map(|node| node.ip.to_string()).collect::<Vec<_>>().join(",");
-    (nodes, endpoints)
 }

@@ -4,11 +4,11 @@
 mod destinations;
 mod secured;
 
+use crate::common::folder::Folder;
+use crate::common::launch::{self, wait};
 use crate::data_commands::{error_code, run};
-use crate::encryption::Folder;
-use crate::loopback::address;
-use crate::processes::{Node, wait};
 use client::{Client, Condition, Data, Edit, Error, Span, Value, v1};
+use harness::process::Node;
 use serde_json::Value as Json;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,17 +20,13 @@ const HOUR: Duration = Duration::from_secs(3600);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/backup/tests/data");
 
-fn spawn(last: u8, first: u8, args: &[&str]) -> Node {
-    Node::spawn(last, address(first).to_string(), "", args)
-}
-
 fn endpoint(node: &Node) -> String {
-    format!("--endpoint={}", node.ip)
+    format!("--endpoint={}", node.ip())
 }
 
 async fn connect(node: &Node) -> Client {
     wait("the node is ready", || node.is_ready());
-    Client::builder([format!("{}:8000", node.ip)]).deadline(TIMEOUT).connect().await.unwrap()
+    Client::builder([node.endpoint()]).deadline(TIMEOUT).connect().await.unwrap()
 }
 
 /// The result of a command that must succeed.
@@ -72,7 +68,7 @@ async fn assert_compacted(kv: &Client, collection: &str, from: u64) {
 }
 
 async fn lease(node: &Node, collection: &str, lease: i64) -> v1::Lease {
-    let address = tonic::transport::Endpoint::from_shared(format!("http://{}:8000", node.ip)).unwrap();
+    let address = tonic::transport::Endpoint::from_shared(format!("http://{}:8000", node.ip())).unwrap();
     let mut collections = CollectionsClient::new(address.connect().await.unwrap());
     let request = v1::LeasesRequest { collection: collection.to_owned(), lease };
     collections.leases(request).await.unwrap().into_inner().leases.remove(0)
@@ -82,8 +78,8 @@ async fn lease(node: &Node, collection: &str, lease: i64) -> v1::Lease {
 async fn everything_is_restored_into_a_ring_of_another_size() {
     let folder = Folder::new("backup-round-trip");
     let (file, again) = (path(&folder, "ring.backup"), path(&folder, "again.backup"));
-    let source = spawn(193, 193, &["--replication-factor", "1"]);
-    let targets = [spawn(194, 194, &[]), spawn(195, 194, &[])];
+    let source = launch::node_with(&["--replication-factor", "1"]);
+    let targets = launch::ring::<2>();
     let old = connect(&source).await;
     let (jobs, mut versions) = (old.collection("jobs"), Vec::new());
     for (i, value) in values().into_iter().enumerate() {
@@ -153,7 +149,7 @@ fn entries(file: &str) -> Vec<store::backup::BackupEntry> {
 async fn bad_files_change_nothing_and_an_interrupted_restore_is_repeated() {
     let folder = Folder::new("backup-interrupted");
     let (good, bad) = (format!("{GOLDEN}/format-1.backup"), path(&folder, "bad"));
-    let node = spawn(196, 196, &["--value-bytes-max", "64", "--operation-deadline", "1s"]);
+    let node = launch::node_with(&["--value-bytes-max", "64", "--operation-deadline", "1s"]);
     let kv = connect(&node).await;
     let bytes = fs::read(&good).unwrap();
     let mut altered = bytes.clone();
@@ -182,7 +178,7 @@ async fn bad_files_change_nothing_and_an_interrupted_restore_is_repeated() {
     kv.load_block(load.clone()).await.unwrap();
     let garbage = v1::LoadBlockRequest { restore, block: load.block.slice(1..) };
     assert_eq!(kv.load_block(garbage).await.unwrap_err().detail().unwrap().code, "KV-BAK-004");
-    let impatient = Client::builder([format!("{}:8000", node.ip)]).deadline(Duration::from_millis(300));
+    let impatient = Client::builder([node.endpoint()]).deadline(Duration::from_millis(300));
     let read = impatient.connect().await.unwrap().collection("etcd").get("/a").await;
     assert!(matches!(read, Err(Error::Unavailable(_) | Error::Unknown(_))), "{read:?}");
     assert_eq!(refused(&node, &["backup", &bad]), "KV-BAK-009");

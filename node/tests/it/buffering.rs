@@ -1,11 +1,11 @@
 //! What connections buffer counts towards `--max-memory`, and a response that does not fit is refused with an error status.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::folder::{Folder, run};
 use crate::common::http1;
 use crate::common::http2::{self, DATA, END_STREAM, HEADERS, PING, SETTINGS, frame, literal};
-use crate::encryption::Folder;
-use crate::loopback::address;
-use crate::processes::{Node, wait};
+use crate::common::launch::{self, Requests, wait};
+use harness::address::address;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use proto::v1::DeleteRequest;
@@ -13,12 +13,6 @@ use std::io::Write;
 use std::net::TcpStream;
 
 const LONG_POLL: &str = "/v1/health/service/web?index=99&wait=5m";
-
-fn node_with(last: u8, flags: &[&str]) -> Node {
-    let node = Node::spawn(last, address(last).to_string(), "", flags);
-    wait("the node is ready", || node.is_ready());
-    node
-}
 
 /// The opening of a connection whose streams may receive no data.
 fn closed_window() -> Vec<u8> {
@@ -50,7 +44,7 @@ fn exchange(socket: &mut TcpStream, bytes: &[u8]) -> Vec<http2::Frame> {
 
 #[test]
 fn tiny_frames_take_little_memory_on_every_kind_of_route() {
-    let node = node_with(130, &[]);
+    let node = launch::node();
     let renewal = http2::message(1, 0, &LeaseKeepAliveRequest { id: 1 });
     let long_message = frame(DATA, 0, 1, &[0, 0, 0, 0xff, 0xff]);
     let routes = [
@@ -66,31 +60,31 @@ fn tiny_frames_take_little_memory_on_every_kind_of_route() {
     let byte = frame(DATA, 0, 1, b"\0");
     let body = [byte.repeat(10_000), [byte, frame(0xf0, 0, 0, &[0; 8000])].concat().repeat(2000)].concat();
     // The first call of etcd's API enables its fast path.
-    http1::block_on(http1::post((node.ip, 8000).into(), "/v3/kv/range", &[], r#"{"key":"aw=="}"#));
+    http1::block_on(http1::post(node.client_addr(), "/v3/kv/range", &[], r#"{"key":"aw=="}"#));
     let mut open = Vec::new();
     for (route, head) in routes {
-        let before = node.resident_mib();
+        let before = node.resident_mib().unwrap();
         for _ in 0..2 {
-            let mut socket = http2::send(node.ip, &[closed_window(), head.clone()].concat());
+            let mut socket = http2::send(node.ip(), &[closed_window(), head.clone()].concat());
             exchange(&mut socket, &body);
             open.push(socket);
         }
-        let grown = node.resident_mib().saturating_sub(before);
+        let grown = node.resident_mib().unwrap().saturating_sub(before);
         assert!(grown < 16, "{route}: {grown} MiB for 24 KB of bodies");
     }
 }
 
 #[test]
 fn bodies_that_nobody_reads_count_towards_the_memory_limit() {
-    let node = node_with(131, &["--max-memory", "16MiB"]);
-    let (before, window) = (node.resident_mib(), frame(DATA, 0, 1, &[7; 16_000]).repeat(60));
+    let node = launch::node_with(&["--max-memory", "16MiB"]);
+    let (before, window) = (node.resident_mib().unwrap(), frame(DATA, 0, 1, &[7; 16_000]).repeat(60));
     let open = |_| {
-        let mut socket = http2::send(node.ip, &[closed_window(), request("GET", LONG_POLL)].concat());
+        let mut socket = http2::send(node.ip(), &[closed_window(), request("GET", LONG_POLL)].concat());
         exchange(&mut socket, &window);
         socket
     };
     let sockets: Vec<TcpStream> = (0..100).map(open).collect();
-    let grown = node.resident_mib().saturating_sub(before);
+    let grown = node.resident_mib().unwrap().saturating_sub(before);
     assert!(grown < 50, "{grown} MiB");
     drop(sockets);
     wait("the memory is free again", || node.run_cli(&["put", "k", &"v".repeat(100_000)]).0 == Some(0));
@@ -98,7 +92,7 @@ fn bodies_that_nobody_reads_count_towards_the_memory_limit() {
 
 #[test]
 fn a_stream_pays_for_its_longest_message_until_it_ends() {
-    let node = node_with(135, &["--max-memory", "16MiB"]);
+    let node = launch::node_with(&["--max-memory", "16MiB"]);
     // An unknown field of 2^19 bytes.
     let long = [&[0, 0, 8, 0, 4, 0x7a, 0x80, 0x80, 0x20][..], &[1; 1 << 19]].concat();
     let long: Vec<u8> = long.chunks(16_000).flat_map(|part| frame(DATA, 0, 1, part)).collect();
@@ -109,7 +103,7 @@ fn a_stream_pays_for_its_longest_message_until_it_ends() {
         [http2::preface(), frame(SETTINGS, 1, 0, &[]), http2::call(1, "/etcdserverpb.Watch/Watch")].concat();
     let mut open = Vec::new();
     let is_refused = |_| {
-        let mut socket = http2::send(node.ip, &[&head[..], &long].concat());
+        let mut socket = http2::send(node.ip(), &[&head[..], &long].concat());
         let is_refused = (0..2).any(|_| {
             socket.write_all(&create).unwrap();
             let is_answer = |frame: &http2::Frame| {
@@ -126,8 +120,8 @@ fn a_stream_pays_for_its_longest_message_until_it_ends() {
 
 #[test]
 fn calls_are_refused_while_small_unread_responses_fill_the_quota() {
-    let node = node_with(132, &["--max-memory", "4MiB"]);
-    let mut socket = http2::send(node.ip, &closed_window());
+    let node = launch::node_with(&["--max-memory", "4MiB"]);
+    let mut socket = http2::send(node.ip(), &closed_window());
     let delete = DeleteRequest { key: "k".to_owned(), ..DeleteRequest::default() };
     let call = |n: u32| {
         [http2::call(2 * n + 1, "/kvnode.v1.Kv/Delete"), http2::message(2 * n + 1, END_STREAM, &delete)]
@@ -145,10 +139,10 @@ fn calls_are_refused_while_small_unread_responses_fill_the_quota() {
 
 #[test]
 fn a_response_that_does_not_fit_is_refused_with_an_error_status() {
-    let (node, folder) = (node_with(133, &["--max-memory", "6MiB"]), Folder::new("responses"));
+    let (node, folder) = (launch::node_with(&["--max-memory", "6MiB"]), Folder::new("responses"));
     let file = folder.path("input").display().to_string();
     let assert_refused = |method, path, headers: http1::Headers<'_>, body| {
-        let response = http1::block_on(http1::request((node.ip, 8000).into(), method, path, headers, body));
+        let response = http1::block_on(http1::request(node.client_addr(), method, path, headers, body));
         let response = response.unwrap_or_else(|e| panic!("{path}: {e}"));
         assert!(
             response.status == 507 && response.body.contains("KV-REQ-008"),
@@ -192,8 +186,8 @@ fn the_command_line_refuses_json_whose_tree_exceeds_its_memory() {
             &format!("ulimit -v 2097152; exec \"$0\" {command}"),
             env!("CARGO_BIN_EXE_kvnode"),
         ]);
-        shell.env_clear().env("KVNODE_ENDPOINT", address(134).to_string()).current_dir(folder.path(""));
-        let (code, printed) = crate::encryption::run(&mut shell);
+        shell.env_clear().env("KVNODE_ENDPOINT", address().to_string()).current_dir(folder.path(""));
+        let (code, printed) = run(&mut shell);
         assert!(code.is_some() && printed.contains(cause), "{command}: {code:?} {printed:.500}");
     }
 }

@@ -1,7 +1,10 @@
 //! Clients and certificates made by other tools: what is accepted, and the cause that is named for what is not.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
+use crate::common::folder::{ExitAndOutput, Folder, curl, run};
+use crate::common::launch::wait_for;
+use harness::address::address;
+use harness::process::Node;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
@@ -37,22 +40,17 @@ fn put(folder: &Folder, node: &Node, ca: &str, own: &str) -> ExitAndOutput {
 }
 
 /// A node that requires client certificates, with an RSA key in PKCS#1 and a CA that allows intermediates.
-fn start(name: &str, last: u8) -> (Folder, Node) {
-    let folder = Folder::new(name);
+fn start(name: &str) -> (Folder, Node) {
+    let (folder, ip) = (Folder::new(name), address());
     issue(&folder, "ca", "", P256);
-    issue(
-        &folder,
-        "node",
-        "ca",
-        &format!("-newkey rsa:2048 {LEAF} -addext subjectAltName=IP:{}", address(last)),
-    );
+    issue(&folder, "node", "ca", &format!("-newkey rsa:2048 {LEAF} -addext subjectAltName=IP:{ip}"));
     openssl(&folder, "pkey -in node-key.pem -traditional -out pkcs1.pem");
     fs::rename(folder.path("pkcs1.pem"), folder.path("node-key.pem")).unwrap();
     issue(&folder, "alice", "ca", &format!("{P256} {LEAF}"));
-    let node = Node::start(&folder, last, last, Some("mutual"));
-    wait("it serves", || match put(&folder, &node, "ca", "alice") {
+    let node = folder.spawn(ip, ip, Some("mutual"), &[]);
+    wait_for("it serves", || match put(&folder, &node, "ca", "alice") {
         (Some(0), _) => Ok(()),
-        (_, text) => Err(text + &node.read_log()),
+        (_, text) => Err(text + &node.log()),
     });
     (folder, node)
 }
@@ -66,14 +64,14 @@ fn assert_names((exit, text): ExitAndOutput, code: &str, cause: &str) {
 
 fn wait_log(node: &Node, cause: &str) {
     // The log is JSON, which escapes quotes.
-    wait(cause, || {
-        Some(node.read_log().replace('\\', "")).filter(|log| !log.contains(cause)).map_or(Ok(()), Err)
+    wait_for(cause, || {
+        Some(node.log().replace('\\', "")).filter(|log| !log.contains(cause)).map_or(Ok(()), Err)
     });
 }
 
 #[test]
 fn older_clients_and_other_key_formats_are_accepted() {
-    let (folder, node) = start("accepted", 182);
+    let (folder, node) = start("accepted");
     let url = format!("https://{}/livez", node.endpoint());
     for options in ["--tls-max 1.2 --http2", "--tls-max 1.2 --http1.1", "--http1.0", "--no-alpn"] {
         let args = format!("--cert alice.pem --key alice-key.pem {options} {url}");
@@ -88,7 +86,7 @@ fn older_clients_and_other_key_formats_are_accepted() {
         Some(0),
         "TLS 1.2 needs a client certificate, too"
     );
-    let peers = format!("https://{}:14195/", address(182));
+    let peers = format!("https://{}:14195/", node.ip());
     let (code, text) =
         curl(&folder, &["--tls-max", "1.2", "--cert", "node.pem", "--key", "node-key.pem", &peers]);
     assert!(code != Some(0) && text.contains("protocol version"), "{text}");
@@ -108,7 +106,8 @@ fn older_clients_and_other_key_formats_are_accepted() {
 #[tokio::test]
 async fn a_tls_client_that_half_closes_gets_its_response() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let (folder, node) = start("half-close", 183);
+    let (folder, node) = start("half-close");
+    let name = node.ip().to_string();
     let [ca, certificate, key] = ["ca.pem", "alice.pem", "alice-key.pem"].map(|name| Some(folder.path(name)));
     let config = tls::Files { ca, certificate, key }.load().unwrap().to_server(&[]).unwrap();
     let write = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":0}"#;
@@ -123,11 +122,11 @@ async fn a_tls_client_that_half_closes_gets_its_response() {
     for (request, expected) in [
         (post("/api/tx.yaws", write).into_bytes(), "\"ok\""),
         (post("/v3/kv/put", r#"{"key":"aw=="}"#).into_bytes(), "\"revision\""),
-        (grpc, &address(183)),
+        (grpc, &name),
     ] {
         for sends_close_notify in [true, false] {
             let socket = tokio::net::TcpStream::connect(node.endpoint()).await.unwrap();
-            let mut stream = tls::connect(config.clone(), &address(183), socket).await.unwrap();
+            let mut stream = tls::connect(config.clone(), &name, socket).await.unwrap();
             stream.write_all(&request).await.unwrap();
             stream.flush().await.unwrap();
             if sends_close_notify {
@@ -145,7 +144,7 @@ async fn a_tls_client_that_half_closes_gets_its_response() {
 
 #[test]
 fn a_rejected_certificate_is_explained_on_both_sides() {
-    let (folder, node) = start("rejected", 184);
+    let (folder, node) = start("rejected");
     let leaf = format!("{P256} {LEAF}");
     // A CA that was created again under its old name.
     issue(&folder, "twin", "", &format!("{P256} -subj /CN=ca"));
@@ -174,7 +173,7 @@ fn a_rejected_certificate_is_explained_on_both_sides() {
         "x509 -req -in expired.csr -extfile ca.ext -CA ca.pem -CAkey ca-key.pem -days 0 -out expired.pem",
     );
     append(&folder, "unchained", "expired");
-    let text = wait("the intermediate expires", || match put(&folder, &node, "ca", "unchained") {
+    let text = wait_for("the intermediate expires", || match put(&folder, &node, "ca", "unchained") {
         (Some(0), text) => Err(text),
         output => Ok(output),
     });
@@ -187,7 +186,7 @@ fn a_rejected_certificate_is_explained_on_both_sides() {
     append(&folder, "other", "ca");
     let flags = files("other", "foreign");
     let foreign =
-        Node::start_with(&folder, 185, 184, None, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+        folder.spawn(address(), node.ip(), None, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     wait_log(&node, "which is for foreign, chains to \"CN=other\", but only \"CN=ca\" is trusted");
     wait_log(&foreign, "it does not trust the issuer \"CN=other\"");
     assert_names(put(&folder, &foreign, "other", "alice"), "KV-TLS-003", "no subjectAltName");
@@ -209,7 +208,7 @@ fn an_unusable_file_is_named_at_startup() {
         ("ca", "KV-TLS-010", "is a CA certificate"),
     ] {
         assert_names(
-            run(folder.kvnode().args(["--listen", &address(186)]).args(files("ca", own))),
+            run(folder.kvnode().args(["--listen", &address().to_string()]).args(files("ca", own))),
             code,
             cause,
         );
@@ -218,7 +217,8 @@ fn an_unusable_file_is_named_at_startup() {
 
 #[test]
 fn a_renewed_key_keeps_its_permissions_and_its_symlink() {
-    let folder = Folder::of_ring("permissions", &[address(187)]);
+    let ip = address();
+    let folder = Folder::of_ring("permissions", &[ip]);
     let (link, target) = (folder.path("node-key.pem"), folder.path("mounted.pem"));
     fs::rename(&link, &target).unwrap();
     symlink(&target, &link).unwrap();
@@ -227,7 +227,7 @@ fn a_renewed_key_keeps_its_permissions_and_its_symlink() {
     let _ = std::os::unix::fs::chown(&target, Some(65532), Some(65532));
     let state = || fs::metadata(&target).map(|m| (m.uid(), m.gid(), m.mode())).unwrap();
     let (before, key) = (state(), fs::read(&target).unwrap());
-    assert_eq!(run(folder.kvnode().args(["certs", "node", &address(187), "--force"])).0, Some(0));
+    assert_eq!(run(folder.kvnode().args(["certs", "node", &ip.to_string(), "--force"])).0, Some(0));
     assert!(link.is_symlink() && fs::read(&target).unwrap() != key);
     assert_eq!(state(), before);
 }

@@ -1,7 +1,7 @@
 //! Oversized ranges are rejected and slow watchers are backpressured, without blocking other clients.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, wait};
+use crate::common::launch;
 use client::{Client, Range, Span, Value};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
@@ -17,9 +17,8 @@ const VALUE_BYTES: usize = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn huge_ranges_and_unread_watches_use_bounded_memory() {
-    let node = Node::start(110, 110, "");
-    wait("the node is ready", || node.is_ready());
-    let kv = Client::connect([format!("{}:8000", node.ip)]).await.unwrap();
+    let node = launch::node();
+    let kv = Client::connect([node.endpoint()]).await.unwrap();
     let many = kv.collection("many");
     let mut unread = many.watch(Span::all(), None).await.unwrap();
     let mut read = many.watch(Span::prefix("k"), None).await.unwrap();
@@ -29,7 +28,7 @@ async fn huge_ranges_and_unread_watches_use_bounded_memory() {
         let delivered = tokio::time::timeout(Duration::from_secs(30), read.next()).await.unwrap().unwrap();
         assert_eq!(delivered.events[0].item.key, format!("k{n:02}"), "another watcher is not blocked");
     }
-    let before = node.resident_mib();
+    let before = node.resident_mib().unwrap();
 
     let refused = many.range(Range::of(Span::all())).await.unwrap_err();
     let detail = refused.detail().unwrap();
@@ -45,7 +44,7 @@ async fn huge_ranges_and_unread_watches_use_bounded_memory() {
         }
     }
     assert_eq!(seen, 70);
-    let grown = node.resident_mib().saturating_sub(before);
+    let grown = node.resident_mib().unwrap().saturating_sub(before);
     assert!(grown < 250, "{grown} MiB for a client that requests everything");
 
     for n in 0..KEYS {
@@ -86,12 +85,11 @@ async fn watch(channel: &Channel, watchers: usize) -> Streaming<WatchResponse> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_etcd_watchers_get_every_event_once_and_block_no_other_client() {
-    let node = Node::start(111, 111, "");
-    wait("the node is ready", || node.is_ready());
-    let at = Endpoint::from_shared(format!("http://{}:8000", node.ip)).unwrap();
+    let node = launch::node();
+    let at = Endpoint::from_shared(format!("http://{}:8000", node.ip())).unwrap();
     let (mut kv, watches) = (KvClient::new(at.connect().await.unwrap()), at.connect().await.unwrap());
     let (mut unread, mut read) = (watch(&watches, WATCHERS).await, watch(&watches, 1).await);
-    let before = node.resident_mib();
+    let before = node.resident_mib().unwrap();
     let name = |n: usize| format!("k{:02}", n / 2);
     for n in 0..EVENTS {
         let value = vec![u8::try_from(n).unwrap(); EVENT_BYTES].into();
@@ -100,7 +98,7 @@ async fn slow_etcd_watchers_get_every_event_once_and_block_no_other_client() {
         let delivered = tokio::time::timeout(Duration::from_secs(30), read.message()).await.unwrap();
         assert_eq!(delivered.unwrap().unwrap().events.len(), 1, "another stream is not blocked");
     }
-    let grown = node.resident_mib().saturating_sub(before);
+    let grown = node.resident_mib().unwrap().saturating_sub(before);
     assert!(grown < 100, "{grown} MiB for a client that reads nothing");
 
     let mut delivered = vec![Vec::new(); WATCHERS];

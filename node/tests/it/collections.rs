@@ -2,19 +2,14 @@
 //! are killed.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, kvnode, wait};
+use crate::common::launch::{self, Requests, kvnode, wait};
 use client::{Client, Compare, Edit, Error, Range, Span, Value};
+use harness::process::Node;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-fn ring(first: u8) -> Vec<Node> {
-    let nodes: Vec<Node> = (first..first + 3).map(|last| Node::start(last, first, "")).collect();
-    wait("all nodes are members", || nodes[0].run_cli(&["status"]).1.starts_with("3 nodes"));
-    nodes
-}
-
 async fn client(nodes: &[Node]) -> Client {
-    let endpoints = nodes.iter().map(|n| format!("{}:8000", n.ip));
+    let endpoints = nodes.iter().map(Node::endpoint);
     Client::builder(endpoints).route_to_leader(false).connect().await.unwrap()
 }
 
@@ -24,7 +19,7 @@ fn code(e: &Error) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_fails_over_and_delivers_each_revision_once() {
-    let mut nodes = ring(100);
+    let mut nodes = Vec::from(launch::ring::<3>());
     let (watcher, writer) = (client(&nodes).await, client(&nodes[1..]).await);
     let all = watcher.collection("jobs");
     let mut watch = all.watch(Span::prefix("a/"), None).await.unwrap();
@@ -68,7 +63,7 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
         delivered.push(n);
         if delivered.len() == 50 {
             // Kill the node that serves the watch.
-            nodes.remove(0).signal("KILL");
+            nodes.remove(0).signal("KILL").unwrap();
         }
     }
     let wrote = writing.await.unwrap();
@@ -81,7 +76,7 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_edits_and_leases_work_and_invalid_ones_are_rejected() {
-    let node = [Node::start(104, 104, "")];
+    let node = [launch::node()];
     let kv = client(&node).await;
     let c = kv.collection("c");
     for n in 0..5 {
@@ -130,7 +125,7 @@ async fn ranges_edits_and_leases_work_and_invalid_ones_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_are_exclusive_and_fencing_tokens_increase() {
-    let node = [Node::start(105, 105, "")];
+    let node = [launch::node()];
     let (a, b) = (client(&node).await.collection("l"), client(&node).await.collection("l"));
     let ttl = Duration::from_secs(5);
     let first = a.lock("x", ttl).await.unwrap();
@@ -163,13 +158,13 @@ impl Drop for Running {
 
 fn start(node: &Node, args: &[&str]) -> Running {
     let mut command = kvnode();
-    command.args(args).env("KVNODE_ENDPOINT", node.ip.to_string()).env("PATH", "/usr/bin:/bin");
+    command.args(args).env("KVNODE_ENDPOINT", node.ip().to_string()).env("PATH", "/usr/bin:/bin");
     Running(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
 }
 
 #[test]
 fn killing_a_lock_holder_releases_the_lock_and_stops_its_command() {
-    let node = Node::start(106, 106, "");
+    let node = launch::node();
     let file = std::env::temp_dir().join(format!("kvnode-lock-{}", std::process::id()));
     let script = format!("echo $$ > {0}.new; mv {0}.new {0}; exec sleep 60", file.display());
     let mut holder = start(&node, &["lock", "job", "--ttl", "2s", "--", "sh", "-c", &script]);
@@ -189,7 +184,7 @@ fn killing_a_lock_holder_releases_the_lock_and_stops_its_command() {
 
 #[test]
 fn a_command_ends_when_its_lock_is_lost() {
-    let node = Node::start(107, 107, "");
+    let node = launch::node();
     let file = std::env::temp_dir().join(format!("kvnode-lost-lock-{}", std::process::id()));
     let script = format!("touch {}; exec sleep 60", file.display());
     let mut holder =
@@ -203,7 +198,7 @@ fn a_command_ends_when_its_lock_is_lost() {
 
 #[test]
 fn the_command_line_lists_watches_and_writes_with_a_ttl() {
-    let node = Node::start(108, 108, "");
+    let node = launch::node();
     let on = |args: &[&str]| {
         let (code, out) = node.run_cli(&[args, &["--collection", "c"]].concat());
         assert_eq!(code, Some(0), "{args:?}");
@@ -228,9 +223,9 @@ fn the_command_line_lists_watches_and_writes_with_a_ttl() {
 
 #[test]
 fn a_service_is_found_while_it_is_healthy_and_its_owner_runs() {
-    let node = Node::start(109, 109, "");
+    let node = launch::node();
     // The node itself serves as the health endpoint: the path selects success or failure.
-    let page = |path: &str| format!("http://{}:8000{path}", node.ip);
+    let page = |path: &str| format!("http://{}:8000{path}", node.ip());
     let healthy =
         start(&node, &["register", "web", "10.9.8.7:80", "--health", &page("/livez"), "--ttl", "2s"]);
     let _ill = start(&node, &["register", "web", "10.9.8.8:80", "--health", &page("/nothing")]);

@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http2::{self, END_STREAM, RST_STREAM, literal};
-use crate::processes::{Node, wait};
+use crate::common::launch::{self, wait};
+use harness::process::Node;
 use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, PutRequest};
 use proto::etcd::v3lockpb::LockRequest;
 use std::io::{Read, Write};
@@ -20,10 +21,10 @@ fn post(path: &str, headers: &str, body: &str) -> String {
 
 /// Sends `bytes` and closes the sending side while the node is paused, so that it reads both at once.
 fn half_close(node: &Node, bytes: &[u8]) -> TcpStream {
-    node.signal("STOP");
-    let socket = http2::send(node.ip, bytes);
+    node.signal("STOP").unwrap();
+    let socket = http2::send(node.ip(), bytes);
     socket.shutdown(Shutdown::Write).unwrap();
-    node.signal("CONT");
+    node.signal("CONT").unwrap();
     socket
 }
 
@@ -36,20 +37,20 @@ fn response(node: &Node, request: &str) -> String {
 /// A client may end a request with an empty DATA frame, and `h2` charges for the frame before it.
 #[test]
 fn all_streams_on_offer_can_be_opened_at_once() {
-    let node = Node::start(176, 176, "");
+    let node = launch::node();
     let mut burst = http2::preface();
     for stream in (1..).step_by(2).take(4096) {
         burst.extend(http2::call(stream, PUT));
         burst.extend(http2::message(stream, 0, &put()));
         burst.extend(http2::frame(http2::DATA, END_STREAM, stream, &[]));
     }
-    http2::read_messages(&mut http2::send(node.ip, &burst), 4096);
+    http2::read_messages(&mut http2::send(node.ip(), &burst), 4096);
 }
 
 /// etcd's Go client renews all its leases on one stream.
 #[test]
 fn a_burst_of_small_messages_on_one_stream_is_served() {
-    let node = Node::start(177, 177, "");
+    let node = launch::node();
     // Acknowledging the node's SETTINGS opens the larger stream window.
     let ack = http2::frame(http2::SETTINGS, 1, 0, &[]);
     let mut burst = [http2::preface(), ack, http2::call(1, "/etcdserverpb.Lease/LeaseKeepAlive")].concat();
@@ -58,14 +59,14 @@ fn a_burst_of_small_messages_on_one_stream_is_served() {
     }
     // The responses wait for stream window, so the requests pile up in the node.
     burst.extend([http2::call(3, PUT), http2::message(3, END_STREAM, &put())].concat());
-    let mut socket = http2::send(node.ip, &burst);
+    let mut socket = http2::send(node.ip(), &burst);
     while http2::read_messages(&mut socket, 1) != [3] {}
 }
 
 /// The calls of a busy client that timed out while the node was paused.
 #[test]
 fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
-    let node = Node::start(178, 178, "");
+    let node = launch::node();
     let mut backlog = http2::preface();
     for stream in (1..40_000).step_by(2) {
         // POST, http, /: short enough for thousands to fit into the socket's buffer.
@@ -73,20 +74,20 @@ fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
         backlog.extend(http2::frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
     }
     backlog.extend([http2::call(40_001, PUT), http2::message(40_001, END_STREAM, &put())].concat());
-    let mut socket = http2::send(node.ip, &backlog);
+    let mut socket = http2::send(node.ip(), &backlog);
     // The node may answer a call before it has read its cancellation.
     while http2::read_messages(&mut socket, 1) != [40_001] {}
 }
 
 #[test]
 fn any_authority_is_accepted() {
-    let node = Node::start(179, 179, "");
+    let node = launch::node();
     let mut huffman = Vec::new();
     httlib_huffman::encode(b"#initially=[a:8000;b:8000]", &mut huffman).unwrap();
     let from_go = [&[0x41, 0x80 | u8::try_from(huffman.len()).unwrap()], &huffman[..]].concat();
     let from_grpcio = literal(b"\x40\x0a:authority", "a:8000,b:8000");
     for field in [from_go, from_grpcio, literal(&[0x41], "/run/kvnode.sock")] {
-        let mut socket = http2::send(node.ip, &http2::preface());
+        let mut socket = http2::send(node.ip(), &http2::preface());
         // The literal, a reference to its entry in the dynamic table, and the literal again as after an eviction.
         for (stream, authority) in [(1, &field[..]), (3, &[0x80 | 62]), (5, &field)] {
             let call = [http2::call_with(stream, PUT, authority), http2::message(stream, END_STREAM, &put())];
@@ -98,7 +99,7 @@ fn any_authority_is_accepted() {
 
 #[test]
 fn a_client_that_half_closes_gets_its_response() {
-    let node = Node::start(180, 180, "");
+    let node = launch::node();
     let write = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":0}"#;
     let commit = r#"{"method":"req_list","params":[[{"read":"k"},{"commit":""}]],"id":0}"#;
     for (request, expected, count) in [
@@ -121,11 +122,11 @@ fn a_client_that_half_closes_gets_its_response() {
 
 #[test]
 fn a_client_that_disconnects_leaves_the_queue_of_a_lock() {
-    let node = Node::start(181, 181, "");
+    let node = launch::node();
     let send_post = |path: &str, body: &str| {
         let mut response = String::new();
         let request = post(path, "Connection: close\r\n", body);
-        http2::send(node.ip, request.as_bytes()).read_to_string(&mut response).unwrap();
+        http2::send(node.ip(), request.as_bytes()).read_to_string(&mut response).unwrap();
         response
     };
     for id in 1..=3 {
@@ -137,10 +138,10 @@ fn a_client_that_disconnects_leaves_the_queue_of_a_lock() {
         send_post("/v3/kv/range", r#"{"key":"TC8=","range_end":"TDA="}"#)
             .contains(&format!("\"count\":\"{n}\""))
     };
-    let http1 = http2::send(node.ip, post("/v3/lock/lock", "", r#"{"name":"TA==","lease":2}"#).as_bytes());
+    let http1 = http2::send(node.ip(), post("/v3/lock/lock", "", r#"{"name":"TA==","lease":2}"#).as_bytes());
     let lock = http2::message(1, END_STREAM, &LockRequest { name: "L".into(), lease: 3 });
     let grpc =
-        http2::send(node.ip, &[http2::preface(), http2::call(1, "/v3lockpb.Lock/Lock"), lock].concat());
+        http2::send(node.ip(), &[http2::preface(), http2::call(1, "/v3lockpb.Lock/Lock"), lock].concat());
     wait("both are queued", || queue_is(3));
     // With nothing unread, closing sends FIN, which looks like a half-close.
     grpc.set_nonblocking(true).unwrap();

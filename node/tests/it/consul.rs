@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http1::{self, Headers, Response};
-use crate::loopback::address;
-use crate::processes::{Node, kvnode, wait};
+use crate::common::launch::{self, Requests, kvnode, wait};
+use harness::process::Node;
 use std::thread;
 use std::time::{Duration, Instant};
 
 fn request(node: &Node, method: &str, path: &str, headers: Headers<'_>) -> Response {
-    http1::block_on(http1::request((node.ip, 8000).into(), method, path, headers, "")).unwrap()
+    http1::block_on(http1::request(node.client_addr(), method, path, headers, "")).unwrap()
 }
 
 fn get(node: &Node, path: &str) -> Response {
@@ -21,7 +21,7 @@ fn edit(node: &Node, args: &[&str]) {
 
 #[test]
 fn a_blocking_query_ends_with_a_change_of_its_service_or_at_its_timeout() {
-    let node = Node::start(217, 217, "");
+    let node = launch::node();
     let watch =
         |index: &str, wait: &str| get(&node, &format!("/v1/health/service/web?index={index}&wait={wait}"));
     let empty = get(&node, "/v1/health/service/web");
@@ -64,8 +64,7 @@ fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
     };
     let (reader, other) =
         (user(&["add", "reader", "--read", "services"]), user(&["add", "other", "--write", "jobs"]));
-    let node = Node::spawn(218, address(218).to_string(), "", &["--users", &users]);
-    wait("the node is ready", || node.is_ready());
+    let node = launch::node_with(&["--users", &users]);
 
     for path in ["/v1/catalog/services", "/v1/health/state/any", "/v1/agent/self", "/v1/status/peers"] {
         for (token, status) in [(&*reader, 200), (&other, 403), ("wrong", 403), ("", 403)] {
@@ -87,7 +86,7 @@ fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
 
 #[test]
 fn a_first_request_without_a_quorum_is_answered_from_a_replica() {
-    let [first, second, third] = [167, 168, 169].map(|last| Node::start(last, 167, ""));
+    let [first, second, third] = launch::ring();
     wait("the ring tolerates a failure", || {
         get(&first, "/metrics").body.contains("kvnode_tolerated_failures 1")
     });

@@ -1,31 +1,13 @@
 //! `kvnode data check` and `kvnode data recover` on the directory of a real node.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use crate::loopback::address;
-use crate::processes::{Node, kvnode, wait};
+use crate::common::folder::Folder;
+use crate::common::launch::{self, Requests, kvnode};
+use harness::address::address;
 use serde_json::Value as Json;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// A temporary directory that does not exist yet, and is deleted when dropped.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    pub(crate) fn new(last: u8) -> Scratch {
-        Scratch(std::env::temp_dir().join(format!("kvnode-commands-{}-{last}", std::process::id())))
-    }
-
-    pub(crate) fn path(&self) -> &str {
-        self.0.to_str().unwrap()
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// The exit code of a command, and its result or error.
 pub(crate) fn run(args: &[&str]) -> (i32, Json) {
@@ -38,12 +20,6 @@ pub(crate) fn run(args: &[&str]) -> (i32, Json) {
 pub(crate) fn error_code(args: &[&str]) -> String {
     let (_, json) = run(args);
     json["error"]["code"].as_str().unwrap_or_else(|| panic!("{args:?}: {json}")).to_owned()
-}
-
-fn start(last: u8, dir: &Scratch) -> Node {
-    let node = Node::spawn(last, address(last).to_string(), "", &["--data-dir", dir.path()]);
-    wait("the node is ready", || node.is_ready());
-    node
 }
 
 /// The file that contains `needle`, its bytes, and the offset of `needle`.
@@ -59,16 +35,19 @@ fn find(dir: &Path, needle: &[u8]) -> (PathBuf, Vec<u8>, usize) {
 
 #[test]
 fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
-    let dir = Scratch::new(224);
-    let check = ["data", "check", dir.path()];
-    assert_eq!(error_code(&["data", "recover", dir.path(), "--yes"]), "KV-DATA-002");
-    assert!(!dir.0.exists());
+    let (folder, ip) = (Folder::new("data-commands"), address());
+    let dir = folder.path("data");
+    let path = dir.to_str().unwrap();
+    let start = || launch::ready(launch::spawn(ip, &[ip], &["--data-dir", path]));
+    let check = ["data", "check", path];
+    assert_eq!(error_code(&["data", "recover", path, "--yes"]), "KV-DATA-002");
+    assert!(!dir.exists());
 
-    let node = start(224, &dir);
+    let node = start();
     for (key, value) in [("before", "1"), ("hit", "needle"), ("after", "2"), ("last", "3")] {
         assert_eq!(node.run_cli(&["put", key, value]).0, Some(0));
     }
-    let (_, status) = run(&["status", "--endpoint", &node.ip.to_string()]);
+    let (_, status) = run(&["status", "--endpoint", &node.ip().to_string()]);
     assert_eq!(status["durability"]["survives_restart"], true, "{status}");
     assert!(status["durability"]["disk"]["used_bytes"].as_u64().unwrap() > 0, "{status}");
     assert_eq!(error_code(&check), "KV-DATA-001");
@@ -76,33 +55,33 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     let (exit, intact) = run(&check);
     assert_eq!((exit, &intact["node"], &intact["ring"]), (0, &status["node"], &status["ring"]), "{intact}");
 
-    let (file, mut bytes, at) = find(&dir.0, b"needle");
+    let (file, mut bytes, at) = find(&dir, b"needle");
     bytes[at] ^= 1;
     fs::write(&file, &bytes).unwrap();
     let (exit, damaged) = run(&check);
     assert_eq!((exit, damaged["damage"][0]["file"].as_str()), (8, file.to_str()), "{damaged}");
-    assert_eq!(run(&["data", "recover", dir.path(), "--dry-run"]).1["executed"], false);
-    assert_eq!(error_code(&["data", "recover", dir.path()]), "KV-CFG-006");
+    assert_eq!(run(&["data", "recover", path, "--dry-run"]).1["executed"], false);
+    assert_eq!(error_code(&["data", "recover", path]), "KV-CFG-006");
     assert_eq!(run(&check).1, damaged);
 
     // The file size limit kills the command while it writes the new log.
     let limited = ["-c", "ulimit -c 0; ulimit -f 64; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_kvnode")];
-    let killed = Command::new("sh").args(limited).args(["data", "recover", dir.path(), "--yes"]).output();
-    assert!(!killed.unwrap().status.success() && dir.0.join("recovered.tmp").exists());
+    let killed = Command::new("sh").args(limited).args(["data", "recover", path, "--yes"]).output();
+    assert!(!killed.unwrap().status.success() && dir.join("recovered.tmp").exists());
     assert_eq!(run(&check).1, damaged);
 
-    let (exit, recovered) = run(&["data", "recover", dir.path(), "--yes"]);
+    let (exit, recovered) = run(&["data", "recover", path, "--yes"]);
     assert_eq!(exit, 0, "{recovered}");
     let original = Path::new(recovered["set_aside"].as_str().unwrap()).join(file.file_name().unwrap());
     assert!(fs::read(original).unwrap() == bytes);
     assert_eq!(run(&check).0, 0);
 
     // What a run leaves if it is killed before its last step.
-    fs::create_dir(dir.0.join("recovered.moving")).unwrap();
+    fs::create_dir(dir.join("recovered.moving")).unwrap();
     assert_eq!(error_code(&check), "KV-DATA-007");
-    let resumed = kvnode().args(["data", "recover", dir.path(), "--yes"]).output().unwrap();
+    let resumed = kvnode().args(["data", "recover", path, "--yes"]).output().unwrap();
     assert!(String::from_utf8_lossy(&resumed.stderr).contains("an interrupted run"), "{resumed:?}");
-    let node = start(224, &dir);
+    let node = start();
     for (key, value) in [("before", "1"), ("after", "2"), ("last", "3")] {
         assert_eq!(node.run_cli(&["get", key]).1.trim(), value);
     }

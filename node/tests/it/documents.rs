@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::in_process_ring::ring;
-use crate::processes::kvnode;
+use crate::common::launch::kvnode;
 use client::{Client, Patch};
 use formats::json::{parse, to_json};
 use serde_json::{Value as Json, json};

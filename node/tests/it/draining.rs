@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::http2::{self, DATA, END_STREAM, GOAWAY, HEADERS, PING, SETTINGS, WINDOW_UPDATE};
-use crate::processes::{Node, wait};
+use crate::common::launch::{self, Requests, wait};
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -76,26 +76,26 @@ fn exchange(socket: &mut TcpStream, request: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_sends_goaway_before_any_refusal() {
-    let (_staying, node) = (Node::start(170, 170, ""), Node::start(171, 170, ""));
-    let (writer, watch) = (write_until_goaway(node.ip), watch(node.ip).await);
-    node.signal("TERM");
+    let [_staying, mut node] = launch::ring();
+    let (writer, watch) = (write_until_goaway(node.ip()), watch(node.ip()).await);
+    node.signal("TERM").unwrap();
     writer.join().unwrap();
     assert_resumable(watch).await;
-    node.wait_exit();
+    node.wait_exit(launch::TIMEOUT).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
-    let (_staying, node) = (Node::start(172, 172, ""), Node::start(173, 172, ""));
+    let [_staying, node] = launch::ring();
     let requests = [
         format!("POST /api/tx.yaws HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{WRITE}", WRITE.len()),
         "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
     ];
-    let mut keep_alive = [(); 2].map(|()| http2::send(node.ip, &[]));
+    let mut keep_alive = [(); 2].map(|()| http2::send(node.ip(), &[]));
     for (socket, request) in keep_alive.iter_mut().zip(&requests) {
         assert!(!exchange(socket, request).contains("Connection: close"));
     }
-    let (writer, watch) = (write_until_goaway(node.ip), watch(node.ip).await);
+    let (writer, watch) = (write_until_goaway(node.ip()), watch(node.ip()).await);
     assert_eq!(node.run_cli(&["leave", "--timeout", "60s"]).0, Some(0));
     writer.join().unwrap();
     assert_resumable(watch).await;
@@ -111,12 +111,12 @@ async fn leave_sends_goaway_and_ends_watches_while_the_port_stays_open() {
 /// gRPC's C core writes a pong ahead of the requests that it queued before it read the GOAWAY.
 #[test]
 fn a_request_that_follows_the_first_pong_is_served() {
-    let (staying, node) = (Node::start(188, 188, ""), Node::start(189, 188, ""));
-    let mut socket = http2::send(node.ip, &http2::preface());
+    let [staying, node] = launch::ring();
+    let mut socket = http2::send(node.ip(), &http2::preface());
     assert!(!put(&mut socket, 1));
     // The node cannot finish leaving meanwhile.
-    staying.signal("STOP");
-    node.signal("TERM");
+    staying.signal("STOP").unwrap();
+    node.signal("TERM").unwrap();
     let mut queued = [
         http2::call(3, "/kvnode.v1.Cluster/Status"),
         http2::frame(WINDOW_UPDATE, 0, 3, &[0, 0, 0, 5]),
@@ -140,17 +140,17 @@ fn a_request_that_follows_the_first_pong_is_served() {
 
 #[test]
 fn an_exiting_node_answers_probes_but_is_not_picked_by_grpc_balancers() {
-    let (staying, node) = (Node::start(174, 174, ""), Node::start(175, 174, ""));
+    let [staying, mut node] = launch::ring();
     // The handover cannot finish while its receiver is paused.
-    staying.signal("STOP");
-    node.signal("TERM");
+    staying.signal("STOP").unwrap();
+    node.signal("TERM").unwrap();
     wait("it is leaving", || node.http_get("/readyz").is_some_and(|r| r.body.contains("leaving")));
-    let mut balancer = http2::send(node.ip, &http2::preface());
+    let mut balancer = http2::send(node.ip(), &http2::preface());
     while let Some(frame) = http2::read_frame(&mut balancer) {
         assert_ne!(frame.kind, SETTINGS, "a balancer would send calls here");
     }
     assert_eq!(node.http_get("/livez").unwrap().status, 200);
     assert!(node.run_cli(&["status"]).1.contains("leaving"));
-    staying.signal("CONT");
-    node.wait_exit();
+    staying.signal("CONT").unwrap();
+    node.wait_exit(launch::TIMEOUT).unwrap();
 }

@@ -6,15 +6,15 @@ mod identity;
 mod loading;
 mod process;
 
-use crate::encryption::{Folder, Node, address, run, wait};
+use crate::common::folder::{Folder, TLS_FLAGS, run};
+use crate::common::launch::wait_for;
 use client::{Client, Edit, Span, Value};
+use harness::address::{address, addresses};
 use process::Process;
 use std::time::Duration;
 
 /// Longer than writing the samples and killing the ring take. It starts again at a restart.
 const TTL: Duration = Duration::from_secs(6);
-
-const TLS_FLAGS: [&str; 6] = ["--ca-file", "ca.pem", "--cert-file", "node.pem", "--key-file", "node-key.pem"];
 
 /// Writes one of each kind of data, and returns the revision of the collection's last write.
 #[tokio::main(flavor = "current_thread")]
@@ -39,7 +39,7 @@ async fn check_samples(node: &Process<'_>, revision: u64) {
     assert_eq!(node.ok(&["get", "plain"]), "v\n");
     assert!(jobs.put("later", &Value::int(2)).await.unwrap() > revision);
     for get in [&["get", "expiring"][..], &["get", "short", "--collection", "jobs"]] {
-        wait("it expires", || match node.cli(get) {
+        wait_for("it expires", || match node.cli(get) {
             (Some(3), _) => Ok(()),
             (_, text) => Err(text),
         });
@@ -50,7 +50,7 @@ async fn check_samples(node: &Process<'_>, revision: u64) {
 #[test]
 fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
     let folder = Folder::new("lone");
-    let node = Process::spawn(&folder, "a", 225, &[], &[]);
+    let node = Process::spawn(&folder, "a", address(), &[], &[]);
     node.wait_ready();
     let add = r#"{"jsonrpc":"2.0","id":0,"method":"add_nodes","params":[2]}"#;
     let added = node.page("/api/vm.yaws", &["-H", "Content-Type: application/json", "-d", add]);
@@ -61,7 +61,7 @@ fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
 
     let (id, revision) = (node.id(), write_samples(&node));
     drop(node);
-    let node = Process::spawn(&folder, "a", 226, &[], &[]);
+    let node = Process::spawn(&folder, "a", address(), &[], &[]);
     check_samples(&node, revision);
     assert_eq!(node.id(), id);
     node.terminate();
@@ -71,26 +71,26 @@ fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
 #[test]
 #[ignore = "slow: cargo xtask test runs it"]
 fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
-    let folder = Folder::new("killed");
-    let ring = Process::ring(&folder, [227, 228, 229]);
+    let (folder, [first, second, third]) = (Folder::new("killed"), addresses());
+    let ring = Process::ring(&folder, [first, second, third]);
     let (ids, revision) = (ring.each_ref().map(Process::id), write_samples(&ring[0]));
     drop(ring);
 
-    let rotated = [228, 229, 227];
+    let rotated = [second, third, first];
     let ring = [0, 1, 2].map(|i| Process::spawn(&folder, ["a", "b", "c"][i], rotated[i], &rotated, &[]));
     check_samples(&ring[1], revision);
     ring.iter().for_each(Process::wait_fully_replicated);
 
     // Two nodes swap addresses, and swap back, while the third has connections to both.
     let [mut a, mut b, c] = ring;
-    for (at_a, at_b) in [(229, 228), (228, 229)] {
+    for (at_a, at_b) in [(third, second), (second, third)] {
         drop((a, b));
         (a, b) = (Process::spawn(&folder, "a", at_a, &[], &[]), Process::spawn(&folder, "b", at_b, &[], &[]));
         [&a, &b, &c].into_iter().for_each(Process::wait_fully_replicated);
     }
     drop((a, b, c));
 
-    let ring = Process::ring(&folder, [230, 231, 232]);
+    let ring = Process::ring(&folder, addresses());
     assert_eq!(ring.each_ref().map(Process::id), ids);
     assert_eq!(ring[2].ok(&["get", "plain"]), "v\n");
 }
@@ -98,7 +98,7 @@ fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
 #[test]
 #[ignore = "slow: cargo xtask test runs it"]
 fn sigterm_keeps_a_member_and_leave_ends_it() {
-    let (folder, at) = (Folder::new("stop"), [233, 234, 235]);
+    let (folder, at) = (Folder::new("stop"), addresses());
     let ring = Process::ring(&folder, at);
     ring[0].ok(&["put", "k", "v"]);
     let ids = ring.each_ref().map(Process::id);
@@ -132,10 +132,10 @@ fn sigterm_keeps_a_member_and_leave_ends_it() {
 
 #[test]
 fn the_last_durable_node_leaves_its_data_to_a_memory_only_node_only_if_forced() {
-    let folder = Folder::new("last-durable");
-    let durable = Process::spawn(&folder, "a", 253, &[], &[]);
+    let (folder, [durable_ip, memory_ip]) = (Folder::new("last-durable"), addresses());
+    let durable = Process::spawn(&folder, "a", durable_ip, &[], &[]);
     durable.ok(&["put", "k", "v"]);
-    let memory = Node::start(&folder, 254, 253, None);
+    let memory = folder.spawn(memory_ip, durable_ip, None, &[]);
     durable.wait_status("the memory-only node has joined", |s| s["members_alive"] == 2);
 
     let (code, output) = durable.cli(&["leave"]);
@@ -148,7 +148,7 @@ fn the_last_durable_node_leaves_its_data_to_a_memory_only_node_only_if_forced() 
 
 #[test]
 fn a_wiped_node_that_starts_first_creates_no_second_ring() {
-    let (folder, at) = (Folder::new("wiped"), [236, 237, 238]);
+    let (folder, at) = (Folder::new("wiped"), addresses::<3>());
     let first = Process::spawn(&folder, "a", at[0], &at, &["--create"]);
     first.ok(&["put", "k", "v"]);
     let others = [1, 2].map(|i| Process::spawn(&folder, ["a", "b", "c"][i], at[i], &at, &[]));
@@ -167,8 +167,8 @@ fn a_wiped_node_that_starts_first_creates_no_second_ring() {
 
 #[test]
 fn a_ring_with_tls_and_users_survives_being_killed_and_is_administered() {
-    let at = [250, 251, 252];
-    let folder = Folder::of_ring("durable-tls", &at.map(address));
+    let at = addresses::<3>();
+    let folder = Folder::of_ring("durable-tls", &at);
     let token = folder.user(&["add", "root", "--write", "", "--administer"]);
     let flags = [&TLS_FLAGS[..], &["--users", "users.toml"]].concat();
     let start = || [0, 1, 2].map(|i| Process::spawn(&folder, ["a", "b", "c"][i], at[i], &at, &flags));

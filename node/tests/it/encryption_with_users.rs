@@ -1,8 +1,11 @@
 //! Every kind of client over TLS with authentication, against one shared ring.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::encryption::{ExitAndOutput, Folder, Node, address, curl, run, wait};
+use crate::common::folder::{ExitAndOutput, Folder, curl, run};
+use crate::common::launch::wait_for;
 use client::{Client, Edit, Span, Value};
+use harness::address::{address, addresses};
+use harness::process::Node;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
@@ -10,13 +13,13 @@ use std::time::Duration;
 /// A ring of three with one users file: `root` has a token and `alice` has a certificate.
 struct Ring {
     folder: Folder,
-    nodes: Vec<Node>,
+    nodes: [Node; 3],
     root: String,
 }
 
 /// Waits until a command of this user shows three nodes, of which one may fail.
 fn wait_fully_replicated(folder: &Folder, endpoint: &str, token: &str) {
-    wait("the ring is fully replicated", || {
+    wait_for("the ring is fully replicated", || {
         let (_, text) = run_as(folder, endpoint, token, &["status", "-o", "json"]);
         let is_complete = text.contains("\"tolerated_failures\":1") && text.contains("\"members_alive\":3");
         if is_complete { Ok(()) } else { Err(text) }
@@ -30,15 +33,15 @@ fn run_as(folder: &Folder, endpoint: &str, token: &str, args: &[&str]) -> ExitAn
 }
 
 impl Ring {
-    fn start(name: &str, first: u8) -> Ring {
-        let names: Vec<String> = (first..first + 3).map(address).collect();
-        let folder = Folder::of_ring(name, &names);
+    fn start(name: &str) -> Ring {
+        let ips = addresses::<3>();
+        let folder = Folder::of_ring(name, &ips);
         let root = folder.user(&["add", "root", "--write", "", "--administer"]);
         let certified = ["add", "alice", "--certificate", "alice", "--read", "", "--write", "w/", "--watch"];
         folder.user(&certified);
         let more = ["--users", "users.toml"];
-        let start = |last| Node::start_with(&folder, last, first, Some("required"), &more);
-        let nodes: Vec<Node> = (first..first + 3).map(start).collect();
+        let start = |ip| folder.spawn(ip, ips[0], Some("required"), &more);
+        let nodes = ips.map(start);
         wait_fully_replicated(&folder, &nodes[0].endpoint(), &root);
         Ring { folder, nodes, root }
     }
@@ -80,11 +83,12 @@ impl Ring {
     }
 
     /// Copies into a ring without TLS or users.
-    fn copy(&self, to: u8) {
-        let other = Node::start(&self.folder, to, to, None);
+    fn copy(&self) {
+        let ip = address();
+        let other = self.folder.spawn(ip, ip, None, &[]);
         let (from, to) =
             (format!("https://{}", self.nodes[0].endpoint()), format!("http://{}", other.endpoint()));
-        wait("it serves", || match run_as(&self.folder, &to, "", &["put", "there", "before"]) {
+        wait_for("it serves", || match run_as(&self.folder, &to, "", &["put", "there", "before"]) {
             (Some(0), _) => Ok(()),
             (_, output) => Err(output),
         });
@@ -107,7 +111,7 @@ impl Ring {
         let answer = self.curl("/ui/api/put", &["-H", &cookie, "-H", &own, "-H", json, "-d", put]);
         assert!(answer.contains(" 200"), "{answer}");
         assert_eq!(self.root(&["get", "of a page"]), (Some(0), "v\n".to_owned()));
-        wait("it includes the responses of the other nodes", || {
+        wait_for("it includes the responses of the other nodes", || {
             let history = self.curl("/ui/api/history", &["-H", &cookie]);
             let others =
                 self.nodes.iter().filter(|n| history.contains(&n.endpoint().replace(":8000", ":14195")));
@@ -150,11 +154,11 @@ impl Ring {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_client_uses_tls_and_authenticates() {
-    let ring = tokio::task::block_in_place(|| Ring::start("users", 42));
+    let ring = tokio::task::block_in_place(|| Ring::start("users"));
     ring.rust_client().await;
     tokio::task::block_in_place(|| {
         ring.commands();
-        ring.copy(45);
+        ring.copy();
         ring.pages();
         ring.json_rpc();
     });
@@ -162,13 +166,14 @@ async fn every_client_uses_tls_and_authenticates() {
 
 #[test]
 fn stalled_handshakes_do_not_use_up_the_connection_limit() {
-    let folder = Folder::of_ring("slow", &[address(47)]);
-    let node = Node::start_with(&folder, 47, 47, Some("required"), &["--connections-max", "2"]);
+    let ip = address();
+    let folder = Folder::of_ring("slow", &[ip]);
+    let node = folder.spawn(ip, ip, Some("required"), &["--connections-max", "2"]);
     let put = || match folder.alice(&node.endpoint(), &["put", "k", "v"]) {
         (Some(0), _) => Ok(()),
         (_, output) => Err(output),
     };
-    wait("it serves", put);
+    wait_for("it serves", put);
     // The start of a ClientHello that is never completed.
     let begin = |_| {
         let mut socket = TcpStream::connect(node.endpoint()).unwrap();

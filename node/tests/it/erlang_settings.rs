@@ -1,7 +1,7 @@
 //! The settings of the Erlang interface, and Scalaris' configuration file.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::encryption::{Folder, run};
+use crate::common::folder::{Folder, run};
 use config::{Layers, Listen, Settings, parse_scalaris_file};
 use errors::Diagnostic;
 use std::collections::BTreeMap;

@@ -5,9 +5,8 @@ mod large;
 mod leader;
 mod users;
 
-use crate::loopback::address;
-use crate::processes::{Node, wait};
 use bytes::Bytes;
+use harness::process::Node;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::request_op::Request as Op;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
@@ -25,18 +24,8 @@ use tonic::{Request, Status, Streaming};
 /// The timeout of each wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts `count` nodes at consecutive addresses and waits until each has its replicas.
-fn ring(first: u8, count: u8, args: &[&str]) -> Vec<Node> {
-    let start = |last| {
-        let node = Node::spawn(last, address(first).to_string(), "", args);
-        wait("the node is ready", || node.is_ready());
-        node
-    };
-    (first..first + count).map(start).collect()
-}
-
 fn channel(node: &Node) -> Channel {
-    Endpoint::from_shared(format!("http://{}:8000", node.ip)).unwrap().connect_lazy()
+    Endpoint::from_shared(format!("http://{}:8000", node.ip())).unwrap().connect_lazy()
 }
 
 fn kv(node: &Node) -> KvClient<Channel> {

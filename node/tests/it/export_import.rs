@@ -1,8 +1,9 @@
 //! `kvnode export` and `kvnode import`, against real nodes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::{Node, kvnode, wait};
+use crate::common::launch::{self, kvnode, wait};
 use client::{Client, Condition, Data, Edit, Span, Value};
+use harness::process::Node;
 use proptest::prelude::*;
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -35,7 +36,7 @@ impl Ran {
 
 fn run(node: &Node, args: &[&str], input: &[u8]) -> Ran {
     let mut command = kvnode();
-    command.args(args).args(["--endpoint", &node.ip.to_string()]);
+    command.args(args).args(["--endpoint", &node.ip().to_string()]);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // The command stops reading at the first error.
@@ -50,7 +51,7 @@ fn import(node: &Node, flags: &[&str], input: impl AsRef<[u8]>) -> Ran {
 }
 
 async fn connect(node: &Node) -> Client {
-    Client::connect([format!("{}:8000", node.ip)]).await.unwrap()
+    Client::connect([node.endpoint()]).await.unwrap()
 }
 
 fn scratch(name: &str) -> PathBuf {
@@ -77,9 +78,7 @@ fn awkward_values() -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_type_and_key_survives_both_formats() {
-    let [source, jsonl, csv] =
-        [80, 81, 82].map(|last| Node::spawn(last, crate::loopback::address(last).to_string(), "", &[]));
-    wait("the nodes are ready", || [&source, &jsonl, &csv].iter().all(|node| node.is_ready()));
+    let [source, jsonl, csv] = [(); 3].map(|()| launch::node());
     let kv = connect(&source).await;
     let awkward_keys = ["", "=cmd", "a,\"b\"\n", "nul\0", " pad "].map(str::to_owned);
     let keys = awkward_keys.into_iter().chain((0..).map(|n| format!("k/{n}")));
@@ -128,7 +127,7 @@ async fn every_type_and_key_survives_both_formats() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_read_as_people_save_them() {
-    let node = Node::start(83, 83, "");
+    let node = launch::node();
     let utf_16 =
         |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
     let consul = "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"S8O2bG4=\"\n\t},\n\t{\"key\":\"b\",\"flags\":0,\"value\":\"eCx5\"}\n]\n";
@@ -174,7 +173,7 @@ async fn files_are_read_as_people_save_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
-    let node = Node::start(84, 84, "");
+    let node = launch::node();
     let good = "{\"key\":\"a\",\"value\":1}\n";
     let json =
         |rest: &str| format!("{good}{rest}\n{}", good.replace('a', "z").replace("vzl", "val")).into_bytes();
@@ -217,7 +216,7 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
     let script = "ulimit -v 1000000; { echo key,value; yes aaaaaaaa | tr -d '\\n'; } | \"$0\" import - --endpoint \"$1\"";
     let mut shell = std::process::Command::new("/bin/sh");
     shell
-        .args(["-c", script, env!("CARGO_BIN_EXE_kvnode"), &node.ip.to_string()])
+        .args(["-c", script, env!("CARGO_BIN_EXE_kvnode"), &node.ip().to_string()])
         .env("TOKIO_WORKER_THREADS", "1");
     let endless = String::from_utf8(shell.output().unwrap().stderr).unwrap();
     assert!(endless.contains("line 2: the record that starts here is longer than 64 MiB"), "{endless}");
@@ -231,7 +230,7 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn existing_keys_are_kept_unless_overwritten_and_a_dry_run_counts_the_same() {
-    let node = Node::start(85, 85, "");
+    let node = launch::node();
     let kv = connect(&node).await;
     for space in [&[][..], &["--collection", "c"]] {
         let run = |flags: &[&str], file: &str| import(&node, &[space, flags].concat(), file);
@@ -254,7 +253,7 @@ async fn existing_keys_are_kept_unless_overwritten_and_a_dry_run_counts_the_same
 #[test]
 fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     const KEYS: u64 = 2500;
-    let mut nodes = vec![Node::start(86, 86, ""), Node::start(87, 86, ""), Node::start(88, 86, "")];
+    let mut nodes = Vec::from(launch::ring::<3>());
     wait("the ring is replicated", || {
         let status =
             serde_json::from_str::<Json>(&run(&nodes[0], &["status", "-o", "json"], b"").out).unwrap();

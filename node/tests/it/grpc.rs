@@ -2,12 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::background::ring;
+use crate::common::launch::{self, Requests, wait};
 use crate::common::{
     DEAD_KEY, FLAKY_KEY, LOST_KEY, SILENT_KEY, fake_node, fake_node_that_has_stopped,
     fake_node_with_connection_limit, http1,
 };
-use crate::processes::{Node, wait};
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
 use messages::api::Phase;
 use proto::v1;
@@ -114,17 +113,17 @@ async fn a_write_fails_over_from_a_proxy_whose_node_is_down() {
 /// The second ring stands for the majority that the first endpoint cannot reach.
 #[tokio::test]
 async fn a_write_skips_an_endpoint_that_is_not_ready() {
-    let ((nodes, _), ready) = (ring(1), Node::start(4, 4, ""));
+    let (nodes, ready) = (launch::ring::<3>(), launch::node());
     let isolated = &nodes[0];
-    nodes[1..].iter().for_each(|peer| peer.signal("STOP"));
+    nodes[1..].iter().for_each(|peer| peer.signal("STOP").unwrap());
     wait("it has noticed", || !isolated.is_ready());
-    let mut health = HealthClient::new(channel((isolated.ip, 8000).into()).await);
+    let mut health = HealthClient::new(channel(isolated.client_addr()).await);
     let mut changes = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     let not_ready =
         async { while changes.message().await.unwrap().unwrap().status() == ServingStatus::Serving {} };
     tokio::time::timeout(Duration::from_secs(30), not_ready).await.unwrap();
 
-    let endpoints = [isolated.ip, ready.ip].map(|ip| format!("{ip}:8000"));
+    let endpoints = [isolated.ip(), ready.ip()].map(|ip| format!("{ip}:8000"));
     let builder = Client::builder(endpoints).route_to_leader(false).deadline(Duration::from_secs(4));
     builder.connect().await.unwrap().put("k", Value::int(1)).await.unwrap();
     assert_eq!(ready.run_cli(&["get", "k"]).0, Some(0));

@@ -1,8 +1,9 @@
 //! Mutual exclusion of `kvnode lock`: no process of one holder runs concurrently with the next holder.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::background::{Background, ring, signal};
-use crate::processes::{Node, wait};
+use crate::background::{Background, signal};
+use crate::common::launch::{self, Requests, wait};
+use harness::process::Node;
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -25,7 +26,7 @@ exit 7
 
 fn holder(node: &Node, name: &str, ttl: &str) -> Background {
     let command = ["kvnode", "lock", name, "--ttl", ttl, "--", "sh", "-c", TREE];
-    let holder = Background::start(&node.ip.to_string(), &command);
+    let holder = Background::start(&node.ip().to_string(), &command);
     holder.await_output("started");
     holder
 }
@@ -34,7 +35,7 @@ fn holder(node: &Node, name: &str, ttl: &str) -> Background {
 fn successor(node: &Node, name: &str, holder: &Background) -> Background {
     let pids = holder.file("pids").replace('\n', " ");
     let script = format!("for pid in {pids}; do grep -s '^State:.[^Z]' /proc/$pid/status; done; echo alone");
-    Background::start(&node.ip.to_string(), &["kvnode", "lock", name, "--", "sh", "-c", &script])
+    Background::start(&node.ip().to_string(), &["kvnode", "lock", name, "--", "sh", "-c", &script])
 }
 
 fn assert_ran_alone(mut successor: Background) {
@@ -47,7 +48,7 @@ fn is_alive(pid: &str) -> bool {
 
 #[test]
 fn processes_left_by_the_command_stop_before_the_lock_is_released() {
-    let node = Node::start(200, 200, "");
+    let node = launch::node();
     let mut first = holder(&node, "job", "10s");
     let second = successor(&node, "job", &first);
     first.input("\n");
@@ -57,7 +58,7 @@ fn processes_left_by_the_command_stop_before_the_lock_is_released() {
 
 #[test]
 fn the_process_tree_stops_when_the_holder_or_its_guard_is_killed() {
-    let node = Node::start(201, 201, "");
+    let node = launch::node();
     let first = holder(&node, "holder", "3s");
     first.signal("KILL");
     assert_ran_alone(successor(&node, "holder", &first));
@@ -70,7 +71,7 @@ fn the_process_tree_stops_when_the_holder_or_its_guard_is_killed() {
 
 #[test]
 fn the_process_tree_stops_before_the_lease_of_a_suspended_holder_expires() {
-    let node = Node::start(202, 202, "");
+    let node = launch::node();
     let mut first = holder(&node, "job", "5s");
     first.signal("STOP");
     assert_ran_alone(successor(&node, "job", &first));
@@ -81,16 +82,16 @@ fn the_process_tree_stops_before_the_lease_of_a_suspended_holder_expires() {
 
 #[test]
 fn the_process_tree_stops_when_no_node_answers() {
-    let node = Node::start(203, 203, "");
+    let node = launch::node();
     let mut first = holder(&node, "job", "3s");
-    node.signal("STOP");
+    node.signal("STOP").unwrap();
     assert_eq!(first.exit_code(), Some(4));
     assert!(!first.file("pids").lines().any(is_alive) && first.output().contains("KV-COL-006"));
 }
 
 #[test]
 fn the_process_tree_stops_when_the_key_is_deleted_or_the_ring_is_recreated() {
-    let node = Node::start(204, 204, "");
+    let node = launch::node();
     // No renewal is due within this test.
     let mut first = holder(&node, "deleted", "1h");
     let key = node.run_cli(&["ls", "deleted/", "--collection", "locks"]).1;
@@ -101,24 +102,23 @@ fn the_process_tree_stops_when_the_key_is_deleted_or_the_ring_is_recreated() {
     let mut first = holder(&node, "recreated", "1h");
     let mut waiter = successor(&node, "recreated", &first);
     wait("it queues", || node.run_cli(&["ls", "recreated/", "--collection", "locks"]).1.lines().count() == 2);
-    drop(node);
-    let _node = Node::start(204, 204, "");
+    let _node = launch::recreate(node);
     assert_eq!(first.exit_code(), Some(4));
     assert!(!first.file("pids").lines().any(is_alive));
     assert!(waiter.exit_code() != Some(0) && waiter.output().contains("KV-COL-003"));
 }
 
-/// The waiter reads the queue in one ring, and its watch reaches another ring, which is at a lower revision.
+/// The waiter reads the queue in one and its watch reaches another which is at a lower revision.
 #[test]
 fn a_waiter_loses_its_place_if_the_ring_is_recreated_just_before_its_watch() {
-    let (old, new) = (Node::start(210, 210, ""), Node::start(211, 211, ""));
+    let (old, new) = (launch::node(), launch::node());
     let _first = holder(&old, "job", "1h");
     // Of the waiter's requests, only the watch names the holder's key.
     let watched = old.run_cli(&["ls", "job/", "--collection", "locks"]).1.trim().to_owned();
     let relay = tokio::runtime::Runtime::new().unwrap();
-    let listener = relay.block_on(TcpListener::bind((old.ip, 0))).unwrap();
+    let listener = relay.block_on(TcpListener::bind((old.ip(), 0))).unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
-    let (old_ip, new_ip, recreated) = (old.ip, new.ip, CancellationToken::new());
+    let (old_ip, new_ip, recreated) = (old.ip(), new.ip(), CancellationToken::new());
     relay.spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let (recreated, watched) = (recreated.clone(), watched.clone());
@@ -163,13 +163,13 @@ async fn relay_until(mut client: TcpStream, mut server: TcpStream, text: &str, s
 
 #[test]
 fn a_command_at_a_terminal_reads_it_and_gets_one_interrupt() {
-    let node = Node::start(205, 205, "");
+    let node = launch::node();
     // Standard input is not the terminal, as when sudo asks for a password in a pipeline.
     let script = "echo asking; read name < /dev/tty; trap \"echo interrupted\" INT; echo hello $name; \
         sleep 30; sleep 1; exit 5";
     for redirect in ["", "< /dev/null"] {
         let line = format!("exec kvnode lock job -- sh -c '{script}' {redirect}");
-        let mut terminal = Background::start(&node.ip.to_string(), &["script", "-qec", &line, "/dev/null"]);
+        let mut terminal = Background::start(&node.ip().to_string(), &["script", "-qec", &line, "/dev/null"]);
         terminal.await_output("asking");
         terminal.input("ann\n");
         terminal.await_output("hello ann");
@@ -209,18 +209,18 @@ fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOn
 /// unoptimised build on a busy machine.
 #[test]
 fn holders_and_waiters_fail_over_from_a_paused_node() {
-    let (nodes, endpoints) = ring(206);
-    assert_failover(&endpoints, &nodes[1], 12, || nodes[0].signal("STOP"));
+    let nodes = launch::ring::<3>();
+    assert_failover(&launch::endpoints(&nodes), &nodes[1], 12, || nodes[0].signal("STOP").unwrap());
 }
 
 /// No election is needed here, so a short TTL depends on the client alone.
 #[test]
 fn holders_and_waiters_with_a_short_ttl_fail_over_from_a_silent_endpoint() {
-    let node = Node::start(209, 209, "");
+    let node = launch::node();
     let relay = tokio::runtime::Runtime::new().unwrap();
-    let listener = relay.block_on(TcpListener::bind((node.ip, 0))).unwrap();
-    let endpoints = format!("{},{}", listener.local_addr().unwrap(), node.ip);
-    let (ip, silence) = (node.ip, CancellationToken::new());
+    let listener = relay.block_on(TcpListener::bind((node.ip(), 0))).unwrap();
+    let endpoints = format!("{},{}", listener.local_addr().unwrap(), node.ip());
+    let (ip, silence) = (node.ip(), CancellationToken::new());
     let silenced = silence.clone();
     relay.spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {

@@ -2,8 +2,7 @@
 //! cancel every call. Other clients must still be served.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::loopback::address;
-use crate::processes::{Node, wait};
+use crate::common::launch::{self, Requests, wait};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use std::io::Write;
@@ -21,9 +20,8 @@ const SLOW_PREFIXES: [&[u8]; 2] = [
 
 #[test]
 fn slowloris_clients_are_evicted_for_others() {
-    let node = Node::spawn(120, address(120).to_string(), "", &["--connections-max", "6"]);
-    wait("the node is ready", || node.is_ready());
-    let (ip, is_over) = (node.ip, Arc::new(AtomicBool::new(false)));
+    let node = launch::node_with(&["--connections-max", "6"]);
+    let (ip, is_over) = (node.ip(), Arc::new(AtomicBool::new(false)));
     let slow: Vec<_> = (0..12)
         .map(|i| {
             let is_over = Arc::clone(&is_over);
@@ -61,8 +59,8 @@ fn put(ip: Ipv4Addr) -> http::Request<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
-    let node = Node::start(121, 121, "");
-    let (ip, before) = (node.ip, node.resident_mib());
+    let node = launch::node();
+    let (ip, before) = (node.ip(), node.resident_mib().unwrap());
     let (mut connections, mut unfinished) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         let (mut client, driver) = connect(ip).await;
@@ -77,7 +75,7 @@ async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
         assert_eq!(delete(client, ip).await, "0");
     }
     assert_eq!(node.run_cli(&["put", "k", "v"]).0, Some(0), "another client is served");
-    let grown = node.resident_mib().saturating_sub(before);
+    let grown = node.resident_mib().unwrap().saturating_sub(before);
     assert!(grown < 150, "{grown} MiB for {} calls", unfinished.len());
 
     // Cancel all of them at once, then cancel more calls as soon as they are sent.

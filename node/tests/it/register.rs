@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::Background;
-use crate::loopback::address;
-use crate::processes::{Node, wait};
+use crate::common::launch::{self, Requests, wait};
+use harness::process::Node;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 const KEY: &str = "web/10.9.8.7:80";
 
 fn register(node: &Node, args: &[&str]) -> Background {
-    Background::start(&node.ip.to_string(), &[&["kvnode", "register", "web", "10.9.8.7:80"], args].concat())
+    Background::start(&node.ip().to_string(), &[&["kvnode", "register", "web", "10.9.8.7:80"], args].concat())
 }
 
 fn is_registered(node: &Node) -> bool {
@@ -20,7 +20,7 @@ fn is_registered(node: &Node) -> bool {
 
 #[test]
 fn every_signal_reaches_the_service_but_not_its_workers() {
-    let node = Node::start(210, 210, "");
+    let node = launch::node();
     let script = r#"sleep 40 & worker=$!
         for name in HUP INT QUIT USR1 USR2 ALRM WINCH 40; do trap "echo $name" $name; done
         trap 'echo TERM; read line; kill -0 $worker && exit 9' TERM
@@ -43,7 +43,7 @@ fn every_signal_reaches_the_service_but_not_its_workers() {
 
 #[test]
 fn orphans_are_adopted_and_reaped_and_a_fatal_signal_becomes_the_exit_code() {
-    let node = Node::start(211, 211, "");
+    let node = launch::node();
     let script = r#"(sleep 40 & echo $! > orphan); orphan=$(cat orphan)
         grep -q "^PPid:.$PPID$" /proc/$orphan/status || exit 1
         kill $orphan
@@ -55,7 +55,7 @@ fn orphans_are_adopted_and_reaped_and_a_fatal_signal_becomes_the_exit_code() {
 
 #[test]
 fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
-    let node = Node::start(212, 212, "");
+    let node = launch::node();
     // No renewal is due within this test.
     let mut service = register(&node, &["--ttl", "1h", "--", "sleep", "100"]);
     wait("it is registered", || is_registered(&node));
@@ -65,8 +65,7 @@ fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
         assert_eq!(node.run_cli(&[change, &["--collection", "services"]].concat()).0, Some(0));
         wait("it is restored", || entry(&node) == original);
     }
-    drop(node);
-    let node = Node::start(212, 212, "");
+    let node = launch::recreate(node);
     wait("it is registered in the new ring", || is_registered(&node));
 
     // The same value without the lease would outlive the service.
@@ -82,7 +81,7 @@ fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
 
 #[test]
 fn two_processes_share_an_entry_without_rewriting_it() {
-    let node = Node::start(213, 213, "");
+    let node = launch::node();
     let _first = register(&node, &[]);
     wait("it is registered", || is_registered(&node));
     let mut second = register(&node, &[]);
@@ -98,8 +97,8 @@ fn two_processes_share_an_entry_without_rewriting_it() {
 
 #[test]
 fn the_health_check_skips_interim_responses_and_reads_the_whole_body() {
-    let node = Node::start(214, 214, "");
-    let server = TcpListener::bind((address(214), 0)).unwrap();
+    let node = launch::node();
+    let server = TcpListener::bind((node.ip(), 0)).unwrap();
     server.set_nonblocking(true).unwrap();
     let url = format!("http://{}/health?full=1", server.local_addr().unwrap());
     let _service = register(&node, &["--health", &url, "--interval", "3s"]);
@@ -128,7 +127,7 @@ fn the_health_check_skips_interim_responses_and_reads_the_whole_body() {
 
 #[test]
 fn tags_and_metadata_are_listed_and_select_instances() {
-    let node = Node::start(215, 215, "");
+    let node = launch::node();
     let _service = register(&node, &["--tag", "v2", "--tag", "a=b,c", "--meta", "zone=eu=1"]);
     wait("it is registered", || is_registered(&node));
     let listed = node.run_cli(&["services", "web", "--tag", "V2", "-o", "json"]).1;
@@ -145,8 +144,8 @@ fn tags_and_metadata_are_listed_and_select_instances() {
 
 #[test]
 fn tcp_and_grpc_checks_follow_the_service() {
-    let node = Node::start(216, 216, "");
-    let server = TcpListener::bind((address(216), 0)).unwrap();
+    let node = launch::node();
+    let server = TcpListener::bind((node.ip(), 0)).unwrap();
     let url = format!("tcp://{}", server.local_addr().unwrap());
     let thresholds = ["--success-threshold", "2", "--failure-threshold", "2"];
     let tcp = register(&node, &[&["--health", &url, "--interval", "200ms"][..], &thresholds].concat());
@@ -155,9 +154,9 @@ fn tcp_and_grpc_checks_follow_the_service() {
     tcp.await_output("deregistered");
 
     // The node's own health service knows the empty name, and not this one.
-    let unknown = register(&node, &["--health", &format!("grpc://{}:8000/no.Such", node.ip)]);
+    let unknown = register(&node, &["--health", &format!("grpc://{}:8000/no.Such", node.ip())]);
     unknown.await_output("is unhealthy: the call fails with NotFound");
     assert!(!is_registered(&node));
-    let _grpc = register(&node, &["--health", &format!("grpc://{}:8000", node.ip)]);
+    let _grpc = register(&node, &["--health", &format!("grpc://{}:8000", node.ip())]);
     wait("it is registered", || is_registered(&node));
 }

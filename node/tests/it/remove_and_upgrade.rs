@@ -1,15 +1,16 @@
 //! `kvnode remove`, `kvnode upgrade` and `kvnode salvage` on real processes.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use crate::data_commands::{Scratch, error_code, run};
-use crate::loopback::address;
-use crate::processes::{Node, wait};
+use crate::common::folder::Folder;
+use crate::common::launch::{self, wait};
+use crate::data_commands::{error_code, run};
+use harness::address::addresses;
 
 #[test]
 fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
-    let (dirs, first, second) = ([Scratch::new(225), Scratch::new(226)], address(225), address(226));
-    let _first = Node::spawn(225, first.to_string(), "", &["--data-dir", dirs[0].path()]);
-    let lost = Node::spawn(226, first.to_string(), "", &["--data-dir", dirs[1].path()]);
+    let (folder, [first, second]) = (Folder::new("remove"), addresses());
+    let _first = launch::spawn_program(folder.kvnode(), first, &[first], &["--data-dir", "a"]);
+    let lost = launch::spawn_program(folder.kvnode(), second, &[first], &["--data-dir", "b"]);
     let (endpoint, second) = (format!("--endpoint={first}"), second.to_string());
     let status = || run(&["status", &endpoint]);
     wait("the second node is ready", || lost.is_ready());
@@ -38,17 +39,15 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
 
 #[test]
 fn remove_and_upgrade_finish_need_the_administer_permission() {
-    let dir = Scratch::new(227);
-    std::fs::create_dir(dir.path()).unwrap();
-    let users = format!("{}/users.toml", dir.path());
+    let folder = Folder::new("administer");
+    let users = folder.path("users.toml").display().to_string();
     let token = |name: &str, permission: &str| {
         let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
         format!("--token={}", user["token"].as_str().unwrap())
     };
     let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--watch"));
-    let node = Node::spawn(227, address(227).to_string(), "", &["--users", &users]);
-    wait("the node is ready", || node.is_ready());
-    let (ip, endpoint) = (node.ip.to_string(), format!("--endpoint={}", node.ip));
+    let node = launch::node_with(&["--users", &users]);
+    let (ip, endpoint) = (node.ip().to_string(), format!("--endpoint={}", node.ip()));
 
     assert_eq!(error_code(&["upgrade", "finish", &endpoint, &viewer]), "KV-ACC-003");
     assert_eq!(error_code(&["remove", &ip, "--yes", &endpoint, &viewer]), "KV-ACC-003");

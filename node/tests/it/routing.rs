@@ -1,23 +1,17 @@
 //! The Rust client sends each call to its key's leader, and to another node if it cannot.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::loopback::address;
-use crate::processes::{Node, wait};
+use crate::common::launch::{self, Requests};
 use client::{Client, Value};
+use harness::address::address;
+use harness::process::Node;
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 60;
 
-/// A ring whose third node is started with these arguments, and a client that knows only the first node.
-async fn ring(first: u8, args: &[&str]) -> (Vec<Node>, Client) {
-    let mut nodes = vec![Node::start(first, first, ""), Node::start(first + 1, first, "")];
-    nodes.push(Node::spawn(first + 2, address(first).to_string(), "", args));
-    wait("the ring is fully replicated", || {
-        let (code, text) = nodes[0].run_cli(&["status"]);
-        code == Some(0) && text.starts_with("3 nodes") && nodes[2].is_ready()
-    });
-    let kv = Client::connect([format!("{}:8000", nodes[0].ip)]).await.unwrap();
-    (nodes, kv)
+/// A client that knows only this node.
+async fn connect(node: &Node) -> Client {
+    Client::connect([node.endpoint()]).await.unwrap()
 }
 
 /// The sum of the node's samples of a metric that have this label.
@@ -35,7 +29,8 @@ async fn add_to_each_key(kv: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
-    let (mut nodes, kv) = ring(134, &[]).await;
+    let mut nodes = Vec::from(launch::ring::<3>());
+    let kv = connect(&nodes[0]).await;
     let forwarded = |nodes: &[Node]| -> u64 {
         nodes.iter().map(|node| count(node, "kvnode_peer_messages_sent_total", "\"operation\"")).sum()
     };
@@ -62,7 +57,11 @@ async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_the_client_cannot_reach_is_served_through_the_others() {
-    let (nodes, kv) = ring(137, &["--http-advertise", &format!("{}:28000", address(139))]).await;
+    let ([first, second], ip) = (launch::ring(), address());
+    let unreachable = launch::spawn(ip, &[first.ip()], &["--http-advertise", &format!("{ip}:28000")]);
+    let nodes = [first, second, launch::ready(unreachable)];
+    launch::wait_fully_replicated(&nodes);
+    let kv = connect(&nodes[0]).await;
     let writes = |node: &Node| count(node, "kvnode_operations_total", "\"change\"");
     let began = Instant::now();
     while writes(&nodes[1]) == 0 {

@@ -1,7 +1,7 @@
 //! What clients see while a node shuts down.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::processes::Node;
+use crate::common::launch;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::sync::Arc;
@@ -30,9 +30,9 @@ fn write_until(ip: Ipv4Addr, is_over: &AtomicBool) -> (u32, Vec<String>) {
 
 #[test]
 fn every_connection_accepted_during_shutdown_gets_a_response() {
-    for last in 130..134 {
-        let node = Node::start(last, last, "");
-        let (ip, is_over) = (node.ip, Arc::new(AtomicBool::new(false)));
+    for _ in 0..4 {
+        let mut node = launch::node();
+        let (ip, is_over) = (node.ip(), Arc::new(AtomicBool::new(false)));
         let clients: Vec<_> = (0..8)
             .map(|_| {
                 let is_over = Arc::clone(&is_over);
@@ -40,8 +40,8 @@ fn every_connection_accepted_during_shutdown_gets_a_response() {
             })
             .collect();
         std::thread::sleep(Duration::from_millis(200));
-        node.signal("TERM");
-        node.wait_exit();
+        node.signal("TERM").unwrap();
+        node.wait_exit(launch::TIMEOUT).unwrap();
         is_over.store(true, Ordering::Relaxed);
         for client in clients {
             let (answered, in_doubt) = client.join().unwrap();

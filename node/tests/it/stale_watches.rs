@@ -1,9 +1,10 @@
 //! A watch of the Rust client and of `kvnode watch` delivers every event, or ends with an error.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::background::{Background, ring};
-use crate::processes::{Node, wait};
+use crate::background::Background;
+use crate::common::launch::{self, Requests, wait};
 use client::{Client, Collection, Error, Span, Value};
+use harness::process::Node;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -11,7 +12,7 @@ use tokio::time::timeout;
 const WATCHES: usize = 300;
 
 async fn collection(node: &Node) -> Collection {
-    Client::connect([format!("{}:8000", node.ip)]).await.unwrap().collection("config")
+    Client::connect([node.endpoint()]).await.unwrap().collection("config")
 }
 
 async fn write(collection: &Collection, keys: i64) {
@@ -22,12 +23,12 @@ async fn write(collection: &Collection, keys: i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
-    let mut node = Node::start(220, 220, "");
+    let mut node = launch::node();
     for new_keys in [0, 30] {
         let config = collection(&node).await;
         let mut watch = config.watch(Span::all(), None).await.unwrap();
         let mut command =
-            Background::start(&node.ip.to_string(), &["kvnode", "watch", "--collection", "config"]);
+            Background::start(&node.ip().to_string(), &["kvnode", "watch", "--collection", "config"]);
         command.await_output("watching");
         write(&config, 10).await;
         for _ in 0..10 {
@@ -36,8 +37,7 @@ async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
         command.await_output("put k9");
         // Neither watch reconnects before the new ring has its keys.
         command.signal("STOP");
-        drop(node);
-        node = Node::start(220, 220, "");
+        node = launch::recreate(node);
         write(&collection(&node).await, new_keys).await;
         command.signal("CONT");
 
@@ -52,12 +52,13 @@ async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: cargo xtask test runs it"]
 async fn watches_leave_a_paused_node_before_its_connection_times_out() {
-    let (nodes, endpoints) = ring(221);
+    let nodes = launch::ring::<3>();
     let put = |key: &str| nodes[1].run_cli(&["put", key, "v", "--collection", "config"]).0 == Some(0);
-    let command = Background::start(&endpoints, &["kvnode", "watch", "--collection", "config"]);
+    let command =
+        Background::start(&launch::endpoints(&nodes), &["kvnode", "watch", "--collection", "config"]);
     command.await_output("watching");
     // Many watches of one client fail over at the same moment.
-    let client = Client::builder(nodes.iter().map(|node| format!("{}:8000", node.ip))).route_to_leader(false);
+    let client = Client::builder(nodes.iter().map(Node::endpoint)).route_to_leader(false);
     let config = client.connect().await.unwrap().collection("config");
     let mut watchers = JoinSet::new();
     for _ in 0..WATCHES {
@@ -70,7 +71,7 @@ async fn watches_leave_a_paused_node_before_its_connection_times_out() {
     }
     assert!(put("before"));
     command.await_output("put before");
-    nodes[0].signal("STOP");
+    nodes[0].signal("STOP").unwrap();
     let paused = std::time::Instant::now();
     wait("a write succeeds", || put("after"));
     command.await_output("put after");

@@ -1,9 +1,10 @@
 //! Authentication and authorization with a users file, for each kind of client.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::folder::Folder;
 use crate::common::http1::{self, Headers, Response};
-use crate::loopback::address;
-use crate::processes::{Node, kvnode, wait};
+use crate::common::launch::{self, Requests, kvnode, wait};
+use harness::process::Node;
 use http_body_util::BodyExt;
 use std::fs;
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ struct NodeWithUsers {
     file: PathBuf,
     root: String,
     shop: String,
+    _folder: Folder,
 }
 
 /// Runs the program and returns its exit code and combined output.
@@ -27,8 +29,9 @@ fn run(args: &[&str], env: &[(&str, &str)]) -> (Option<i32>, String) {
 }
 
 impl NodeWithUsers {
-    fn start(last: u8) -> NodeWithUsers {
-        let file = std::env::temp_dir().join(format!("kvnode-users-{}-{last}.toml", std::process::id()));
+    fn start() -> NodeWithUsers {
+        let folder = Folder::new("users");
+        let file = folder.path("users.toml");
         let path = file.to_str().unwrap().to_owned();
         let user = |args: &[&str]| {
             let (code, printed) = run(&[&["user", "--users", &path], args].concat(), &[]);
@@ -38,9 +41,8 @@ impl NodeWithUsers {
         let root = user(&["add", "root", "--write", "", "--administer"]);
         let shop = user(&["add", "shop", "--read", "r/", "--write", "w/"]);
         assert!(!fs::read_to_string(&file).unwrap().contains(&shop), "only its hash is kept");
-        let node = Node::spawn(last, address(last).to_string(), "", &["--users", &path]);
-        wait("the node is ready", || node.is_ready());
-        NodeWithUsers { node, file, root, shop }
+        let node = launch::node_with(&["--users", &path]);
+        NodeWithUsers { node, file, root, shop, _folder: folder }
     }
 
     fn user(&self, args: &[&str]) -> (Option<i32>, String) {
@@ -48,23 +50,17 @@ impl NodeWithUsers {
     }
 
     fn client(&self, token: &str, args: &[&str]) -> (Option<i32>, String) {
-        run(args, &[("KVNODE_ENDPOINT", &self.node.ip.to_string()), ("KVNODE_TOKEN", token)])
+        run(args, &[("KVNODE_ENDPOINT", &self.node.ip().to_string()), ("KVNODE_TOKEN", token)])
     }
 
     fn post(&self, path: &str, headers: Headers<'_>, body: &str) -> Response {
-        http1::block_on(http1::post((self.node.ip, 8000).into(), path, headers, body))
-    }
-}
-
-impl Drop for NodeWithUsers {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.file);
+        http1::block_on(http1::post(self.node.client_addr(), path, headers, body))
     }
 }
 
 #[test]
 fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() {
-    let ring = NodeWithUsers::start(60);
+    let ring = NodeWithUsers::start();
     assert_eq!(ring.client(&ring.root, &["put", "x/there", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.root, &["put", "r/1", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.shop, &["get", "r/1"]), (Some(0), "v".to_owned()));
@@ -103,7 +99,7 @@ fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() 
 
 #[test]
 fn http_requires_authentication_except_for_health_and_metrics() {
-    let ring = NodeWithUsers::start(61);
+    let ring = NodeWithUsers::start();
     let bearer = format!("Bearer {}", ring.shop);
     let basic = {
         use base64::Engine;
@@ -150,7 +146,7 @@ fn http_requires_authentication_except_for_health_and_metrics() {
 /// Waits until the dashboard's event stream contains `sentence`.
 fn wait_for_event(node: &Node, headers: Headers<'_>, sentence: &str) {
     let search = async {
-        let mut events = http1::open((node.ip, 8000).into(), "GET", "/events", headers, "").await.unwrap();
+        let mut events = http1::open(node.client_addr(), "GET", "/events", headers, "").await.unwrap();
         let mut received = Vec::new();
         while !String::from_utf8_lossy(&received).contains(sentence) {
             let Some(Ok(frame)) = events.frame().await else {
@@ -164,7 +160,7 @@ fn wait_for_event(node: &Node, headers: Headers<'_>, sentence: &str) {
 
 #[test]
 fn status_dashboard_and_log_report_who_has_access() {
-    let (closed, open) = (NodeWithUsers::start(150), Node::start(151, 151, ""));
+    let (closed, open) = (NodeWithUsers::start(), launch::node());
     let bearer = format!("Bearer {}", closed.root);
     for (sentence, node, header, status) in [
         (
@@ -176,14 +172,14 @@ fn status_dashboard_and_log_report_who_has_access() {
         ("authentication is off: any local client has full access", &open, None, open.run_cli(&["status"]).1),
     ] {
         assert!(status.contains(sentence), "{status}");
-        assert!(node.read_log().contains(sentence), "{}", node.read_log());
+        assert!(node.log().contains(sentence), "{}", node.log());
         wait_for_event(node, header.as_slice(), sentence);
     }
 }
 
 #[test]
 fn the_login_cookie_is_same_site_and_admin_calls_are_logged() {
-    let ring = NodeWithUsers::start(62);
+    let ring = NodeWithUsers::start();
     let login = ring.post("/ui/api/login", &[("authorization", &format!("Bearer {}", ring.root))], "");
     let cookie = login.header("set-cookie");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
@@ -197,21 +193,19 @@ fn the_login_cookie_is_same_site_and_admin_calls_are_logged() {
     );
     let shutdown = r#"{"method":"shutdown_nodes","params":[0],"id":0}"#;
     assert_eq!(ring.post("/api/vm.yaws", &[cookie, json], shutdown).status, 200);
-    wait("it is logged", || {
-        ring.node.read_log().lines().any(|l| l.contains("root") && l.contains("stop nodes"))
-    });
+    wait("it is logged", || ring.node.log().lines().any(|l| l.contains("root") && l.contains("stop nodes")));
 }
 
 #[test]
 fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
-    let ring = NodeWithUsers::start(63);
+    let ring = NodeWithUsers::start();
     let may_read = || ring.client(&ring.shop, &["get", "x"]).0 == Some(3);
     assert!(!may_read());
     assert_eq!(ring.user(&["set", "shop", "--read", ""]).0, Some(0));
     wait("it may read more", may_read);
     let good = fs::read(&ring.file).unwrap();
     fs::write(&ring.file, "[users.shop]\nraed = [\"\"]\n").unwrap();
-    wait("the error is logged", || ring.node.read_log().contains("the previous version stays in force"));
+    wait("the error is logged", || ring.node.log().contains("the previous version stays in force"));
     assert!(may_read());
     fs::write(&ring.file, good).unwrap();
     assert_eq!(ring.user(&["remove", "shop"]).0, Some(0));
@@ -223,7 +217,7 @@ fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
 
 #[test]
 fn statistics_name_only_the_keys_that_the_caller_may_read() {
-    let ring = NodeWithUsers::start(64);
+    let ring = NodeWithUsers::start();
     let watcher = ring.user(&["add", "watcher", "--read", "public/", "--watch"]).1;
     for keys in [["put public/1 v", "put public/2 v"], ["put public/1 v", "put hidden v"]] {
         assert_eq!(ring.client(&ring.root, &[&["txn"], &keys[..]].concat()).0, Some(0));
@@ -231,7 +225,7 @@ fn statistics_name_only_the_keys_that_the_caller_may_read() {
     wait("the user is known", || ring.client(&watcher, &["status"]).0 == Some(0));
     for (token, sees_all) in [(&ring.root, true), (&watcher, false)] {
         let shown = http1::block_on(async {
-            let (at, bearer) = ((ring.node.ip, 8000).into(), format!("Bearer {token}"));
+            let (at, bearer) = (ring.node.client_addr(), format!("Bearer {token}"));
             let page =
                 http1::request(at, "GET", "/ui/api/transactions", &[("authorization", &bearer)], "").await;
             let client = client::Client::builder([at.to_string()]).token(token).connect().await.unwrap();
@@ -245,7 +239,7 @@ fn statistics_name_only_the_keys_that_the_caller_may_read() {
 
 #[test]
 fn permission_to_read_all_keys_is_enough_for_an_export() {
-    let ring = NodeWithUsers::start(65);
+    let ring = NodeWithUsers::start();
     let reader = ring.user(&["add", "reader", "--read", ""]).1;
     assert_eq!(ring.client(&ring.root, &["put", "plain", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.root, &["put", "job", "v", "--collection", "jobs"]).0, Some(0));

@@ -1,4 +1,4 @@
-//! The shared harness of the end-to-end tests with real processes and containers.
+//! The shared harness of all tests with real processes and containers.
 //!
 //! Invariants:
 //! 1. Every wait polls for a condition and has a deadline ([`poll`]).
@@ -8,6 +8,7 @@
 //! Assumes: `cargo` is available to build the program under test ([`binary`]). Other prerequisites, such as
 //! a container engine, are detected at run time.
 
+pub mod address;
 pub mod binary;
 pub mod cli;
 pub mod daemon;

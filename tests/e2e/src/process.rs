@@ -1,8 +1,9 @@
 //! One node as a process of this machine.
 
+use crate::address::loopback;
 use crate::binary::{kvnode, scratch};
 use crate::http;
-use crate::poll::until;
+use crate::poll::{ensure, until};
 use crate::{Res, grpc};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -46,13 +47,6 @@ fn command_of(program: &Path) -> Command {
     command
 }
 
-/// The loopback address with this last octet, in a part of 127.0.0.0/8 private to this process, so that
-/// concurrent tests and a developer's own rings do not collide.
-pub fn loopback(last: u8) -> Ipv4Addr {
-    let [_, _, high, low] = (std::process::id() % 0xff00).to_be_bytes();
-    Ipv4Addr::new(127, high + 1, low, last)
-}
-
 /// Checks that the node's ports are free. Another listener would answer in the node's place.
 pub fn ensure_free(ip: Ipv4Addr) -> Res<()> {
     for port in [OVERLAY_PORT, CLIENT_PORT] {
@@ -77,15 +71,17 @@ impl Node {
 
     /// The same with another program than the one under test.
     pub fn start_program(program: &Path, ip: Ipv4Addr, args: &[&str], env: &[(&str, &str)]) -> Res<Node> {
+        Node::spawn(command_of(program).args(args).envs(env.iter().copied()).stdin(Stdio::null()), ip)
+    }
+
+    /// Starts a command that becomes a node at `ip`. Its output goes to a file in the scratch directory `logs`.
+    pub fn spawn(command: &mut Command, ip: Ipv4Addr) -> Res<Node> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let log = scratch("logs")?.join(format!("{}-{number:03}-{ip}.log", std::process::id()));
         let file = File::create(&log).map_err(|e| format!("cannot write {}: {e}", log.display()))?;
         let second = file.try_clone().map_err(|e| format!("cannot write {}: {e}", log.display()))?;
-        let child = command_of(program)
-            .args(args)
-            .envs(env.iter().copied())
-            .stdin(Stdio::null())
+        let child = command
             .stdout(file)
             .stderr(second)
             .spawn()
@@ -121,6 +117,27 @@ impl Node {
     /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
+    }
+
+    /// The resident set size of the process.
+    pub fn resident_mib(&self) -> Res<u64> {
+        let path = format!("/proc/{}/status", self.pid());
+        let status = std::fs::read_to_string(&path).map_err(|e| format!("cannot read {path}: {e}"))?;
+        let field = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let kib = field.and_then(|field| field.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+        kib.map(|kib| kib >> 10).ok_or_else(|| format!("{path} has no resident set size"))
+    }
+
+    /// Whether `/readyz` passes now.
+    pub fn is_ready(&self) -> bool {
+        matches!(http::get(self.client_addr(), "/readyz"), Ok((200, _)))
+    }
+
+    /// Waits until the node's output contains `part`.
+    pub fn wait_log(&self, part: &str, limit: Duration) -> Res<()> {
+        until(&format!("{} logs {part:?}", self.ip), limit, || {
+            ensure(self.log().contains(part), || self.log())
+        })
     }
 
     /// Waits until `/readyz` passes.

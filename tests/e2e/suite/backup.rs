@@ -1,9 +1,10 @@
 //! Backups of a ring under transactions and faults, and of the last release.
 
 use client::{Client, Data, Value};
+use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, loopback, start_ring, start_ring_of};
+use harness::process::{Node, READY_WITHIN, start_ring, start_ring_of};
 use harness::release::previous_program;
 use harness::{Res, binary, cli};
 use proto::etcd::etcdserverpb::SnapshotRequest;

@@ -1,7 +1,8 @@
 //! The dashboard in a real Chromium, with a real ring.
 
+use harness::address::loopback;
 use harness::binary::{kvnode, scratch, workspace};
-use harness::process::{Node, ensure_free, loopback, start_ring_with};
+use harness::process::{Node, ensure_free, start_ring_with};
 use harness::python::{BROWSER, interpreter, run};
 use harness::{Res, cli, large_ring};
 use std::process::Command;

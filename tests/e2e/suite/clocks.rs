@@ -1,10 +1,11 @@
 //! Clock jumps under a running node, as when the time is set or a machine resumes after a pause.
 
+use harness::address::loopback;
 use harness::binary::{debug_kvnode, scratch};
 use harness::grpc::Grpc;
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
-use harness::process::{Node, ensure_free, loopback};
+use harness::process::{Node, ensure_free};
 use harness::{Res, cli};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -2,10 +2,11 @@
 
 pub(crate) mod programs;
 
+use harness::address::loopback;
 use harness::binary::scratch;
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
-use harness::process::{bare_command, loopback, start_ring};
+use harness::process::{bare_command, start_ring};
 use harness::{Res, cli};
 use programs::{Ctl, Etcd, Follower, TIMEOUT};
 use proto::etcd::etcdserverpb::PutRequest;

@@ -1,9 +1,10 @@
 //! The Erlang interface, driven with raw frames so that no Erlang installation is needed.
 
 use erlang::term::{COMPRESSED, VERSION, Writer};
+use harness::address::loopback;
 use harness::erlang::{ERLANG_PORT, call, connect};
 use harness::poll::ensure;
-use harness::process::{Node, loopback, start_ring_with};
+use harness::process::{Node, start_ring_with};
 use harness::{Res, cli};
 use messages::{Effect, Failure, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Time};

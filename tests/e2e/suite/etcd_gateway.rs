@@ -1,8 +1,9 @@
 //! etcd's JSON gateway, used as Patroni uses it: a leader key that expires with its lease.
 
+use harness::address::loopback;
 use harness::http::{Response, get, open, post};
 use harness::poll::{ensure, until};
-use harness::process::{Node, bare_command, loopback, start_ring};
+use harness::process::{Node, bare_command, start_ring};
 use harness::{Res, binary};
 use serde_json::{Value as Json, json};
 use std::net::SocketAddr;

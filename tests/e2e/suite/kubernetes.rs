@@ -2,8 +2,9 @@
 
 use crate::deployment::Target;
 use crate::users_file::user;
+use harness::address::loopback;
 use harness::poll::{ensure, until};
-use harness::process::{CLIENT_PORT, Node, READY_WITHIN, loopback};
+use harness::process::{CLIENT_PORT, Node, READY_WITHIN};
 use harness::python::{MANIFESTS, interpreter, run};
 use harness::{Res, binary, cli, grpc, http};
 use serde_json::Value;

@@ -1,8 +1,9 @@
 //! A real Prometheus that scrapes a real ring.
 
+use harness::address::loopback;
 use harness::binary::{scratch, workspace};
 use harness::poll::until;
-use harness::process::{Node, loopback};
+use harness::process::Node;
 use harness::{Res, cli, http};
 use serde_json::Value as Json;
 use std::net::SocketAddr;

@@ -1,8 +1,9 @@
 //! What a ring reports in its logs, on the command line and in the dashboard, and whether that is accurate.
 
+use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, loopback, start_ring};
+use harness::process::{Node, READY_WITHIN, start_ring};
 use harness::{Res, cli, http, large_ring};
 use serde_json::{Value as Json, json};
 use std::net::Ipv4Addr;

@@ -1,8 +1,9 @@
 //! Balance and shedding with real processes.
 
 use crate::deployment::SETTLES_WITHIN;
+use harness::address::loopback;
 use harness::poll::{ensure, until};
-use harness::process::{Node, loopback, start_ring};
+use harness::process::{Node, start_ring};
 use harness::{Res, binary, cli, grpc};
 use std::thread::sleep;
 use std::time::Duration;

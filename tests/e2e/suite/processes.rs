@@ -1,9 +1,10 @@
 //! A ring of processes on loopback addresses.
 
+use harness::address::loopback;
 use harness::grpc::{Grpc, by_grpc, text};
 use harness::load::Load;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, ensure_free, loopback, start_ring};
+use harness::process::{Node, READY_WITHIN, ensure_free, start_ring};
 use harness::{Res, cli, http};
 use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::thread::sleep;

@@ -1,9 +1,10 @@
 //! A first node that is restarted with its original settings rejoins its ring and never reports an existing key as missing.
 
+use harness::address::loopback;
 use harness::grpc::Grpc;
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
-use harness::process::{Node, loopback};
+use harness::process::Node;
 use harness::{Res, cli};
 use std::net::TcpStream;
 use std::time::Duration;

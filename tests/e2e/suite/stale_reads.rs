@@ -1,9 +1,10 @@
 //! Stale reads without a quorum, through the command line and `etcdctl`. Each prints how long it took.
 
+use harness::address::loopback;
 use harness::binary::scratch;
 use harness::daemon::output;
 use harness::poll::{ensure, until};
-use harness::process::{Node, loopback, start_ring};
+use harness::process::{Node, start_ring};
 use harness::{Res, cli};
 use serde_json::Value;
 use std::process::Command;

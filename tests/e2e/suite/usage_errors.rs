@@ -1,9 +1,10 @@
 //! Usage errors: each gives a clear message and the right exit code, and changes nothing.
 
+use harness::address::loopback;
 use harness::grpc::{self, Grpc};
 use harness::load::Client;
 use harness::poll::{ensure, until};
-use harness::process::{CLIENT_PORT, Node, OVERLAY_PORT, loopback, start_ring};
+use harness::process::{CLIENT_PORT, Node, OVERLAY_PORT, start_ring};
 use harness::{Res, cli, http};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener};

@@ -1,7 +1,8 @@
 //! Changing the users file of a running node.
 
+use harness::address::loopback;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, bare_command, loopback};
+use harness::process::{Node, READY_WITHIN, bare_command};
 use harness::{Res, binary, cli};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};

@@ -1,8 +1,9 @@
 //! `kvnode watch` ends with an error when its node is in another ring, however the node got there.
 
+use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, bare_command, loopback};
+use harness::process::{Node, READY_WITHIN, bare_command};
 use harness::release::previous_program;
 use harness::{Res, cli, grpc};
 use std::fs::File;

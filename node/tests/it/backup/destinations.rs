@@ -1,8 +1,9 @@
 //! Files, directories and pipes as the destination of a backup.
 
-use super::{connect, done, endpoint, entries, noise, path, refused, spawn};
-use crate::encryption::Folder;
-use crate::processes::{Node, kvnode, wait};
+use super::{connect, done, endpoint, entries, noise, path, refused};
+use crate::common::folder::Folder;
+use crate::common::launch::{self, Requests, kvnode, wait};
+use harness::process::Node;
 use std::fs;
 use std::process::{Command, Stdio};
 
@@ -22,7 +23,7 @@ fn last_success(node: &Node) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_goes_to_a_pipe_or_a_directory_and_a_failed_one_replaces_nothing() {
     let folder = Folder::new("backup-destinations");
-    let (source, target) = (spawn(197, 197, &[]), spawn(198, 198, &[]));
+    let (source, target) = (launch::node(), launch::node());
     let kv = connect(&source).await;
     kv.put("large", noise(1, 1 << 20)).await.unwrap();
 
@@ -44,14 +45,14 @@ async fn a_backup_goes_to_a_pipe_or_a_directory_and_a_failed_one_replaces_nothin
     fs::remove_file(pipe).unwrap();
 
     // A signal, while the backup waits for a node that is paused.
-    source.signal("STOP");
+    source.signal("STOP").unwrap();
     let mut command = kvnode();
     let command = command.args(["backup", &file, &endpoint(&source), "--timeout=60s"]).stderr(Stdio::null());
     let mut waiting = command.spawn().unwrap();
     wait("the temporary file exists", || names(&folder).len() == 2);
     assert!(Command::new("kill").args(["-s", "TERM", &waiting.id().to_string()]).status().unwrap().success());
     assert_eq!(waiting.wait().unwrap().code(), Some(5));
-    source.signal("CONT");
+    source.signal("CONT").unwrap();
     assert_eq!(
         (names(&folder), fs::read_to_string(&file).unwrap()),
         (vec!["good".to_owned()], "earlier".to_owned())

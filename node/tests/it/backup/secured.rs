@@ -1,16 +1,19 @@
 //! Backup, restore, export and import with TLS and users, from the command line and the dashboard.
 
 use super::{GOLDEN, entries, path};
-use crate::encryption::{Folder, Node, address, curl, run, wait};
+use crate::common::folder::{Folder, curl, run};
+use crate::common::launch::wait_for;
+use harness::address::address;
 
 #[test]
 fn backup_and_restore_use_tls_and_need_their_permissions() {
-    let folder = Folder::of_ring("backup", &[address(199)]);
+    let ip = address();
+    let folder = Folder::of_ring("backup", &[ip]);
     let root = folder.user(&["add", "root", "--write", "", "--administer"]);
     let saver = folder.user(&["add", "saver", "--read", "", "--administer"]);
     let partial = folder.user(&["add", "partial", "--write", "jobs", "--administer"]);
     let writer = folder.user(&["add", "writer", "--write", "", "--watch"]);
-    let node = Node::start_with(&folder, 199, 199, Some("required"), &["--users", "users.toml"]);
+    let node = folder.spawn(ip, ip, Some("required"), &["--users", "users.toml"]);
     let run_as = |token: &str, args: &[&str]| {
         let target =
             ["--endpoint", &node.endpoint(), "--ca-file", "ca.pem", "--token", token, "--timeout=30s"];
@@ -24,7 +27,7 @@ fn backup_and_restore_use_tls_and_need_their_permissions() {
         let (exit, output) = run_as(token, args);
         assert!(exit == Some(7) && output.contains(permission), "{args:?}: {output}");
     };
-    wait("it serves", || match run_as(&root, &["get", "k"]) {
+    wait_for("it serves", || match run_as(&root, &["get", "k"]) {
         (Some(3), _) => Ok(()),
         (_, output) => Err(output),
     });

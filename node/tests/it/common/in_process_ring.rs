@@ -1,10 +1,10 @@
 //! A ring of three nodes in this process, with real sockets.
 
 use client::{Client, Value};
+use harness::address::addresses;
 use kvnode::run::run;
 use kvnode::settings::{Listen, RunSettings};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -23,21 +23,13 @@ pub(crate) async fn ring() -> Ring {
 
 /// Starts a ring after `change` has adjusted each node's settings. Nodes are numbered from 1.
 pub(crate) async fn ring_with(change: impl Fn(u8, RunSettings) -> RunSettings) -> Ring {
-    // Rings of tests that run at the same time do not share addresses.
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let [_, _, _, low] = std::process::id().to_be_bytes();
-    let third = NEXT.fetch_add(1, Ordering::SeqCst);
-    let ip = |i: u8| IpAddr::V4(Ipv4Addr::new(127, 50, low, third.wrapping_mul(8) + i));
+    let ips = addresses::<3>();
     let mut ring = Ring { nodes: JoinSet::new(), clients: Vec::new() };
-    for i in 1..=3 {
-        let client = SocketAddr::new(ip(i), 8000);
-        let join = if i == 1 {
-            Vec::new()
-        } else {
-            vec![format!("{}", SocketAddr::new(ip(1), 14195)).parse().unwrap()]
-        };
+    for (i, ip) in (1..).zip(ips) {
+        let client = SocketAddr::from((ip, 8000));
+        let join = if i == 1 { Vec::new() } else { vec![format!("{}:14195", ips[0]).parse().unwrap()] };
         let settings = RunSettings {
-            listen: Listen::At(SocketAddr::new(ip(i), 14195)),
+            listen: Listen::At(SocketAddr::from((ip, 14195))),
             http_listen: Some(client),
             join,
             create: i == 1,

@@ -2,9 +2,11 @@
 
 #![allow(dead_code, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
+pub(crate) mod folder;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod in_process_ring;
+pub(crate) mod launch;
 
 use http_server::ClientServer;
 use messages::api::{

@@ -1,7 +1,8 @@
 //! Data directories that are locked, foreign, read-only, newer, damaged or outdated.
 
 use super::process::Process;
-use crate::encryption::{Folder, run};
+use crate::common::folder::{Folder, run};
+use harness::address::{address, addresses};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -30,14 +31,14 @@ fn an_unusable_directory_is_refused_and_not_modified() {
     let folder = Folder::new("unusable");
     let refused = |dir: &str, code: &str| {
         let before = contents(&folder.path(dir));
-        let log = Process::spawn(&folder, dir, 241, &[], &[]).exits_with(9);
+        let log = Process::spawn(&folder, dir, address(), &[], &[]).exits_with(9);
         assert!(log.contains(code) && log.contains("fix"), "{log}");
         assert!(before == contents(&folder.path(dir)), "{dir} was modified");
         log
     };
-    let owner = Process::spawn(&folder, "a", 240, &[], &[]);
+    let owner = Process::spawn(&folder, "a", address(), &[], &[]);
     owner.ok(&["put", "k", "v"]);
-    let log = Process::spawn(&folder, "a", 241, &[], &[]).exits_with(9);
+    let log = Process::spawn(&folder, "a", address(), &[], &[]).exits_with(9);
     assert!(log.contains("KV-DATA-001"), "{log}");
     drop(owner);
 
@@ -68,7 +69,7 @@ fn an_unusable_directory_is_refused_and_not_modified() {
 #[test]
 #[ignore = "slow: cargo xtask test runs it"]
 fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
-    let (folder, at) = (Folder::new("damaged"), [242, 243, 244]);
+    let (folder, at) = (Folder::new("damaged"), addresses());
     let [a, b, c] = Process::ring(&folder, at);
     a.ok(&["put", "k", "v"]);
     let old_id = a.id();
@@ -94,7 +95,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
 #[test]
 #[ignore = "slow: cargo xtask test runs it"]
 fn an_old_copy_never_votes_and_does_not_displace_its_original() {
-    let (folder, at) = (Folder::new("copy"), [245, 246, 247]);
+    let (folder, at) = (Folder::new("copy"), addresses());
     let [a, b, _c] = Process::ring(&folder, at);
     a.ok(&["put", "k", "old"]);
     let old_id = a.id();
@@ -106,7 +107,7 @@ fn an_old_copy_never_votes_and_does_not_displace_its_original() {
     a.wait_fully_replicated();
     a.ok(&["put", "k", "new"]);
 
-    let clone = Process::spawn(&folder, "clone", 248, &at, &[]);
+    let clone = Process::spawn(&folder, "clone", address(), &at, &[]);
     b.wait_status("the clone is a fourth node", |s| s["durability"]["members_durable"] == 4);
     assert!(clone.has_set_aside() && clone.log().contains("KV-DATA-006"), "{}", clone.log());
     assert_eq!(a.id(), old_id);
@@ -125,7 +126,7 @@ fn an_old_copy_never_votes_and_does_not_displace_its_original() {
 #[test]
 fn a_node_whose_directory_is_deleted_acknowledges_no_write_says_so_and_stops_promptly() {
     let folder = Folder::new("vanishing");
-    let node = Process::spawn(&folder, "a", 239, &[], &[]);
+    let node = Process::spawn(&folder, "a", address(), &[], &[]);
     node.ok(&["put", "k", "v"]);
     fs::remove_dir_all(folder.path("a")).unwrap();
     node.wait_log("the data directory is gone");

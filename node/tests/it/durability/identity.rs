@@ -1,7 +1,8 @@
 //! Copies of one data directory, pending removals, and other rings at a durable node's addresses.
 
 use super::process::Process;
-use crate::encryption::{Folder, address, run};
+use crate::common::folder::{Folder, run};
+use harness::address::{address, addresses};
 use proto::peer::{HandshakeRejection, Hello, Welcome};
 use ring::{NodeId, NodeRef, RingId};
 use std::io::{self, Write};
@@ -16,8 +17,8 @@ fn copy(folder: &Folder, from: &str, to: &str) {
 }
 
 /// Runs a lone node once, and copies its directory to `a`, `b` and `c`. Returns its id.
-fn image(folder: &Folder, last: u8, has_data: bool) -> String {
-    let node = Process::spawn(folder, "image", last, &[], &[]);
+fn image(folder: &Folder, has_data: bool) -> String {
+    let node = Process::spawn(folder, "image", address(), &[], &[]);
     node.wait_ready();
     if has_data {
         node.ok(&["put", "k", "v"]);
@@ -32,15 +33,15 @@ fn image(folder: &Folder, last: u8, has_data: bool) -> String {
 #[test]
 fn machines_from_an_image_without_data_form_one_ring() {
     let folder = Folder::new("image-empty");
-    let id = image(&folder, 11, false);
-    let ring = Process::ring(&folder, [12, 13, 14]);
+    let id = image(&folder, false);
+    let ring = Process::ring(&folder, addresses());
     assert!(ring.iter().all(|node| node.id() != id));
 }
 
 #[test]
 fn a_copy_with_data_does_not_start_while_its_duplicate_serves() {
-    let (folder, at) = (Folder::new("image-data"), [16, 17]);
-    let id = image(&folder, 15, true);
+    let (folder, at) = (Folder::new("image-data"), addresses::<2>());
+    let id = image(&folder, true);
     let first = Process::spawn(&folder, "a", at[1], &at, &[]);
     first.wait_ready();
     let log = Process::spawn(&folder, "b", at[0], &at, &[]).exits_with(12);
@@ -50,24 +51,24 @@ fn a_copy_with_data_does_not_start_while_its_duplicate_serves() {
 
 #[test]
 fn of_two_copies_that_serve_the_later_one_stops_at_first_contact() {
-    let folder = Folder::new("image-late");
-    image(&folder, 18, true);
-    let first = Process::spawn(&folder, "a", 20, &[19, 20], &[]);
+    let (folder, at) = (Folder::new("image-late"), addresses::<2>());
+    image(&folder, true);
+    let first = Process::spawn(&folder, "a", at[1], &at, &[]);
     first.wait_ready();
     // It has no join address at which it could find the first before it serves.
-    assert!(Process::spawn(&folder, "b", 19, &[], &[]).exits_with(12).contains("KV-JOIN-004"));
+    assert!(Process::spawn(&folder, "b", at[0], &[], &[]).exits_with(12).contains("KV-JOIN-004"));
     first.ok(&["put", "k", "w"]);
 }
 
 #[test]
 fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
-    let (folder, at) = (Folder::new("live-copy"), [21, 22, 23]);
+    let (folder, at) = (Folder::new("live-copy"), addresses());
     let [original, other, _third] = Process::ring(&folder, at);
     other.ok(&["put", "k", "v"]);
     // The copy must not be older than what the idle original last reports.
     thread::sleep(core::time::Duration::from_secs(2));
     copy(&folder, "a", "copy");
-    let duplicate = Process::spawn(&folder, "copy", 24, &at, &[]);
+    let duplicate = Process::spawn(&folder, "copy", address(), &at, &[]);
     other.wait_status("one of the two is a fourth node", |s| s["durability"]["members_durable"] == 4);
     assert_ne!(original.id(), duplicate.id());
     assert_ne!(original.has_set_aside(), duplicate.has_set_aside());
@@ -75,7 +76,8 @@ fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
 
 #[test]
 fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
-    let listener = TcpListener::bind((address(26), 14195)).unwrap();
+    let at = addresses::<2>();
+    let listener = TcpListener::bind((at[1], 14195)).unwrap();
     let (sender, ring) = (NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() }, RingId(7));
     let refusal =
         Welcome { protocol: (2, 2), ring: Some(ring), sender, result: Err(HandshakeRejection::Version) };
@@ -87,14 +89,14 @@ fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
         }
     });
     let folder = Folder::new("older-ring");
-    let node = Process::spawn(&folder, "a", 25, &[25, 26], &["--create"]);
+    let node = Process::spawn(&folder, "a", at[0], &at, &["--create"]);
     node.wait_status("the other ring is a finding", |s| s["foreign_ring"] == ring.to_string());
     node.wait_log("split brain");
 }
 
 #[test]
 fn a_removal_without_a_quorum_is_pending_until_salvage_and_recovery_undoes_it() {
-    let (folder, at) = (Folder::new("pending"), [27, 28, 29]);
+    let (folder, at) = (Folder::new("pending"), addresses());
     let [survivor, b, c] = Process::ring(&folder, at);
     survivor.ok(&["put", "k", "v"]);
     let ids = [b.id(), c.id()];
@@ -111,7 +113,6 @@ fn a_removal_without_a_quorum_is_pending_until_salvage_and_recovery_undoes_it() 
     drop(survivor);
     let (code, output) = run(folder.kvnode().args(["data", "recover", "b", "--yes"]));
     assert!(code == Some(0) && output.contains("undoes the node's removal"), "{output}");
-    let [b, _c] =
-        [("b", at[1]), ("c", at[2])].map(|(dir, last)| Process::spawn(&folder, dir, last, &at, &[]));
+    let [b, _c] = [("b", at[1]), ("c", at[2])].map(|(dir, ip)| Process::spawn(&folder, dir, ip, &at, &[]));
     assert_eq!((b.ok(&["get", "k"]), b.id()), ("v\n".to_owned(), ids[0].clone()));
 }

@@ -1,8 +1,8 @@
 //! The client port while a node reads its data directory.
 
-use super::TLS_FLAGS;
 use super::process::Process;
-use crate::encryption::{Folder, address, curl, run};
+use crate::common::folder::{Folder, TLS_FLAGS, curl, run};
+use harness::address::address;
 use std::fs;
 use std::process::Command;
 
@@ -16,11 +16,11 @@ fn endless_directory(folder: &Folder, name: &str) {
 
 #[test]
 fn a_loading_node_reports_progress_under_the_tls_rules_of_a_running_one() {
-    let modes = [("required", 253), ("optional", 254)];
-    let folder = Folder::of_ring("loading", &modes.map(|(_, last)| address(last)));
-    let [required, optional] = modes.map(|(mode, last)| {
+    let modes = [("required", address()), ("optional", address())];
+    let folder = Folder::of_ring("loading", &modes.map(|(_, ip)| ip));
+    let [required, optional] = modes.map(|(mode, ip)| {
         endless_directory(&folder, mode);
-        Process::spawn(&folder, mode, last, &[], &[&TLS_FLAGS[..], &["--tls", mode]].concat())
+        Process::spawn(&folder, mode, ip, &[], &[&TLS_FLAGS[..], &["--tls", mode]].concat())
     });
     for node in [&required, &optional] {
         node.wait_log("reading the data directory");

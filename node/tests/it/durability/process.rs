@@ -1,44 +1,45 @@
 //! A node process with a data directory, which a test can stop and start again.
 
-use crate::encryption::{ExitAndOutput, Folder, address, curl, run, wait};
-use std::fs::{self, File};
-use std::process::{Child, Command, Stdio};
+use crate::common::folder::{ExitAndOutput, Folder, curl, run};
+use crate::common::launch::{self, wait_for};
+use harness::process::Node;
+use std::net::Ipv4Addr;
 
+/// Dropping it is `kill -9`.
 pub(super) struct Process<'a> {
     folder: &'a Folder,
-    child: Child,
+    node: Node,
     /// The data directory within the folder.
     dir: String,
     pub(super) ip: String,
 }
 
 impl<'a> Process<'a> {
-    /// Starts a node at the address `last`, with the addresses `join` and further flags.
-    pub(super) fn spawn(folder: &'a Folder, dir: &str, last: u8, join: &[u8], flags: &[&str]) -> Process<'a> {
-        let (ip, mut command) = (address(last), folder.kvnode());
-        command.args(["--listen", &ip, "--data-dir", dir, "--max-memory", "1GiB"]).args(flags);
-        if !join.is_empty() {
-            command.args(["--join", &join.iter().copied().map(address).collect::<Vec<_>>().join(",")]);
-        }
-        let log = File::create(folder.path(&format!("{last}.log"))).unwrap();
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        Process { folder, child, dir: dir.to_owned(), ip }
+    /// Starts a node at `ip`, with these join addresses and further flags.
+    pub(super) fn spawn(
+        folder: &'a Folder,
+        dir: &str,
+        ip: Ipv4Addr,
+        join: &[Ipv4Addr],
+        flags: &[&str],
+    ) -> Process<'a> {
+        let node = launch::spawn_program(folder.kvnode(), ip, join, &[&["--data-dir", dir], flags].concat());
+        Process { folder, node, dir: dir.to_owned(), ip: ip.to_string() }
     }
 
     /// Starts the directories `a`, `b` and `c` at these addresses, and waits until the ring can lose a node.
-    pub(super) fn ring(folder: &'a Folder, at: [u8; 3]) -> [Process<'a>; 3] {
+    pub(super) fn ring(folder: &'a Folder, at: [Ipv4Addr; 3]) -> [Process<'a>; 3] {
         let ring = [0, 1, 2].map(|i| Process::spawn(folder, ["a", "b", "c"][i], at[i], &at, &[]));
         ring.iter().for_each(Process::wait_fully_replicated);
         ring
     }
 
     pub(super) fn log(&self) -> String {
-        let last = self.ip.rsplit('.').next().unwrap();
-        fs::read_to_string(self.folder.path(&format!("{last}.log"))).unwrap()
+        self.node.log()
     }
 
     pub(super) fn wait_log(&self, part: &str) {
-        wait(part, || if self.log().contains(part) { Ok(()) } else { Err(self.log()) });
+        self.node.wait_log(part, launch::TIMEOUT).unwrap();
     }
 
     pub(super) fn page(&self, path: &str, args: &[&str]) -> String {
@@ -46,7 +47,7 @@ impl<'a> Process<'a> {
     }
 
     pub(super) fn wait_ready(&self) {
-        wait("it is ready", || match self.page("/readyz", &[]) {
+        wait_for("it is ready", || match self.page("/readyz", &[]) {
             page if page == "ready\n" => Ok(()),
             page => Err(format!("{page}\n{}", self.log())),
         });
@@ -68,7 +69,7 @@ impl<'a> Process<'a> {
         what: &str,
         condition: impl Fn(&serde_json::Value) -> bool,
     ) -> serde_json::Value {
-        wait(what, || {
+        wait_for(what, || {
             let (_, text) = self.cli(&["status", "-o", "json"]);
             serde_json::from_str(&text)
                 .ok()
@@ -87,33 +88,24 @@ impl<'a> Process<'a> {
 
     /// Runs a command until it succeeds, and returns its output.
     pub(super) fn ok(&self, args: &[&str]) -> String {
-        wait("the command succeeds", || match self.cli(args) {
+        wait_for("the command succeeds", || match self.cli(args) {
             (Some(0), text) => Ok(text),
             (_, text) => Err(format!("{args:?}: {text}\n{}", self.log())),
         })
     }
 
     pub(super) fn terminate(&self) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-s", "TERM", &pid]).status().unwrap().success());
+        self.node.signal("TERM").unwrap();
     }
 
     /// Waits until the process exits with this code, and returns its log.
     pub(super) fn exits_with(mut self, code: i32) -> String {
-        let status = wait("it exits", || self.child.try_wait().unwrap().ok_or_else(|| self.log()));
+        let (status, _) = self.node.wait_exit(launch::TIMEOUT).unwrap();
         assert_eq!(status.code(), Some(code), "{}", self.log());
         self.log()
     }
 
     pub(super) fn has_set_aside(&self) -> bool {
         self.folder.path(&self.dir).join("set-aside-1/identity").exists()
-    }
-}
-
-/// Dropping it is `kill -9`.
-impl Drop for Process<'_> {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -1,10 +1,11 @@
 //! Ranges, transactions and watch events that exceed the size of one page or one peer message.
 
-use super::{Watch, everything, kv, put, range_op, ring, watch_everything};
+use super::{Watch, everything, kv, put, range_op, watch_everything};
 use crate::common::http1;
-use crate::processes::Node;
+use crate::common::launch;
 use bytes::Bytes;
 use client::{Client, Span};
+use harness::process::Node;
 use hyper::body::Incoming;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -35,7 +36,7 @@ fn keys_of(range: &RangeResponse) -> Vec<String> {
 /// Watches a key that is never written, through the JSON gateway, until the response is dropped.
 async fn json_watch(node: &Node) -> http::Response<Incoming> {
     let body = r#"{"create_request":{"key":"eg=="}}"#;
-    let response = http1::open((node.ip, 8000).into(), "POST", "/v3/watch", &[], body).await.unwrap();
+    let response = http1::open(node.client_addr(), "POST", "/v3/watch", &[], body).await.unwrap();
     assert_eq!(response.status(), 200);
     response
 }
@@ -64,7 +65,7 @@ async fn assert_lists_in_pages(kv: &mut KvClient<Channel>, keys: &[String]) {
 #[ignore = "slow: cargo xtask test runs it"]
 async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
     // With two nodes, one of them gets everything from the other in peer messages.
-    let nodes = ring(230, 2, &[]);
+    let nodes = launch::ring::<2>();
     let mut kv = kv(&nodes[0]);
     let keys = fill(&mut kv, 70).await;
     assert_lists_in_pages(&mut kv, &keys).await;
@@ -109,12 +110,12 @@ async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_shrink_to_the_free_memory() {
-    let nodes = ring(232, 1, &["--max-memory", "100MiB"]);
-    let mut kv = kv(&nodes[0]);
+    let node = launch::node_with(&["--max-memory", "100MiB"]);
+    let mut kv = kv(&node);
     let keys = fill(&mut kv, 36).await;
     assert_lists_in_pages(&mut kv, &keys).await;
 
-    let native = Client::connect([format!("{}:8000", nodes[0].ip)]).await.unwrap().collection("etcd");
+    let native = Client::connect([node.endpoint()]).await.unwrap().collection("etcd");
     let page = native.range(client::Range::of(Span::all()).limit(1000)).await.unwrap();
     assert!(page.is_more && (1..keys.len()).contains(&page.items.len()), "{}", page.items.len());
     let listed = native.list(Span::all()).await.unwrap();
@@ -123,9 +124,9 @@ async fn pages_shrink_to_the_free_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_count_towards_the_memory_limit() {
-    let nodes = ring(233, 1, &["--max-memory", "100MiB"]);
+    let node = launch::node_with(&["--max-memory", "100MiB"]);
     let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };
-    let (mut watch, first) = Watch::open(&nodes[0], create.clone(), &[]).await.unwrap();
+    let (mut watch, first) = Watch::open(&node, create.clone(), &[]).await.unwrap();
     for created in 1.. {
         watch.send(RequestUnion::CreateRequest(create.clone())).await;
         if watch.next().await.unwrap().canceled {
@@ -142,9 +143,9 @@ async fn watchers_count_towards_the_memory_limit() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: cargo xtask test runs it"]
 async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
-    let nodes = ring(248, 1, &["--max-memory", "100MiB"]);
+    let node = launch::node_with(&["--max-memory", "100MiB"]);
     let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };
-    let (mut watch, mut created) = Watch::open(&nodes[0], create.clone(), &[]).await.unwrap();
+    let (mut watch, mut created) = Watch::open(&node, create.clone(), &[]).await.unwrap();
     for _ in 0..120 {
         watch.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: created.watch_id })).await;
         assert!(watch.next().await.unwrap().canceled);

@@ -1,7 +1,8 @@
-//! What clients see at a node that has lost its quorum, has left the ring, or belongs to a new ring.
+//! What clients see at a node that has lost its quorum, has left the or belongs to a new ring.
 
-use super::{TIMEOUT, Watch, channel, everything, kv, put, ring, watch_everything, with_metadata};
-use crate::processes::{Node, wait};
+use super::{TIMEOUT, Watch, channel, everything, kv, put, watch_everything, with_metadata};
+use crate::common::launch::{self, Requests, wait};
+use harness::process::Node;
 use proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -30,7 +31,7 @@ async fn status(node: &Node) -> StatusResponse {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: cargo xtask test runs it"]
 async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_none() {
-    let nodes = ring(234, 3, &[]);
+    let nodes = launch::ring::<3>();
     let node = &nodes[0];
     let mut kv = kv(node);
     let mut leases = LeaseClient::new(channel(node));
@@ -43,7 +44,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     let (mut strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
     let (mut tolerant, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
 
-    nodes[1..].iter().for_each(|other| other.signal("STOP"));
+    nodes[1..].iter().for_each(|other| other.signal("STOP").unwrap());
     let mut writer = kv.clone();
     let write = tokio::spawn(async move {
         writer.put(PutRequest { key: "in doubt".into(), ..Default::default() }).await.unwrap_err()
@@ -69,7 +70,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     let members = ClusterClient::new(channel(node)).member_list(MemberListRequest::default()).await;
     assert_eq!(members.unwrap().into_inner().members.len(), 3);
 
-    nodes[1..].iter().for_each(|other| other.signal("CONT"));
+    nodes[1..].iter().for_each(|other| other.signal("CONT").unwrap());
     let deadline = Instant::now() + TIMEOUT;
     while kv.range(with_metadata(everything(), HAS_LEADER)).await.is_err() {
         assert!(Instant::now() < deadline, "the leader does not come back");
@@ -86,7 +87,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_left_sends_its_clients_elsewhere() {
-    let nodes = ring(238, 2, &[]);
+    let nodes = launch::ring::<2>();
     let node = &nodes[1];
     let (strict, _) = Watch::open(node, watch_everything(), HAS_LEADER).await.unwrap();
     let (tolerant, _) = Watch::open(node, watch_everything(), &[]).await.unwrap();
@@ -107,20 +108,20 @@ async fn a_node_that_has_left_sends_its_clients_elsewhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
-    let nodes = ring(240, 1, &[]);
+    let node = launch::node();
     let from = |start_revision| WatchCreateRequest { start_revision, ..watch_everything() };
     let assert_canceled = async |start_revision| {
-        let (mut watch, _) = Watch::open(&nodes[0], from(start_revision), &[]).await.unwrap();
+        let (mut watch, _) = Watch::open(&node, from(start_revision), &[]).await.unwrap();
         let response = watch.next().await.unwrap();
         assert!(response.canceled && response.compact_revision > 0, "{response:?}");
     };
     assert_canceled(50).await;
-    let mut kv = kv(&nodes[0]);
+    let mut kv = kv(&node);
     let revision = put(&mut kv, "k", "v").await;
     assert_canceled(revision + 5000).await;
 
     // A watch may wait for a revision in the near future, as in etcd. No progress is reported before that revision.
-    let (mut watch, _) = Watch::open(&nodes[0], from(revision + 3), &[]).await.unwrap();
+    let (mut watch, _) = Watch::open(&node, from(revision + 3), &[]).await.unwrap();
     watch.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     sleep(Duration::from_millis(200)).await;
     let mut last = revision;
@@ -132,11 +133,11 @@ async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_does_not_continue_across_a_salvage() {
-    let mut nodes = ring(242, 3, &[]);
+    let mut nodes = Vec::from(launch::ring::<3>());
     let mut kv = kv(&nodes[0]);
     put(&mut kv, "k", "before").await;
     let (mut watch, _) = Watch::open(&nodes[0], watch_everything(), &[]).await.unwrap();
-    nodes[1..].iter().for_each(|other| other.signal("STOP"));
+    nodes[1..].iter().for_each(|other| other.signal("STOP").unwrap());
     nodes.truncate(1);
     wait("the ring is salvaged", || {
         nodes[0].run_cli(&["salvage", "--yes"]);

@@ -1,7 +1,7 @@
 //! Which permission each etcd call needs.
 
-use super::{Watch, channel, everything, kv, range_op, ring, watch_everything, with_metadata};
-use crate::processes::kvnode;
+use super::{Watch, channel, everything, kv, range_op, watch_everything, with_metadata};
+use crate::common::launch::{self, kvnode};
 use proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcd::etcdserverpb::request_op::Request as Op;
@@ -20,8 +20,7 @@ async fn calls_need_the_permissions_that_they_need_in_etcd() {
     let (reader, other) =
         (user(&["add", "reader", "--read", "etcd"]), user(&["add", "other", "--read", "x"]));
     let (reader, other) = ([("token", reader.as_str())], [("token", other.as_str())]);
-    let nodes = ring(246, 1, &["--users", path]);
-    let node = &nodes[0];
+    let node = &launch::node_with(&["--users", path]);
     let mut kv = kv(node);
 
     let members = ClusterClient::new(channel(node)).member_list(MemberListRequest::default()).await;

@@ -1,0 +1,96 @@
+//! A test's working directory, with the certificates and users that commands and nodes in it use.
+
+use super::launch;
+use harness::process::Node;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The flags with which a node uses the certificate of its folder.
+pub(crate) const TLS_FLAGS: [&str; 6] =
+    ["--ca-file", "ca.pem", "--cert-file", "node.pem", "--key-file", "node-key.pem"];
+
+/// A program's exit code and its combined stdout and stderr.
+pub(crate) type ExitAndOutput = (Option<i32>, String);
+
+pub(crate) fn run(command: &mut Command) -> ExitAndOutput {
+    let out = command.stdin(Stdio::null()).output().unwrap();
+    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+}
+
+/// A temporary directory, which is deleted when dropped.
+pub(crate) struct Folder(PathBuf);
+
+impl Folder {
+    pub(crate) fn new(name: &str) -> Folder {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let dir = std::env::temp_dir().join(format!("kvnode-{name}-{}-{number}", std::process::id()));
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(&dir).unwrap();
+        Folder(dir)
+    }
+
+    /// A folder with a CA, one certificate for these nodes, and one for the client `alice`.
+    pub(crate) fn of_ring(name: &str, nodes: &[Ipv4Addr]) -> Folder {
+        let folder = Folder::new(name);
+        folder.makes(&["authority"]);
+        let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        folder.makes(&[vec!["node"], names.iter().map(String::as_str).collect()].concat());
+        folder.makes(&["client", "alice"]);
+        folder
+    }
+
+    pub(crate) fn certs(&self, args: &[&str]) -> ExitAndOutput {
+        run(self.kvnode().arg("certs").args(args))
+    }
+
+    pub(crate) fn makes(&self, args: &[&str]) {
+        let (code, text) = self.certs(args);
+        assert_eq!(code, Some(0), "{args:?}: {text}");
+    }
+
+    /// A `kvnode` command that runs in this folder.
+    pub(crate) fn kvnode(&self) -> Command {
+        let mut command = launch::kvnode();
+        command.current_dir(&self.0);
+        command
+    }
+
+    /// Runs a command with alice's certificate.
+    pub(crate) fn alice(&self, endpoint: &str, args: &[&str]) -> ExitAndOutput {
+        let files = ["--ca-file", "ca.pem", "--cert-file", "alice.pem", "--key-file", "alice-key.pem"];
+        run(self.kvnode().args(["--endpoint", endpoint, "--timeout", "5s"]).args(files).args(args))
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// Runs `kvnode user` on the users file. Returns the new token, if any.
+    pub(crate) fn user(&self, args: &[&str]) -> String {
+        let (code, printed) = run(self.kvnode().args(["user", "--users", "users.toml"]).args(args));
+        assert_eq!(code, Some(0), "{args:?}: {printed}");
+        printed.trim_end().to_owned()
+    }
+
+    /// Starts a node with `node.pem` and this `--tls` mode, or without a certificate if `tls` is `None`. It does not wait.
+    pub(crate) fn spawn(&self, ip: Ipv4Addr, join: Ipv4Addr, tls: Option<&str>, flags: &[&str]) -> Node {
+        let tls = tls.map_or_else(Vec::new, |mode| [&TLS_FLAGS[..], &["--tls", mode]].concat());
+        launch::spawn_program(self.kvnode(), ip, &[join], &[flags, &tls].concat())
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// curl, with `--cacert` and these arguments.
+pub(crate) fn curl(folder: &Folder, args: &[&str]) -> ExitAndOutput {
+    let mut command = Command::new("curl");
+    run(command.current_dir(&folder.0).args(["-sS", "--max-time", "10", "--cacert", "ca.pem"]).args(args))
+}
