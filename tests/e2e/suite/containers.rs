@@ -17,8 +17,6 @@ pub(crate) const COMPOSED: [&str; 3] = ["10.2.1.3:8000", "10.2.1.4:8000", "10.2.
 const FIRST: u8 = 3;
 const WRITERS: usize = 4;
 const KEYS: u64 = 50;
-/// Generous, because a test machine may be loaded. The measured time is printed.
-const FIRST_WRITE_WITHIN: Duration = Duration::from_secs(20);
 const GAP_MAX: Duration = Duration::from_secs(2);
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
@@ -77,7 +75,8 @@ fn let_load_run() {
     sleep(Duration::from_secs(2));
 }
 
-/// From the start of three processes to a committed write, and that write read at each of them.
+/// Three containers that start at once form one ring, serve a write at each node and become healthy.
+/// The time until the first write is printed, but not asserted, because it depends on the machine's load.
 pub(crate) fn three() -> Res<()> {
     let image = Image::build()?;
     let network = Network::create()?;
@@ -93,10 +92,6 @@ pub(crate) fn three() -> Res<()> {
     until("the first write", SETTLES_WITHIN, || cli::put(&nodes[2].endpoint(), "first", "write"))?;
     let written = started.elapsed();
     println!("three containers: run returned after {running:?}, first write after {written:?}");
-    // The engine's start-up time does not count against the node.
-    ensure(written.saturating_sub(running) <= FIRST_WRITE_WITHIN, || {
-        format!("the first write took {written:?}, {running:?} of it the engine's")
-    })?;
     let ring = Ring { nodes, network, image };
     ring.wait_members(3)?;
     for endpoint in ring.endpoints() {

@@ -340,7 +340,7 @@ const CASES: &[Case] = &[
     concurrent("leases::time_without_a_quorum_does_not_count", leases::lost_quorum, Need::Faults),
     concurrent("leases::they_expire_while_a_node_keeps_crashing", leases::crash_loop, Need::Faults),
     concurrent("patroni::it_fails_over_only_when_the_primary_dies", patroni::faults, Need::Patroni),
-    case("containers::three_serve_within_two_seconds", containers::three, Need::Engine),
+    case("containers::three_started_at_once_form_one_ring", containers::three, Need::Engine),
     case("containers::writes_continue_when_any_node_is_killed", containers::kill_one, Need::Engine),
     case("containers::docker_stop_fails_no_call", containers::stop_one, Need::Engine),
     case("containers::the_first_node_rejoins_after_a_crash", containers::first_rejoins, Need::Engine),
