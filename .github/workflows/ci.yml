@@ -2,7 +2,7 @@ name: CI
 
 on:
   push:
-    branches: [main]
+    branches: ["**"]
   pull_request:
 
 permissions:
@@ -13,7 +13,7 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  ci:
+  gate:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -22,14 +22,18 @@ jobs:
           # The upgrade tests build the last release from the history.
           fetch-depth: 0
           persist-credentials: false
-      # .ci/run installs cargo-deny, actionlint and kube-apiserver with micromamba.
-      - uses: mamba-org/setup-micromamba@v2
-      - name: Install Rust
-        run: |
-          rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-          rustup default 1.95
+      - id: setup
+        uses: ./.github/actions/setup
       # The tests create namespaces and containers, which needs root.
       - name: Run .ci/run
-        run: |
-          git config --global --add safe.directory "$PWD"
-          sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+      # Every branch can read the cache of main, and one cache for each would exceed the repository's quota.
+      - if: github.ref == 'refs/heads/main' && steps.setup.outputs.cache-hit != 'true'
+        id: prepare
+        name: Make the build readable for the cache
+        run: sudo chown -R "$(id -u)" target ~/.cargo/registry
+      - if: steps.prepare.outcome == 'success'
+        uses: actions/cache/save@v4
+        with:
+          path: ${{ env.CACHE_PATHS }}
+          key: ${{ steps.setup.outputs.cache-key }}
