@@ -16,7 +16,6 @@ mod copy_command;
 mod copy_from_etcd;
 mod debian;
 mod deployment;
-mod discovery;
 mod dns;
 mod dns_outages;
 mod erlang_clients;
@@ -32,6 +31,7 @@ mod lasting_faults;
 mod leases;
 mod life_cycle;
 mod malformed;
+mod manual;
 mod memory;
 mod monitoring;
 mod multi_host;
@@ -78,8 +78,8 @@ enum Need {
     Compose,
     /// Machines with a container engine each.
     Engines,
-    /// `dig` and Python.
-    Dig,
+    /// Machines with systemd, and the programs that the guides use. The case creates its own private networks.
+    Manual,
     /// A private network, `dig`, and the program whose version this command prints, if any.
     Dns(&'static [&'static str]),
     /// The same as `Dns`, and `curl`.
@@ -226,7 +226,12 @@ const CASES: &[Case] = &[
     case("observability::quorum_loss_is_reported_and_recovered", observability::lost_majority, Need::Nothing),
     case("observability::the_reported_fault_tolerance_holds", observability::fault_tolerance, Need::Nothing),
     case("observability::the_dashboard_scales_to_a_thousand_nodes", observability::large_ring, Need::Nothing),
-    case("discovery::the_manual_leads_to_a_service_found_by_dns", discovery::manual, Need::Dig),
+    quick("manual::links_and_anchors_resolve", manual::references::links, Need::Nothing),
+    quick("manual::only_the_version_table_names_commits", manual::references::commit_hashes, Need::Nothing),
+    quick("manual::commands_and_flags_exist", manual::commands::exist, Need::Nothing),
+    quick("manual::every_example_is_run_or_excluded", manual::examples::are_marked, Need::Nothing),
+    concurrent("manual::the_examples_run_as_written", manual::examples::guides, Need::Manual),
+    concurrent("manual::the_production_guide_runs_as_written", manual::examples::production, Need::Manual),
     concurrent(
         "watches::end_when_a_ring_of_the_previous_release_is_recreated",
         watches::previous_release_recreated,
@@ -380,7 +385,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Engine => docker::missing(),
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),
-        Need::Dig => discovery::missing(),
+        Need::Manual => manual::examples::missing(),
         Need::Dns(program) => dns::missing(program),
         Need::Consul(program) => dns::missing(program).or_else(|| dns::missing(&["curl", "--version"])),
         Need::Erlang => erlang_clients::missing(),
