@@ -11,6 +11,7 @@ mod durable;
 mod health;
 mod stalls;
 mod status;
+mod timer;
 mod zones;
 
 use crate::admin::forced_recovery::ForcedRecovery;
@@ -393,44 +394,10 @@ impl DhtNode {
             self.eligibility.record_wakeup(now, due);
         }
         self.begin_input(now);
-        let ctx = &mut self.ctx;
-        if ctx.ring.is_some() && ctx.phase != Phase::Left {
-            ctx.members.handle_timeout(ctx.now);
-        }
-        let is_idle = self.gateway.count() == 0 && self.tx.is_idle() && self.tx_recovery.is_idle();
-        if self.joining.handle_timeout(ctx, &mut self.replicas, is_idle) {
-            self.forget_ring();
-        }
-        let ctx = &mut self.ctx;
-        self.death_proofs.handle_timeout(ctx);
-        self.greetings.handle_timeout(ctx);
-        self.wal.handle_timeout(ctx);
-        self.routing.handle_timeout(ctx, &self.replicas);
-        self.replicas.handle_timeout(ctx);
-        self.reclaim.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
-        self.gateway.handle_timeout(ctx);
-        self.snapshots.handle_timeout(ctx, &mut self.replicas);
-        self.rebalancer.handle_timeout(ctx, &mut self.replicas, &mut self.snapshots);
-        self.tx.handle_timeout(ctx, &mut self.gateway);
-        self.tx_recovery.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
-        self.inspections.handle_timeout(ctx);
-        self.listings.handle_timeout(ctx);
-        self.freshness.handle_timeout(ctx, &mut self.replicas);
-        self.stale_reads.handle_timeout(Components {
-            ctx,
-            replicas: &mut self.replicas,
-            gateway: &mut self.gateway,
-        });
-        self.recovery.handle_timeout(ctx, &mut self.replicas);
-        self.upgrade.handle_timeout(ctx);
-        if ctx.phase == Phase::Leaving || ctx.peers.is_stopping {
-            let is_idle = self.tx.is_idle() && !self.gateway.has_pending_writes();
-            self.leaving.handle_timeout(ctx, &self.replicas, is_idle);
-            self.stopping.handle_timeout(ctx, &self.replicas, is_idle);
-        }
-        if ctx.phase == Phase::Left && !self.replicas.is_empty() {
+        self.fire_timers();
+        if self.ctx.phase == Phase::Left && !self.replicas.is_empty() {
             // The other members treat this node as dead, so it must not vote any more.
-            self.replicas.clear(ctx);
+            self.replicas.clear(&mut self.ctx);
         }
         self.periodic_maintenance();
         self.drain_queues();
@@ -467,49 +434,13 @@ impl DhtNode {
         {
             return Some(ctx.now);
         }
-        if ctx.phase == Phase::Left {
-            // Operations that clients have already started still run to completion.
-            let requests =
-                [self.stopping.next_timeout(), self.upgrade.next_timeout(), self.stale_reads.next_timeout()];
-            return requests
-                .into_iter()
-                .chain([self.gateway.next_timeout(), self.tx.next_timeout()])
-                .flatten()
-                .min();
-        }
         if ctx.phase == Phase::Idle {
             return None;
         }
-        self.timers().into_iter().filter_map(|(_, at)| at).min()
-    }
-
-    /// The next timeout of each component.
-    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 22] {
-        let ctx = &self.ctx;
-        [
-            ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
-            ("joining", self.joining.next_timeout()),
-            ("death_proofs", self.death_proofs.next_timeout()),
-            ("routing", self.routing.next_timeout()),
-            ("replicas", self.replicas.next_timeout(ctx)),
-            ("reclaim", self.reclaim.next_timeout(ctx, &self.replicas)),
-            ("gateway", self.gateway.next_timeout()),
-            ("snapshots", self.snapshots.next_timeout()),
-            ("rebalancer", self.rebalancer.next_timeout()),
-            ("transactions", self.tx.next_timeout()),
-            ("tx_recovery", self.tx_recovery.next_timeout()),
-            ("inspections", self.inspections.next_timeout()),
-            ("listings", self.listings.next_timeout()),
-            ("stale_reads", self.stale_reads.next_timeout()),
-            ("freshness", self.freshness.next_timeout()),
-            ("forced_recovery", self.recovery.next_timeout()),
-            ("leaving", self.leaving.next_timeout(ctx)),
-            ("stopping", self.stopping.next_timeout()),
-            ("greetings", self.greetings.next_timeout()),
-            ("upgrade", self.upgrade.next_timeout()),
-            ("wal", self.wal.next_timeout(ctx)),
-            ("stalls", self.stalls.next_timeout()),
-        ]
+        if ctx.phase == Phase::Left {
+            return self.timers().filter(|(timer, _)| timer.runs_after_leaving()).map(|(_, at)| at).min();
+        }
+        self.timers().map(|(_, at)| at).min()
     }
 
     /// For tests: falsely suspects the member that `random` selects. This may cause elections, but must have

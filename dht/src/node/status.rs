@@ -340,7 +340,7 @@ impl DhtNode {
         };
         let members: Vec<String> = ctx.members.iter().map(state).collect();
         let _ = writeln!(out, "    members: {}", members.join(" "));
-        let _ = writeln!(out, "    timers at {:?}: {:?}", ctx.now, self.timers());
+        let _ = writeln!(out, "    timers at {:?}: {:?}", ctx.now, self.timers().collect::<Vec<_>>());
         out
     }
 }

@@ -1,0 +1,160 @@
+//! The timers of a node: when each is due, and what it does.
+//!
+//! A component keeps its own deadlines and reports the earliest, so no copy here can become stale. To add a timer, add it
+//! to the table below. The compiler then asks for its deadline and its handler.
+//!
+//! Invariants:
+//! 1. Every timeout calls all handlers, in the order of the table. Each one checks what is due, because an earlier
+//!    handler may have given it work.
+//!
+//! Source: the `Timer` enum of quinn.
+
+use super::DhtNode;
+use crate::stale::Components;
+use messages::api::Phase;
+use ring::Time;
+
+/// Declares [`Timer`], and the list of deadlines without a loop, because the driver asks for it in every iteration.
+macro_rules! timers {
+    ($($timer:ident,)*) => {
+        /// The timer of one component.
+        #[derive(Clone, Copy, Debug)]
+        pub(super) enum Timer {
+            $($timer,)*
+        }
+
+        impl Timer {
+            const ALL: &[Timer] = &[$(Timer::$timer,)*];
+        }
+
+        impl DhtNode {
+            /// The timers that are set, each with its deadline.
+            pub(super) fn timers(&self) -> impl Iterator<Item = (Timer, Time)> {
+                let deadlines = [$(self.deadline(Timer::$timer),)*];
+                Timer::ALL.iter().zip(deadlines).filter_map(|(timer, at)| Some((*timer, at?)))
+            }
+        }
+    };
+}
+
+timers! {
+    Members,
+    Joining,
+    DeathProofs,
+    Greetings,
+    Wal,
+    Routing,
+    Replicas,
+    Reclaim,
+    Gateway,
+    Snapshots,
+    Rebalancer,
+    Transactions,
+    TxnRecovery,
+    Inspections,
+    Listings,
+    Freshness,
+    StaleReads,
+    ForcedRecovery,
+    Upgrade,
+    Leaving,
+    Stopping,
+    Stalls,
+}
+
+impl Timer {
+    /// Whether it still wakes a node that has left. Requests that have already started run to completion.
+    pub(super) fn runs_after_leaving(self) -> bool {
+        matches!(
+            self,
+            Timer::Gateway | Timer::Transactions | Timer::StaleReads | Timer::Upgrade | Timer::Stopping
+        )
+    }
+}
+
+impl DhtNode {
+    /// Calls the handler of every timer.
+    pub(super) fn fire_timers(&mut self) {
+        for timer in Timer::ALL {
+            self.fire(*timer);
+        }
+    }
+
+    /// Each call has a constant argument, so inlining leaves one arm of the match.
+    #[inline(always)]
+    fn deadline(&self, timer: Timer) -> Option<Time> {
+        let ctx = &self.ctx;
+        match timer {
+            Timer::Members => ctx.ring.and_then(|_| ctx.members.next_timeout()),
+            Timer::Joining => self.joining.next_timeout(),
+            Timer::DeathProofs => self.death_proofs.next_timeout(),
+            Timer::Greetings => self.greetings.next_timeout(),
+            Timer::Wal => self.wal.next_timeout(ctx),
+            Timer::Routing => self.routing.next_timeout(),
+            Timer::Replicas => self.replicas.next_timeout(ctx),
+            Timer::Reclaim => self.reclaim.next_timeout(ctx, &self.replicas),
+            Timer::Gateway => self.gateway.next_timeout(),
+            Timer::Snapshots => self.snapshots.next_timeout(),
+            Timer::Rebalancer => self.rebalancer.next_timeout(),
+            Timer::Transactions => self.tx.next_timeout(),
+            Timer::TxnRecovery => self.tx_recovery.next_timeout(),
+            Timer::Inspections => self.inspections.next_timeout(),
+            Timer::Listings => self.listings.next_timeout(),
+            Timer::Freshness => self.freshness.next_timeout(),
+            Timer::StaleReads => self.stale_reads.next_timeout(),
+            Timer::ForcedRecovery => self.recovery.next_timeout(),
+            Timer::Upgrade => self.upgrade.next_timeout(),
+            Timer::Leaving => self.leaving.next_timeout(ctx),
+            Timer::Stopping => self.stopping.next_timeout(),
+            Timer::Stalls => self.stalls.next_timeout(),
+        }
+    }
+
+    fn fire(&mut self, timer: Timer) {
+        let (ctx, replicas, gateway) = (&mut self.ctx, &mut self.replicas, &mut self.gateway);
+        let has_no_writes = || self.tx.is_idle() && !gateway.has_pending_writes();
+        match timer {
+            Timer::Members => {
+                if ctx.ring.is_some() && ctx.phase != Phase::Left {
+                    ctx.members.handle_timeout(ctx.now);
+                }
+            }
+            Timer::Joining => {
+                let is_idle = gateway.count() == 0 && self.tx.is_idle() && self.tx_recovery.is_idle();
+                if self.joining.handle_timeout(ctx, replicas, is_idle) {
+                    self.forget_ring();
+                }
+            }
+            Timer::DeathProofs => self.death_proofs.handle_timeout(ctx),
+            Timer::Greetings => self.greetings.handle_timeout(ctx),
+            Timer::Wal => self.wal.handle_timeout(ctx),
+            Timer::Routing => self.routing.handle_timeout(ctx, replicas),
+            Timer::Replicas => replicas.handle_timeout(ctx),
+            Timer::Reclaim => self.reclaim.handle_timeout(ctx, replicas, gateway),
+            Timer::Gateway => gateway.handle_timeout(ctx),
+            Timer::Snapshots => self.snapshots.handle_timeout(ctx, replicas),
+            Timer::Rebalancer => self.rebalancer.handle_timeout(ctx, replicas, &mut self.snapshots),
+            Timer::Transactions => self.tx.handle_timeout(ctx, gateway),
+            Timer::TxnRecovery => self.tx_recovery.handle_timeout(ctx, replicas, gateway),
+            Timer::Inspections => self.inspections.handle_timeout(ctx),
+            Timer::Listings => self.listings.handle_timeout(ctx),
+            Timer::Freshness => self.freshness.handle_timeout(ctx, replicas),
+            Timer::StaleReads => self.stale_reads.handle_timeout(Components { ctx, replicas, gateway }),
+            Timer::ForcedRecovery => self.recovery.handle_timeout(ctx, replicas),
+            Timer::Upgrade => self.upgrade.handle_timeout(ctx),
+            // The guards only avoid a search of the pending operations.
+            Timer::Leaving => {
+                if ctx.phase == Phase::Leaving {
+                    self.leaving.handle_timeout(ctx, replicas, has_no_writes());
+                }
+            }
+            Timer::Stopping => {
+                if ctx.peers.is_stopping {
+                    self.stopping.handle_timeout(ctx, replicas, has_no_writes());
+                }
+            }
+            // The call itself is the probe, and `advance_clock` has recorded it.
+            Timer::Stalls => {}
+        }
+    }
+}
