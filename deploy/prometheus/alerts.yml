@@ -24,14 +24,14 @@ groups:
           summary: 'The ring cannot tolerate a node failure'
           description: 'Add nodes, or wait if kvnode status shows that lost replicas are being replaced.'
       - alert: KvnodeNoQuorum
-        expr: 'min by (job) (kvnode_intervals_without_quorum) > 0'
+        expr: 'min by (job) (kvnode_partitions_without_quorum) > 0'
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: 'Some keys can be neither read nor written'
           description: 'Partitions have lost their quorum: restart the failed nodes, or see kvnode salvage --help.'
       - alert: KvnodeUnderReplicated
-        expr: 'max by (job) (kvnode_intervals_under_replicated) > 0'
+        expr: 'max by (job) (kvnode_partitions_under_replicated) > 0'
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -73,7 +73,7 @@ groups:
           summary: 'Members have no room for replicas that they should hold'
           description: 'Add a node, raise --max-memory, free disk space or delete keys.'
       - alert: KvnodeReplacementStuck
-        expr: 'max by (job) (kvnode_pieces{state="incomplete"}) > 0'
+        expr: 'max by (job) (kvnode_replicas{state="incomplete"}) > 0'
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -108,7 +108,7 @@ groups:
           summary: 'Split brain: another ring responds at an address of this ring'
           description: 'Decide which ring to keep; see kvnode dissolve --help.'
       - alert: KvnodeViewsDisagree
-        expr: 'max by (job) (kvnode_ring_view_disagreements) > 0'
+        expr: 'max by (job) (kvnode_partitions_misplaced) > 0'
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -13,11 +13,11 @@ tests:
         values: '1x40'
       - series: 'kvnode_replication_factor{instance="a",job="kvnode"}'
         values: '3x40'
-      - series: 'kvnode_intervals_under_replicated{instance="a",job="kvnode"}'
+      - series: 'kvnode_partitions_under_replicated{instance="a",job="kvnode"}'
         values: '0x40'
-      - series: 'kvnode_intervals_without_quorum{instance="a",job="kvnode"}'
+      - series: 'kvnode_partitions_without_quorum{instance="a",job="kvnode"}'
         values: '0x40'
-      - series: 'kvnode_pieces{instance="a",job="kvnode",state="incomplete"}'
+      - series: 'kvnode_replicas{instance="a",job="kvnode",state="incomplete"}'
         values: '0x40'
       - series: 'kvnode_operations_total{instance="a",job="kvnode",operation="get",outcome="done"}'
         values: '0+60x40'
@@ -33,7 +33,7 @@ tests:
         values: '100x40'
       - series: 'kvnode_foreign_ring{instance="a",job="kvnode"}'
         values: '0x40'
-      - series: 'kvnode_ring_view_disagreements{instance="a",job="kvnode"}'
+      - series: 'kvnode_partitions_misplaced{instance="a",job="kvnode"}'
         values: '0x40'
       - series: 'kvnode_member_events_total{instance="a",job="kvnode",event="suspected"}'
         values: '1x40'
@@ -200,7 +200,7 @@ tests:
   - name: KvnodeUnderReplicated fires
     interval: 1m
     input_series:
-      - series: 'kvnode_intervals_under_replicated{instance="a",job="kvnode"}'
+      - series: 'kvnode_partitions_under_replicated{instance="a",job="kvnode"}'
         values: '2x15'
     alert_rule_test:
       - alertname: KvnodeUnderReplicated
@@ -215,7 +215,7 @@ tests:
   - name: KvnodeReplacementStuck fires
     interval: 1m
     input_series:
-      - series: 'kvnode_pieces{instance="a",job="kvnode",state="incomplete"}'
+      - series: 'kvnode_replicas{instance="a",job="kvnode",state="incomplete"}'
         values: '1x30'
     alert_rule_test:
       - alertname: KvnodeReplacementStuck
@@ -299,7 +299,7 @@ tests:
   - name: KvnodeViewsDisagree fires
     interval: 1m
     input_series:
-      - series: 'kvnode_ring_view_disagreements{instance="a",job="kvnode"}'
+      - series: 'kvnode_partitions_misplaced{instance="a",job="kvnode"}'
         values: '1x15'
     alert_rule_test:
       - alertname: KvnodeViewsDisagree
@@ -345,9 +345,9 @@ tests:
   - name: KvnodeNoQuorum fires
     interval: 1m
     input_series:
-      - series: 'kvnode_intervals_without_quorum{instance="a",job="kvnode"}'
+      - series: 'kvnode_partitions_without_quorum{instance="a",job="kvnode"}'
         values: '3x15'
-      - series: 'kvnode_intervals_without_quorum{instance="b",job="kvnode"}'
+      - series: 'kvnode_partitions_without_quorum{instance="b",job="kvnode"}'
         values: '2x15'
     alert_rule_test:
       - alertname: KvnodeNoQuorum

@@ -33,6 +33,8 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// The `# HELP` text.
     pub help: &'static str,
+    /// For a deprecated name: the metric whose samples it repeats.
+    pub alias_of: Option<&'static str>,
 }
 
 const fn metric(
@@ -41,7 +43,14 @@ const fn metric(
     labels: &'static [&'static str],
     help: &'static str,
 ) -> Metric {
-    Metric { name, kind, labels, help }
+    Metric { name, kind, labels, help, alias_of: None }
+}
+
+/// A name that an earlier release exported, for a metric that has another name now.
+macro_rules! alias {
+    ($kind:expr, $name:literal, $labels:expr, $of:literal) => {
+        Metric { alias_of: Some($of), ..metric($kind, $name, $labels, concat!("Deprecated alias of ", $of)) }
+    };
 }
 
 use MetricKind::{Counter, Gauge, Histogram};
@@ -129,13 +138,13 @@ pub const METRICS: &[Metric] = &[
     ),
     metric(
         Gauge,
-        "kvnode_lineage",
+        "kvnode_recovery_epoch",
         &[],
         "Recovery epoch: forced recoveries (kvnode salvage) known to this node; each may have lost acknowledged writes",
     ),
     metric(
         Gauge,
-        "kvnode_ring_view_disagreements",
+        "kvnode_partitions_misplaced",
         &[],
         "Partitions whose members differ from the target placement",
     ),
@@ -207,17 +216,17 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Unix time of the last backup that a client reported to this node as stored; 0 if there was none since it started",
     ),
-    metric(Gauge, "kvnode_operations_open", &[], "Client operations in flight on this node"),
+    metric(Gauge, "kvnode_operations_in_flight", &[], "Client operations in flight on this node"),
     metric(
         Gauge,
         "kvnode_operations_waiting",
         &[],
         "Operations queued at the partitions that this node leads",
     ),
-    metric(Gauge, "kvnode_records_in_flight", &[], "Entries in the logs of this node's replicas"),
+    metric(Gauge, "kvnode_log_entries", &[], "Entries in the logs of this node's replicas"),
     metric(Gauge, "kvnode_peer_messages_waiting", &[], "Messages queued for sending to other nodes"),
-    metric(Gauge, "kvnode_handovers_running", &[], "Outgoing snapshot transfers in progress"),
-    metric(Gauge, "kvnode_replacements_running", &[], "Incoming snapshot transfers in progress"),
+    metric(Gauge, "kvnode_snapshots_outgoing", &[], "Outgoing snapshot transfers in progress"),
+    metric(Gauge, "kvnode_snapshots_incoming", &[], "Incoming snapshot transfers in progress"),
     metric(
         Counter,
         "kvnode_operations_total",
@@ -257,13 +266,13 @@ pub const METRICS: &[Metric] = &[
     metric(Counter, "kvnode_rounds_total", &["kind"], "Consensus rounds started on this node, by kind"),
     metric(
         Counter,
-        "kvnode_reign_changes_total",
+        "kvnode_elections_won_total",
         &[],
         "Times that this node became the leader of a partition",
     ),
-    metric(Counter, "kvnode_replacements_total", &[], "Snapshots received from other nodes"),
-    metric(Counter, "kvnode_handovers_total", &[], "Snapshots sent to other nodes"),
-    metric(Counter, "kvnode_handover_keys_total", &[], "Keys in the snapshots sent to other nodes"),
+    metric(Counter, "kvnode_snapshots_received_total", &[], "Snapshots received from other nodes"),
+    metric(Counter, "kvnode_snapshots_sent_total", &[], "Snapshots sent to other nodes"),
+    metric(Counter, "kvnode_snapshot_keys_sent_total", &[], "Keys in the snapshots sent to other nodes"),
     metric(
         Counter,
         "kvnode_stale_reads_total",
@@ -292,26 +301,24 @@ pub const METRICS: &[Metric] = &[
         &["node"],
         "Smoothed round-trip time of pings to a member, 0 to itself",
     ),
-    metric(Gauge, "kvnode_intervals", &[], "Deprecated alias of kvnode_partitions"),
-    metric(
-        Gauge,
-        "kvnode_intervals_under_replicated",
-        &[],
-        "Deprecated alias of kvnode_partitions_under_replicated",
-    ),
-    metric(
-        Gauge,
-        "kvnode_intervals_without_quorum",
-        &[],
-        "Deprecated alias of kvnode_partitions_without_quorum",
-    ),
-    metric(
-        Gauge,
-        "kvnode_pieces",
-        &["state"],
-        "Deprecated alias of kvnode_replicas; the state frozen is always 0",
-    ),
-    metric(Gauge, "kvnode_reigns", &[], "Deprecated alias of kvnode_partitions_led"),
+    alias!(Gauge, "kvnode_intervals", &[], "kvnode_partitions"),
+    alias!(Gauge, "kvnode_intervals_under_replicated", &[], "kvnode_partitions_under_replicated"),
+    alias!(Gauge, "kvnode_intervals_without_quorum", &[], "kvnode_partitions_without_quorum"),
+    Metric {
+        help: "Deprecated alias of kvnode_replicas; the state frozen is always 0",
+        ..alias!(Gauge, "kvnode_pieces", &["state"], "kvnode_replicas")
+    },
+    alias!(Gauge, "kvnode_reigns", &[], "kvnode_partitions_led"),
+    alias!(Gauge, "kvnode_lineage", &[], "kvnode_recovery_epoch"),
+    alias!(Gauge, "kvnode_ring_view_disagreements", &[], "kvnode_partitions_misplaced"),
+    alias!(Gauge, "kvnode_operations_open", &[], "kvnode_operations_in_flight"),
+    alias!(Gauge, "kvnode_records_in_flight", &[], "kvnode_log_entries"),
+    alias!(Gauge, "kvnode_handovers_running", &[], "kvnode_snapshots_outgoing"),
+    alias!(Gauge, "kvnode_replacements_running", &[], "kvnode_snapshots_incoming"),
+    alias!(Counter, "kvnode_reign_changes_total", &[], "kvnode_elections_won_total"),
+    alias!(Counter, "kvnode_replacements_total", &[], "kvnode_snapshots_received_total"),
+    alias!(Counter, "kvnode_handovers_total", &[], "kvnode_snapshots_sent_total"),
+    alias!(Counter, "kvnode_handover_keys_total", &[], "kvnode_snapshot_keys_sent_total"),
 ];
 
 #[cfg(test)]
@@ -324,6 +331,20 @@ mod tests {
             assert!(m.name.starts_with("kvnode_"), "{}", m.name);
             assert!(METRICS.iter().skip(i + 1).all(|o| o.name != m.name), "{} is there twice", m.name);
             assert_eq!(m.kind == Counter, m.name.ends_with("_total"), "{}", m.name);
+        }
+    }
+
+    #[test]
+    fn the_alert_rules_and_the_grafana_dashboard_use_no_deprecated_name() {
+        let texts = [
+            include_str!("../../../../deploy/prometheus/alerts.yml"),
+            include_str!("../../../../deploy/grafana/kvnode.json"),
+        ];
+        for text in texts {
+            let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let used: Vec<&Metric> = words.filter_map(find).collect();
+            assert!(!used.is_empty());
+            assert_eq!(used.into_iter().find(|m| m.alias_of.is_some()), None);
         }
     }
 

@@ -70,10 +70,8 @@ fn status(e: &mut Exposition, s: &NodeStatus) {
     e.count("kvnode_members", &["lost"], to_u64(s.members_lost));
     e.count("kvnode_tolerated_failures", &[], to_u64(s.tolerated_failures));
     e.count("kvnode_fully_replicated", &[], u64::from(s.is_fully_replicated));
-    for name in ["kvnode_partitions_without_quorum", "kvnode_intervals_without_quorum"] {
-        e.count(name, &[], to_u64(s.partitions_without_quorum));
-    }
-    e.count("kvnode_lineage", &[], s.recovery_epoch);
+    e.count("kvnode_partitions_without_quorum", &[], to_u64(s.partitions_without_quorum));
+    e.count("kvnode_recovery_epoch", &[], s.recovery_epoch);
     e.count("kvnode_foreign_ring", &[], u64::from(s.foreign_ring.is_some()));
     e.count("kvnode_keys", &[], s.keys);
     e.count("kvnode_leases", &[], s.leases);
@@ -96,9 +94,7 @@ fn durability(e: &mut Exposition, s: &NodeStatus) {
 }
 
 fn availability(e: &mut Exposition, a: &AvailabilityStatus) {
-    for name in ["kvnode_partitions_under_replicated", "kvnode_intervals_under_replicated"] {
-        e.count(name, &[], to_u64(a.partitions_under_replicated));
-    }
+    e.count("kvnode_partitions_under_replicated", &[], to_u64(a.partitions_under_replicated));
     e.count("kvnode_partitions_stuck", &[], to_u64(a.stuck.len()));
     e.count("kvnode_partitions_unserved", &[], to_u64(a.partitions_unserved));
     for (reason, impairment) in [
@@ -125,28 +121,22 @@ fn disk(e: &mut Exposition, disk: &DiskStats) {
 }
 
 fn node_stats(e: &mut Exposition, i: &NodeStats) {
-    for name in ["kvnode_partitions", "kvnode_intervals"] {
-        e.count(name, &[], to_u64(i.partitions));
-    }
-    e.count("kvnode_ring_view_disagreements", &[], to_u64(i.partitions_misplaced));
-    for name in ["kvnode_replicas", "kvnode_pieces"] {
-        e.count(name, &["active"], to_u64(i.replicas.members));
-        e.count(name, &["incomplete"], to_u64(i.replicas.receiving_snapshot));
-        e.count(name, &["stopped"], to_u64(i.replicas.former));
-    }
+    e.count("kvnode_partitions", &[], to_u64(i.partitions));
+    e.count("kvnode_partitions_misplaced", &[], to_u64(i.partitions_misplaced));
+    e.count("kvnode_replicas", &["active"], to_u64(i.replicas.members));
+    e.count("kvnode_replicas", &["incomplete"], to_u64(i.replicas.receiving_snapshot));
+    e.count("kvnode_replicas", &["stopped"], to_u64(i.replicas.former));
     e.count("kvnode_pieces", &["frozen"], 0);
-    for name in ["kvnode_partitions_led", "kvnode_reigns"] {
-        e.count(name, &[], to_u64(i.partitions_led));
-    }
-    e.count("kvnode_operations_open", &[], to_u64(i.operations_open));
+    e.count("kvnode_partitions_led", &[], to_u64(i.partitions_led));
+    e.count("kvnode_operations_in_flight", &[], to_u64(i.operations_open));
     e.count("kvnode_operations_waiting", &[], to_u64(i.operations_waiting));
-    e.count("kvnode_records_in_flight", &[], to_u64(i.log_entries));
-    e.count("kvnode_handovers_running", &[], to_u64(i.snapshots_outgoing));
-    e.count("kvnode_replacements_running", &[], to_u64(i.snapshots_incoming));
-    e.count("kvnode_reign_changes_total", &[], i.totals.elections_won);
-    e.count("kvnode_replacements_total", &[], i.totals.snapshots_installed);
-    e.count("kvnode_handovers_total", &[], i.totals.snapshots_sent);
-    e.count("kvnode_handover_keys_total", &[], i.totals.snapshot_keys_sent);
+    e.count("kvnode_log_entries", &[], to_u64(i.log_entries));
+    e.count("kvnode_snapshots_outgoing", &[], to_u64(i.snapshots_outgoing));
+    e.count("kvnode_snapshots_incoming", &[], to_u64(i.snapshots_incoming));
+    e.count("kvnode_elections_won_total", &[], i.totals.elections_won);
+    e.count("kvnode_snapshots_received_total", &[], i.totals.snapshots_installed);
+    e.count("kvnode_snapshots_sent_total", &[], i.totals.snapshots_sent);
+    e.count("kvnode_snapshot_keys_sent_total", &[], i.totals.snapshot_keys_sent);
     let stale = i.totals.stale_reads;
     for (source, n) in
         [("local", stale.local), ("remote", stale.remote), ("leader", stale.leader), ("none", stale.failed)]
