@@ -68,6 +68,7 @@ fn a_batch_replayed_after_a_failed_sync_survives_a_power_cut() {
 
 #[test]
 fn a_torn_tail_stays_cut_after_a_failed_sync_at_start() {
+    let mut torn_tails = 0;
     for seed in 0..100 {
         let disk = MemoryDisk::new(seed);
         let mut wal = open(&disk).unwrap().create(NODE, 8192).unwrap();
@@ -75,15 +76,18 @@ fn a_torn_tail_stays_cut_after_a_failed_sync_at_start() {
             .unwrap();
         disk.power_cut(Loss::Random);
         let (batches, replayed) = replay(&open(&disk).unwrap()).unwrap();
-        if batches.is_empty() {
-            disk.fail_sync_after(0);
-            replayed.into_wal(8192).unwrap_err();
-            let mut wal = replay(&open(&disk).unwrap()).unwrap().1.into_wal(8192).unwrap();
-            wal.append(&BATCHES[0]).unwrap();
-            disk.power_cut(Loss::All);
-            assert_eq!(stored(&disk).unwrap(), BATCHES[..1]);
+        if !batches.is_empty() {
+            continue;
         }
+        torn_tails += u32::from(replayed.report().torn_tail.is_some());
+        disk.fail_sync_after(0);
+        assert!(matches!(replayed.into_wal(8192), Err(Error::Io { operation: "sync", .. })));
+        let mut wal = replay(&open(&disk).unwrap()).unwrap().1.into_wal(8192).unwrap();
+        wal.append(&BATCHES[0]).unwrap();
+        disk.power_cut(Loss::All);
+        assert_eq!(stored(&disk).unwrap(), BATCHES[..1]);
     }
+    assert!(torn_tails >= 30, "only {torn_tails} power cuts left a torn tail");
 }
 
 #[test]
