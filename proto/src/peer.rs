@@ -32,7 +32,7 @@ use ring::RingId;
 /// The generated code.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::as_conversions)]
 pub mod wire {
-    include!("../generated/kvnode.peer.v1.rs");
+    include!("generated/kvnode.peer.v1.rs");
 }
 
 /// Why bytes from a peer cannot be decoded.
