@@ -7,6 +7,7 @@ mod admin;
 mod backup;
 mod config;
 mod context;
+mod driver;
 mod durability;
 mod gateway;
 mod membership;
@@ -19,5 +20,6 @@ mod stale;
 mod txn;
 
 pub use config::Config;
+pub use driver::Core;
 pub use durability::replay::{Replay, ReplaySummary, RestoreError};
 pub use node::DhtNode;

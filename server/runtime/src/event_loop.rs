@@ -15,20 +15,20 @@
 
 mod admission;
 mod alarm;
-mod core;
 mod thread;
 mod waiter;
 
 use crate::memory_budget::MemoryBudget;
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
 use crate::wal::{BatchSender, WalInput};
-use ::core::cell::{Cell, RefCell};
-use ::core::future::poll_fn;
-use ::core::ops::RangeInclusive;
-use ::core::task::{Context, Poll, Waker};
-use ::core::time::Duration;
 use admission::RequestAdmission;
 use alarm::Alarm;
+use core::cell::{Cell, RefCell};
+use core::future::poll_fn;
+use core::ops::RangeInclusive;
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
+use dht::Core;
 use messages::counters::MessageKind;
 use messages::{Effect, Event, Message, Reply, Request, RequestId, Trace};
 use ring::{NodeRef, Time};
@@ -44,7 +44,6 @@ use tokio::time::Instant;
 use tracing::warn;
 use waiter::{ReplyHandler, ReplyWaiter, operation_kind};
 
-pub use self::core::Core;
 pub use admission::AdmissionTicket;
 pub use thread::{ClientListener, LoopSetup, LoopThread, run, start};
 pub use waiter::{DeadlineExpired, PROBE_KEY, ReplyCallback};

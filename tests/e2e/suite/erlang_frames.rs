@@ -1,5 +1,6 @@
 //! The Erlang interface, driven with raw frames so that no Erlang installation is needed.
 
+use dht::Core;
 use erlang::term::{COMPRESSED, VERSION, Writer};
 use harness::erlang::{ERLANG_PORT, call, connect};
 use harness::poll::ensure;
@@ -7,7 +8,7 @@ use harness::process::{Node, loopback, start_ring_with};
 use harness::{Res, cli};
 use messages::{Effect, Failure, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Time};
-use runtime::event_loop::{self, Clock, Core, LoopSetup};
+use runtime::event_loop::{self, Clock, LoopSetup};
 use runtime::handle::NodeHandle;
 use runtime::peer::{PeerOptions, Peers};
 use service::Api;

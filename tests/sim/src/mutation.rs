@@ -23,7 +23,7 @@ use crate::settings::Settings;
 use availability::{Hearing, node_settings};
 use core::mem;
 use dht::partition::Partition;
-use dht::{DhtNode, Replay, RestoreError};
+use dht::{Core, DhtNode, Replay, RestoreError};
 use durable::EarlySync;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::stale::StaleAnswer;
@@ -390,34 +390,7 @@ impl MutantNode {
     }
 }
 
-impl Machine for MutantNode {
-    const IS_REPLICATED: bool = true;
-
-    fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> MutantNode {
-        MutantNode::wrap(
-            <DhtNode as Machine>::new(&node_settings(settings), me, seed, now),
-            settings,
-            me,
-            now,
-        )
-    }
-    fn restore(
-        settings: &Settings,
-        me: NodeRef,
-        seed: u64,
-        now: Time,
-        replay: Replay,
-    ) -> Result<MutantNode, RestoreError> {
-        Ok(MutantNode::wrap(
-            DhtNode::restore(&node_settings(settings), me, seed, now, replay)?,
-            settings,
-            me,
-            now,
-        ))
-    }
-    fn core(&self) -> Option<&DhtNode> {
-        Some(&self.node)
-    }
+impl Core for MutantNode {
     fn poll_write(&mut self) -> Option<WriteBatch> {
         self.take_batch()
     }
@@ -481,6 +454,36 @@ impl Machine for MutantNode {
     fn next_timeout(&self) -> Option<Time> {
         let next_replay = self.replays.front().map(|a| a.0);
         self.node.next_timeout().into_iter().chain(next_replay).min()
+    }
+}
+
+impl Machine for MutantNode {
+    const IS_REPLICATED: bool = true;
+
+    fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> MutantNode {
+        MutantNode::wrap(
+            <DhtNode as Machine>::new(&node_settings(settings), me, seed, now),
+            settings,
+            me,
+            now,
+        )
+    }
+    fn restore(
+        settings: &Settings,
+        me: NodeRef,
+        seed: u64,
+        now: Time,
+        replay: Replay,
+    ) -> Result<MutantNode, RestoreError> {
+        Ok(MutantNode::wrap(
+            DhtNode::restore(&node_settings(settings), me, seed, now, replay)?,
+            settings,
+            me,
+            now,
+        ))
+    }
+    fn core(&self) -> Option<&DhtNode> {
+        Some(&self.node)
     }
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
         self.node.partitions()

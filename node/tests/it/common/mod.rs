@@ -6,6 +6,7 @@ pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod in_process_ring;
 
+use dht::Core;
 use http_server::ClientServer;
 use messages::api::{
     KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, Phase, ReplicaCounts, ScannedKey,
@@ -16,7 +17,7 @@ use messages::tx::{TxLog, TxLogEntry};
 use messages::{Effect, Failure, Reply, Request, RequestId};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Position, RingId, Space, Time};
-use runtime::event_loop::{Clock, Core, LoopSetup, LoopThread, run, start};
+use runtime::event_loop::{Clock, LoopSetup, LoopThread, run, start};
 use runtime::handle::NodeHandle;
 use runtime::peer::{PeerOptions, Peers};
 use service::info::ServerInfo;

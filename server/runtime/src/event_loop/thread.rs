@@ -1,12 +1,13 @@
 //! Starts the event loop's thread and its listeners.
 
 use super::alarm::Alarm;
-use super::{AdmissionTicket, Clock, Core, EventLoop};
+use super::{AdmissionTicket, Clock, EventLoop};
 use crate::handle::QueuedRequest;
 use crate::peer::{PeerInputHandler, Peers, serve_peers};
 use crate::wal::WalPort;
 use crate::{offload, task};
 use core::fmt;
+use dht::Core;
 use messages::Event;
 use std::io;
 use std::rc::Rc;

@@ -1,9 +1,10 @@
 //! A toy store whose state lives outside all processes, so that any of them may join, leave or crash.
 
 use crate::bugs::Bug;
+use dht::Core;
 use dht::partition::Partition;
 use messages::api::Phase;
-use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId};
+use messages::{Effect, Event, Failure, Reply, Request, RequestId};
 use ring::{NodeRef, RingId, Time};
 use sim::cluster::address;
 use sim::{Machine, Settings};
@@ -63,15 +64,7 @@ impl Shared {
     }
 }
 
-impl Machine for Shared {
-    const IS_REPLICATED: bool = false;
-
-    fn new(_: &Settings, _: NodeRef, _: u64, _: Time) -> Self {
-        Shared { effects: VecDeque::new(), timers: BTreeMap::new(), next: 0, is_leaving: false }
-    }
-
-    fn handle_message(&mut self, _: Time, _: NodeRef, _: Message) {}
-
+impl Core for Shared {
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         if let Request::Start { seeds, .. } = &request {
             // The founder's first start is the only one before anything is written.
@@ -91,8 +84,6 @@ impl Machine for Shared {
         self.after(now, (id, Ok(request)));
     }
 
-    fn handle_connection_lost(&mut self, _: Time, _: NodeRef) {}
-
     fn handle_timeout(&mut self, now: Time) {
         while let Some(e) = self.timers.first_entry().filter(|e| e.key().0 <= now) {
             match e.remove() {
@@ -111,6 +102,14 @@ impl Machine for Shared {
 
     fn next_timeout(&self) -> Option<Time> {
         self.timers.keys().next().map(|k| k.0)
+    }
+}
+
+impl Machine for Shared {
+    const IS_REPLICATED: bool = false;
+
+    fn new(_: &Settings, _: NodeRef, _: u64, _: Time) -> Self {
+        Shared { effects: VecDeque::new(), timers: BTreeMap::new(), next: 0, is_leaving: false }
     }
 
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {

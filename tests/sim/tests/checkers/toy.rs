@@ -1,8 +1,8 @@
 //! A toy store with a single copy at host 1 and a selectable bug, for testing the simulator.
 
 use crate::bugs::Bug;
-use dht::Config;
 use dht::partition::Partition;
+use dht::{Config, Core};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
@@ -93,23 +93,7 @@ impl Toy {
     }
 }
 
-impl Machine for Toy {
-    const IS_REPLICATED: bool = false;
-
-    fn new(settings: &Settings, me: NodeRef, _: u64, _: Time) -> Self {
-        Toy {
-            me,
-            config: settings.config.clone(),
-            last: 0,
-            open: BTreeMap::new(),
-            effects: VecDeque::new(),
-            n: 0,
-            records: BTreeMap::new(),
-            answers: BTreeMap::new(),
-            cache: BTreeMap::new(),
-        }
-    }
-
+impl Core for Toy {
     fn handle_message(&mut self, _: Time, from: NodeRef, message: Message) {
         match message {
             Message::Attempt { operation, attempt, op: work, .. } => {
@@ -169,8 +153,6 @@ impl Machine for Toy {
         self.open.insert(self.last, Open { id, work, attempt: 1, received: now, sent: now });
     }
 
-    fn handle_connection_lost(&mut self, _: Time, _: NodeRef) {}
-
     fn handle_timeout(&mut self, now: Time) {
         let mut over = Vec::new();
         let mut retries = Vec::new();
@@ -206,6 +188,24 @@ impl Machine for Toy {
             (o.received + self.config.operation_deadline).min(o.sent + self.config.attempt_timeout)
         };
         self.open.values().map(deadline).min()
+    }
+}
+
+impl Machine for Toy {
+    const IS_REPLICATED: bool = false;
+
+    fn new(settings: &Settings, me: NodeRef, _: u64, _: Time) -> Self {
+        Toy {
+            me,
+            config: settings.config.clone(),
+            last: 0,
+            open: BTreeMap::new(),
+            effects: VecDeque::new(),
+            n: 0,
+            records: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            cache: BTreeMap::new(),
+        }
     }
 
     fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {

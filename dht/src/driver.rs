@@ -1,6 +1,6 @@
-//! The interface through which the event loop drives a sans-IO core.
+//! The interface through which the event loop and the simulator drive a core.
 
-use dht::DhtNode;
+use crate::node::DhtNode;
 use messages::api::AddressReport;
 use messages::storage::WriteBatch;
 use messages::tx::report::TxReport;
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 /// A state machine that consumes inputs and emits effects. [`DhtNode`] documents each method.
 ///
-/// Methods that a core without peers does not need have default implementations.
+/// Tests substitute other cores. Methods that a core without peers does not need have default implementations.
 pub trait Core {
     /// Handles a request from a client or from the process itself.
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request);
