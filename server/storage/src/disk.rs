@@ -1,12 +1,8 @@
 //! The file system operations that storage needs.
 
-mod memory;
 mod os;
-mod volume;
 
-pub use memory::MemoryDisk;
 pub use os::OsDisk;
-pub use volume::Loss;
 
 use std::ffi::OsString;
 use std::fmt::Debug;

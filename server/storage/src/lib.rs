@@ -2,7 +2,7 @@
 //!
 //! [`DataDir`] locks and replays a directory, and [`Wal`] appends the core's batches to it. All IO blocks and
 //! goes through the [`Disk`] trait. There is no thread and no clock, so the simulator runs this code on a
-//! [`MemoryDisk`].
+//! disk in memory.
 //!
 //! Invariants:
 //! 1. A batch is atomic, and durable after one sync.
@@ -28,7 +28,7 @@ mod scan;
 mod wal;
 
 pub use directory::{DataDir, Replayed};
-pub use disk::{Access, Disk, DiskFile, DiskLock, Loss, MemoryDisk, OsDisk, SECTOR_BYTES};
+pub use disk::{Access, Disk, DiskFile, DiskLock, OsDisk, SECTOR_BYTES};
 pub use error::{Damage, DamageKind, Error, Location};
 pub use header::FORMAT_VERSION;
 pub use maintenance::Maintenance;

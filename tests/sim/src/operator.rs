@@ -22,11 +22,11 @@ use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
 use crate::volume::{Exit, VolumeId};
 use core::time::Duration;
+use memory_disk::MemoryDisk;
 use messages::api::RemoveOutcome;
 use messages::{Reply, Request, RequestId};
 use ring::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
-use storage::MemoryDisk;
 use upgrade::Upgrade;
 
 const HOSTS_MAX: u16 = 60;

@@ -7,12 +7,13 @@
 use crate::mutation::Lazy;
 use core::time::Duration;
 use dht::{Replay, RestoreError};
+use memory_disk::{Loss, MemoryDisk};
 use messages::storage::WriteBatch;
 use ring::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use storage::{DataDir, Loss, MemoryDisk, Wal};
+use storage::{DataDir, Wal};
 
 /// The path of the data directory on every volume.
 pub const DATA_DIR: &str = "/data";

@@ -2,10 +2,11 @@
 
 use crate::samples::{BATCHES, chunk_record, log_record};
 use crate::support::{Node, PATH, SEGMENT_BYTES, disk_with, image, open, replay, scan, segment, stored};
+use memory_disk::MemoryDisk;
 use messages::storage::{WalRecord, WriteBatch};
 use ring::{NodeId, PartitionId};
 use std::path::Path;
-use storage::{Damage, DamageKind, Error, Location, MemoryDisk};
+use storage::{Damage, DamageKind, Error, Location};
 
 #[derive(Debug, PartialEq)]
 enum Outcome {

@@ -5,7 +5,6 @@ mod crashes;
 mod damage;
 mod directory;
 mod golden;
-mod memory_disk;
 mod os_disk;
 mod samples;
 mod support;

@@ -1,12 +1,13 @@
 //! Mutations of the storage code, made by changing what its disk does.
 
 use crate::volume::DATA_DIR;
+use memory_disk::MemoryDisk;
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use storage::{Access, DataDir, Disk, DiskFile, DiskLock, MemoryDisk};
+use storage::{Access, DataDir, Disk, DiskFile, DiskLock};
 
 /// Deletes the segments that will be obsolete once the written batch is synced.
 pub(crate) fn delete_segments_early(disk: &MemoryDisk, segment_bytes: u64) -> Result<(), storage::Error> {

@@ -6,10 +6,10 @@ use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::process::ProcessKind;
 use crate::volume::VolumeId;
+use memory_disk::Loss;
 use messages::Request;
 use ring::NodeId;
 use std::collections::BTreeSet;
-use storage::Loss;
 
 /// How many nodes a run may have beyond its initial ones.
 const JOINS_MAX: usize = 4;

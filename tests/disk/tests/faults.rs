@@ -1,8 +1,9 @@
 //! The simulated disk really injects its faults. Without them, the other tests would prove little.
 
+use memory_disk::{Loss, MemoryDisk};
 use std::collections::BTreeSet;
 use std::path::Path;
-use storage::{Access, Disk, DiskFile, Loss, MemoryDisk};
+use storage::{Access, Disk, DiskFile};
 
 /// A durable file of two sectors of ones, overwritten with twos that are not synced.
 fn overwritten(disk: &MemoryDisk) -> std::io::Result<Box<dyn DiskFile>> {

@@ -1,8 +1,9 @@
 //! A deterministic disk in memory with fault injection, for tests and the simulator.
 
-use super::volume::{FileData, Inode, Loss, Volume, survival};
-use super::{Access, Disk, DiskFile, DiskLock};
-use crate::to_usize;
+mod volume;
+
+pub use volume::Loss;
+
 use parking_lot::{Mutex, MutexGuard};
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
@@ -12,6 +13,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
+use storage::{Access, Disk, DiskFile, DiskLock};
+use volume::{FileData, Inode, Volume, survival};
 
 /// A deterministic disk in memory. A clone is another handle on the same disk.
 ///
@@ -45,6 +48,11 @@ fn is_due(countdown: &mut Option<u64>) -> bool {
     let is_due = *countdown == Some(0);
     *countdown = countdown.and_then(|left| left.checked_sub(1));
     is_due
+}
+
+/// An offset on disk as an index in memory. It saturates, so that a bounds check fails.
+fn to_usize(offset: u64) -> usize {
+    usize::try_from(offset).unwrap_or(usize::MAX)
 }
 
 fn crashed() -> io::Error {
