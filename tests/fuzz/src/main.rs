@@ -9,6 +9,8 @@
 #![no_main]
 
 use decoders::{ALL, Decoder};
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{RngCore, SeedableRng};
 use std::sync::LazyLock;
 
 /// Decoder runs per libFuzzer input.
@@ -38,62 +40,56 @@ fn decode(bytes: &[u8]) {
 }
 
 /// The input, which is not empty, with one part repeated.
-fn with_repetition(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
-    let (before, rest) = bytes.split_at(numbers.below(bytes.len()));
-    let (part, after) = rest.split_at(1 + numbers.below(rest.len()));
+fn with_repetition(bytes: &[u8], rng: &mut ChaCha8Rng) -> Vec<u8> {
+    let (before, rest) = bytes.split_at(below(rng, bytes.len()));
+    let (part, after) = rest.split_at(1 + below(rng, rest.len()));
     [before, &part.repeat(STRETCHED_BYTES.div_ceil(part.len())), after].concat()
 }
 
-/// A linear congruential pseudorandom number generator.
-struct Numbers(u32);
-
-impl Numbers {
-    /// Returns a number below `end`, or 0 if `end` is 0.
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        usize::from(u16::try_from(self.0 >> 16).unwrap_or(0)) % end.max(1)
-    }
-
-    fn byte(&mut self) -> u8 {
-        u8::try_from(self.below(256)).unwrap_or(0)
-    }
+/// Returns a random number below `end`, or 0 if `end` is 0.
+fn below(rng: &mut ChaCha8Rng, end: usize) -> usize {
+    usize::try_from(rng.next_u32()).expect("an address has at least 32 bits") % end.max(1)
 }
 
-fn change(bytes: &mut Vec<u8>, numbers: &mut Numbers) {
-    let at = numbers.below(bytes.len());
-    match numbers.below(7) {
-        0 if !bytes.is_empty() => bytes[at] = numbers.byte(),
-        1 if !bytes.is_empty() => bytes[at] ^= 1 << numbers.below(8),
-        2 if !bytes.is_empty() => bytes[at] = SIGNS[numbers.below(SIGNS.len())],
+fn byte(rng: &mut ChaCha8Rng) -> u8 {
+    rng.next_u32().to_le_bytes()[0]
+}
+
+fn change(bytes: &mut Vec<u8>, rng: &mut ChaCha8Rng) {
+    let at = below(rng, bytes.len());
+    match below(rng, 7) {
+        0 if !bytes.is_empty() => bytes[at] = byte(rng),
+        1 if !bytes.is_empty() => bytes[at] ^= 1 << below(rng, 8),
+        2 if !bytes.is_empty() => bytes[at] = SIGNS[below(rng, SIGNS.len())],
         3 => {
-            let end = at + numbers.below(bytes.len() - at + 1);
+            let end = at + below(rng, bytes.len() - at + 1);
             bytes.drain(at..end);
         }
         4 => {
-            let end = at + numbers.below(bytes.len() - at + 1);
-            let to = numbers.below(bytes.len() + 1);
+            let end = at + below(rng, bytes.len() - at + 1);
+            let to = below(rng, bytes.len() + 1);
             let part = bytes[at..end].to_vec();
             bytes.splice(to..to, part);
         }
-        5 => bytes.insert(at, numbers.byte()),
-        _ => bytes.insert(at, SIGNS[numbers.below(SIGNS.len())]),
+        5 => bytes.insert(at, byte(rng)),
+        _ => bytes.insert(at, SIGNS[below(rng, SIGNS.len())]),
     }
 }
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (seed, bytes) = input.split_at(input.len().min(SEED_BYTES));
     decode(bytes);
-    let mut numbers = Numbers(seed.iter().fold(1, |n, b| n << 8 | u32::from(*b)));
+    let rng = &mut ChaCha8Rng::seed_from_u64(seed.iter().fold(1, |n, b| n << 8 | u64::from(*b)));
     let mut changed = Vec::new();
     for _ in 1..INPUTS {
         changed.clear();
         changed.extend_from_slice(bytes);
-        for _ in 0..=numbers.below(3) {
-            change(&mut changed, &mut numbers);
+        for _ in 0..=below(rng, 3) {
+            change(&mut changed, rng);
         }
         decode(&changed);
     }
-    if !bytes.is_empty() && numbers.below(STRETCHED_ONE_IN) == 0 {
-        decode(&with_repetition(bytes, &mut numbers));
+    if !bytes.is_empty() && below(rng, STRETCHED_ONE_IN) == 0 {
+        decode(&with_repetition(bytes, rng));
     }
 });
