@@ -25,14 +25,12 @@ mod volume;
 mod workload;
 
 use campaign::Campaign;
+use clap::Parser;
 use fleet::Release;
 use harness::{Res, binary, release};
-use options::{ChaosFault, Options, USAGE};
+use options::{ChaosFault, Options};
 use std::path::PathBuf;
 use std::process::ExitCode;
-
-/// A flag that only checks whether this machine supports a run with the options that follow.
-const CAN_RUN: &str = "--can-run";
 
 fn directory(options: &Options) -> PathBuf {
     let base = std::env::var_os("KVNODE_CHAOS_DIR")
@@ -69,16 +67,10 @@ fn run_here(options: Options) -> Res<ExitCode> {
     Ok(ExitCode::from(u8::from(!campaign.tally.failures.is_empty())))
 }
 
-fn run(args: &[String]) -> Res<ExitCode> {
-    if args.iter().any(|a| a == "--help" || a == "-h") {
-        println!("{USAGE}");
-        return Ok(ExitCode::SUCCESS);
+fn run(options: Options) -> Res<ExitCode> {
+    if options.is_inside {
+        return run_here(options);
     }
-    if args.first().is_some_and(|a| a == sandbox::INSIDE) {
-        return run_here(Options::parse(args.get(1..).unwrap_or_default())?);
-    }
-    let is_check = args.first().is_some_and(|a| a == CAN_RUN);
-    let options = Options::parse(&args[usize::from(is_check)..])?;
     if let Some(why) = sandbox::missing(options.fault.image_bytes().is_some()) {
         println!("skipped: {why}");
         return Ok(ExitCode::from(sandbox::SKIPPED));
@@ -90,15 +82,14 @@ fn run(args: &[String]) -> Res<ExitCode> {
             return Ok(ExitCode::from(sandbox::SKIPPED));
         }
     }
-    if is_check {
+    if options.is_check {
         return Ok(ExitCode::SUCCESS);
     }
-    sandbox::run_inside(args)
+    sandbox::run_inside()
 }
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    run(&args).unwrap_or_else(|e| {
+    run(Options::parse().normalized()).unwrap_or_else(|e| {
         eprintln!("{e}");
         ExitCode::from(2)
     })

@@ -37,13 +37,13 @@ pub(crate) fn missing(needs_images: bool) -> Option<String> {
 }
 
 /// Re-executes this program inside the namespaces, with the same arguments.
-pub(crate) fn run_inside(args: &[String]) -> Res<ExitCode> {
+pub(crate) fn run_inside() -> Res<ExitCode> {
     let me = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let mut child = Command::new("unshare")
         .args(UNSHARE)
         .arg(me)
         .arg(INSIDE)
-        .args(args)
+        .args(std::env::args_os().skip(1))
         .env("WIRE_TEST_BINARY", binary::kvnode()?)
         .stdin(Stdio::piped())
         .spawn()
