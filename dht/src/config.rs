@@ -7,6 +7,8 @@ use ring::{NodeId, Profile, Zone};
 
 /// A write is large if this many of its size reach a partition's limit on undecided entries.
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
+/// Room in a peer message for its headers, and for those of an entry or a result.
+const HEADER_BYTES: usize = 1 << 10;
 
 /// The settings of one node's core.
 #[derive(Clone, Debug)]
@@ -143,6 +145,16 @@ impl Config {
     /// Whether a write of this size has to leave room for small ones.
     pub(crate) fn is_large(&self, bytes: usize) -> bool {
         bytes >= self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
+    }
+
+    /// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        self.message_bytes_max.saturating_sub(self.batch_bytes_max).saturating_sub(HEADER_BYTES)
+    }
+
+    /// The size limit of the metadata in a snapshot chunk. The other half of a message is for the chunk's keys.
+    pub(crate) fn metadata_bytes_max(&self) -> usize {
+        self.message_bytes_max / 2
     }
 
     pub(crate) fn message_limits(&self) -> MessageLimits {

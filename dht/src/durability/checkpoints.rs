@@ -9,7 +9,6 @@
 
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};
-use crate::gateway::limits;
 use crate::replication::Replicas;
 use ring::PartitionId;
 
@@ -75,11 +74,7 @@ fn next_stream(
     let stream = journal.open_stream(partition, StreamKind::Local, unique);
     if let Some(p) = replicas.get_mut(partition) {
         let may_split = ctx.peers.feature_level >= 2;
-        p.records.begin_bounded_snapshot(
-            snapshot_id(stream),
-            limits::metadata_bytes_max(&ctx.config),
-            may_split,
-        );
+        p.records.begin_bounded_snapshot(snapshot_id(stream), ctx.config.metadata_bytes_max(), may_split);
     }
     journal.rewrite = Some(stream);
     journal.rewrite

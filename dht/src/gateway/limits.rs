@@ -6,19 +6,6 @@ use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
 
-/// Room in a peer message for its headers, and for those of an entry or a result.
-const HEADER_BYTES: usize = 1 << 10;
-
-/// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
-pub(crate) fn payload_bytes_max(config: &Config) -> usize {
-    config.message_bytes_max.saturating_sub(config.batch_bytes_max).saturating_sub(HEADER_BYTES)
-}
-
-/// The size limit of the metadata in a snapshot chunk. The other half of a message is for the chunk's keys.
-pub(crate) fn metadata_bytes_max(config: &Config) -> usize {
-    config.message_bytes_max / 2
-}
-
 /// The reason to reject an action of this size, whose entry could not be replicated.
 pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option<Failure> {
     (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
@@ -31,7 +18,7 @@ pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>)
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))
         .or_else(|| {
-            check_action_size(collection.as_bytes().len() + edit?.size_bytes(), payload_bytes_max(config))
+            check_action_size(collection.as_bytes().len() + edit?.size_bytes(), config.payload_bytes_max())
         })
         .or((!is_valid).then_some(Failure::KeyTwice))
 }
@@ -92,7 +79,7 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
     };
     let items = change.removed_items();
     value_too_long(config, size_bytes)
-        .or_else(|| check_action_size(key.as_bytes().len() + change.size_bytes(), payload_bytes_max(config)))
+        .or_else(|| check_action_size(key.as_bytes().len() + change.size_bytes(), config.payload_bytes_max()))
         .or((items > REMOVED_ITEMS_MAX)
             .then_some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX }))
 }

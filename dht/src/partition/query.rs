@@ -6,7 +6,6 @@ use super::{AttemptEffect, Caller, Partition, ReadTarget};
 use super::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use crate::config::Config;
 use crate::context::Context;
-use crate::gateway::limits::payload_bytes_max;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::message::AttemptResult;
 use paxos::Index;
@@ -79,7 +78,7 @@ impl Partition {
             }
         }
         let collection = self.records.collections().get(&name);
-        let bytes_max = payload_bytes_max(&ctx.config);
+        let bytes_max = ctx.config.payload_bytes_max();
         let data = match &query {
             Query::Page(range, budget) => {
                 // The last item of a page may exceed the budget.

@@ -6,7 +6,6 @@
 
 use super::Caller;
 use crate::context::Context;
-use crate::gateway::limits::payload_bytes_max;
 use messages::message::AttemptResult;
 use store::{Command, CommandResult};
 
@@ -16,7 +15,7 @@ const TRUNCATION_PROTOCOL: u32 = 4;
 impl Caller {
     pub(super) fn respond_applied(self, ctx: &mut Context, command: &Command, answer: &CommandResult) {
         let is_local = self.node.id == ctx.me.id;
-        let fits = is_local || answer.size_bytes() <= payload_bytes_max(&ctx.config);
+        let fits = is_local || answer.size_bytes() <= ctx.config.payload_bytes_max();
         let answer = if fits { answer.clone() } else { answer.truncated() };
         let is_truncated = matches!(command, Command::Execute { action, .. } if answer.is_truncated(action));
         // Without a reply, the gateway reports an unknown outcome at its deadline.

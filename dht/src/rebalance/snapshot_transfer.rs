@@ -15,7 +15,6 @@
 use crate::context::Context;
 use crate::context::fitness::has_room;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
-use crate::gateway::limits;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -119,7 +118,7 @@ impl SnapshotTransfers {
         // A durable receiver writes the chunks to its WAL, which the previous release may still have to read.
         let may_split =
             ctx.peers.protocol(to.id) >= 4 && (!to.id.is_durable() || ctx.peers.feature_level >= 2);
-        p.records.begin_bounded_snapshot(transfer, limits::metadata_bytes_max(&ctx.config), may_split);
+        p.records.begin_bounded_snapshot(transfer, ctx.config.metadata_bytes_max(), may_split);
         let empty = SnapshotChunk { number: 0, records: Vec::new(), histories: Vec::new(), metadata: None };
         let outgoing = OutgoingTransfer {
             id: transfer,

@@ -127,7 +127,7 @@ impl Coordinator {
             is_committed: false,
             is_outcome_unknown: false,
             value_bytes_max: config.value_bytes_max,
-            participant_bytes_max: limits::payload_bytes_max(config),
+            participant_bytes_max: config.payload_bytes_max(),
         }
     }
 
