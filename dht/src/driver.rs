@@ -3,7 +3,7 @@
 use crate::node::DhtNode;
 use messages::api::AddressReport;
 use messages::storage::WriteBatch;
-use messages::tx::report::TxReport;
+use messages::tx_report::TxReport;
 use messages::{Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;

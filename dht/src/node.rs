@@ -49,7 +49,7 @@ use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, Reque
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
 use messages::trace::Trace;
-use messages::tx::report::TxReport;
+use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};

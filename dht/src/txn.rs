@@ -15,7 +15,7 @@ use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId, TxOutcome, TxRequest, TxResponse};
 use messages::trace::Trace;
 use messages::tx::TxLog;
-use messages::tx::report::{TxRecorder, TxReport};
+use messages::tx_report::{TxRecorder, TxReport};
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use store::Key;

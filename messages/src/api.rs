@@ -4,6 +4,7 @@ mod address;
 mod availability;
 pub mod backup;
 mod status;
+mod tx_steps;
 
 pub use address::AddressReport;
 pub use availability::AvailabilityStatus;

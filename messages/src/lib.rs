@@ -15,6 +15,7 @@ pub mod stale;
 pub mod storage;
 pub mod trace;
 pub mod tx;
+pub mod tx_report;
 
 pub use api::{Effect, Event, Failure, Reply, Request, RequestId};
 pub use message::Message;

@@ -8,7 +8,7 @@ use super::hot_keys::HotKeys;
 use crate::moment::Moment;
 use core::time::Duration;
 use messages::Failure;
-use messages::tx::report::{TxEnd, TxReport};
+use messages::tx_report::{TxEnd, TxReport};
 use parking_lot::Mutex;
 use proto::v1::{HotKey, Node, RecentTransaction, TransactionEnd, TransactionKey, TransactionPhase};
 use ring::Time;
@@ -118,7 +118,7 @@ fn is_visible(t: &RecentTransaction, may_see: KeyFilter<'_>) -> bool {
 
 fn from_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransaction {
     let (end, reason) = outcome_of(r);
-    let phase = |(phase, at): &(messages::tx::report::TxPhase, Time)| TransactionPhase {
+    let phase = |(phase, at): &(messages::tx_report::TxPhase, Time)| TransactionPhase {
         name: phase.name().to_owned(),
         after_microseconds: microseconds(at.since(r.began)),
     };
@@ -247,7 +247,7 @@ fn hottest<'a>(reports: impl Iterator<Item = (&'a str, &'a HotKey)>) -> Vec<Json
 #[cfg(test)]
 mod tests {
     use super::*;
-    use messages::tx::report::TxPhase;
+    use messages::tx_report::TxPhase;
 
     fn report(end: TxEnd) -> TxReport {
         TxReport {

@@ -5,7 +5,7 @@ use dht::Config;
 use messages::api::TxRequest;
 use messages::api::backup::{BackupReply, BackupRequest};
 use messages::collections::Query;
-use messages::tx::log::Step;
+use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
 use store::backup::BackupEntry;

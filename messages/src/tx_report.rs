@@ -4,7 +4,7 @@
 //! `reports_transactions` is on.
 
 use crate::api::{Failure, Reply, TxOutcome};
-use crate::tx::log::TxLog;
+use crate::tx::TxLog;
 use ring::Time;
 use store::Key;
 
