@@ -1,6 +1,6 @@
 //! What a durable node reports about its data directory.
 
-use crate::metrics::Latency;
+use crate::latency::Latency;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -6,6 +6,7 @@ pub mod disk;
 pub mod history;
 pub mod hot_keys;
 pub mod journal;
+pub mod latency;
 pub mod logging;
 pub mod metrics;
 pub mod moment;

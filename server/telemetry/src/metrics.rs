@@ -14,6 +14,4 @@ pub use registry::{METRICS, Metric, MetricKind, find};
 pub use scrape::resident_bytes;
 pub use scrape::{CoreState, scrape};
 pub use traffic::outcome;
-pub use traffic::{
-    IntervalStats, LATENCY_BOUNDS_SECONDS, Latency, LookupOutcome, OperationKind, OutcomeKind, Traffic,
-};
+pub use traffic::{IntervalStats, LookupOutcome, OperationKind, OutcomeKind, Traffic};

@@ -2,10 +2,10 @@
 
 use super::exposition::Exposition;
 use super::traffic::{
-    ABORT_REASONS, FAILURE_REASONS, LATENCY_BOUNDS_SECONDS, LOOKUP_OUTCOMES, MEMBER_EVENTS, OperationKind,
-    OutcomeKind, Traffic,
+    ABORT_REASONS, FAILURE_REASONS, LOOKUP_OUTCOMES, MEMBER_EVENTS, OperationKind, OutcomeKind, Traffic,
 };
 use crate::disk::DiskStats;
+use crate::latency::LATENCY_BOUNDS_SECONDS;
 use messages::api::{AvailabilityStatus, Impairment, MemberView, NodeStats, NodeStatus, Phase};
 use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::MemberState;

@@ -1,5 +1,6 @@
 //! The counters that the event loop and the peer transport update.
 
+use crate::latency::Latency;
 use crate::moment::Moment;
 use hdrhistogram::Histogram;
 use messages::api::TxOutcome;
@@ -11,9 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use store::ChangeRefusal;
 
-/// The upper bounds of the latency buckets.
-pub const LATENCY_BOUNDS_SECONDS: [f64; 15] =
-    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 /// The upper bound of the interval's latency histogram.
 const LATENCY_MICROSECONDS_MAX: u64 = 60_000_000;
 
@@ -132,29 +130,6 @@ pub fn outcome(reply: &Reply) -> OutcomeKind {
         OutcomeKind::NotDone
     } else {
         OutcomeKind::Done
-    }
-}
-
-/// A latency histogram since the process started.
-#[derive(Clone, Debug, Default)]
-pub struct Latency {
-    /// The non-cumulative count for each of [`LATENCY_BOUNDS_SECONDS`].
-    pub buckets: [u64; LATENCY_BOUNDS_SECONDS.len()],
-    /// The count above the last bound.
-    pub overflow: u64,
-    /// The sum of all samples.
-    pub sum_seconds: f64,
-}
-
-impl Latency {
-    pub(crate) fn record(&mut self, took: Duration) {
-        let seconds = took.as_secs_f64();
-        self.sum_seconds += seconds;
-        let at = LATENCY_BOUNDS_SECONDS.iter().position(|b| seconds <= *b);
-        match at.and_then(|i| self.buckets.get_mut(i)) {
-            Some(n) => *n += 1,
-            None => self.overflow += 1,
-        }
     }
 }
 
