@@ -21,17 +21,20 @@ mod accept;
 mod connect;
 mod departed;
 mod duplicates;
+mod error;
 mod frame;
 mod frame_budget;
 mod handshake;
 mod link;
+mod shared;
 mod transport;
 mod writer;
 
 pub use accept::serve_peers;
-pub use duplicates::{Duplicate, find_duplicate};
-pub use handshake::{PACKETS_FIX, PeerError};
-pub use transport::{Peers, Transport};
+pub use duplicates::find_duplicate;
+pub use error::{PACKETS_FIX, PeerError};
+pub use shared::{Duplicate, Peers};
+pub use transport::Transport;
 
 use crate::node_tls::NodeTls;
 use core::time::Duration;

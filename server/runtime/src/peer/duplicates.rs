@@ -2,16 +2,13 @@
 //!
 //! Either side of a handshake recognises a duplicate by this node's id with another advertised address.
 
-use super::Peers;
 use super::accept::decline;
 use super::connect::ask_identity;
+use super::{Duplicate, Peers};
 use core::time::Duration;
-use proto::peer::Identity;
-use ring::{NodeRef, RingId};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -20,44 +17,6 @@ const STARTING_DUPLICATE_WAIT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The most handshakes that a starting node answers at once.
 const ANSWERS_MAX: usize = 64;
-
-/// Another process with this node's id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Duplicate {
-    /// Its advertised address.
-    pub addr: SocketAddr,
-    /// Whether it is a member of a ring.
-    pub is_serving: bool,
-    /// Whether it started before this process. The two never agree on this.
-    pub is_earlier: bool,
-}
-
-impl Peers {
-    /// Records the other side of a handshake if it is a duplicate, and returns it.
-    pub(super) fn note_duplicate(
-        &self,
-        peer: NodeRef,
-        ring: Option<RingId>,
-        identity: &Identity,
-    ) -> Option<Duplicate> {
-        if peer.id != self.me.id
-            || peer.addr == self.me.addr
-            || self.identity.name_conflict(identity).is_some()
-        {
-            return None;
-        }
-        let is_earlier =
-            (identity.started_unix_ms, peer.addr) < (self.identity.started_unix_ms, self.me.addr);
-        let duplicate = Duplicate { addr: peer.addr, is_serving: ring.is_some(), is_earlier };
-        self.duplicate.send_replace(Some(duplicate));
-        Some(duplicate)
-    }
-
-    /// A receiver that is notified at every handshake with a duplicate.
-    pub fn watch_duplicates(&self) -> watch::Receiver<Option<Duplicate>> {
-        self.duplicate.subscribe()
-    }
-}
 
 /// Asks who is at `addrs`, before this node starts. Returns a duplicate that has precedence: one that serves, or that started
 /// earlier and keeps its id. Duplicates that start at the same time get their answer from `listener` meanwhile.
