@@ -4,6 +4,7 @@ mod discard;
 
 pub use discard::drain_request;
 
+use crate::BoxError;
 use crate::request_stream::RequestStream;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::pin::{Pin, pin};
@@ -14,10 +15,6 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use runtime::memory_budget::Reservation;
 use service::error::ApiError;
-use std::error::Error;
-
-/// An error of a body.
-pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Reads a whole body of at most `bytes_max`. Each frame is copied at once, since a list of tiny ones takes many times their size.
 pub async fn read_to_end<B>(body: B, bytes_max: usize) -> Result<Bytes, BoxError>

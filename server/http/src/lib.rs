@@ -55,6 +55,9 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+/// An error of a body.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// How long to wait for the headers of the next HTTP/1.1 request. Scalaris clients keep one connection open
 /// through long pauses, and not all of them reconnect if it was closed.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(600);

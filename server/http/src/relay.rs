@@ -1,7 +1,8 @@
 //! Relays HTTP/2 calls between the event loop's thread, which owns the connection, and the slow-path runtime.
 
 use super::router::Router;
-use crate::body::{BoxError, ClientBody};
+use crate::BoxError;
+use crate::body::ClientBody;
 use crate::call_slots::SharedSlot;
 use crate::unary::wait_for_capacity;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! gRPC calls that are answered on the event loop's thread, directly on their HTTP/2 stream.
 
-use crate::body::BoxError;
+use crate::BoxError;
 use crate::call_slots::CallSlot;
 use auth::Caller;
 use bytes::Bytes;
