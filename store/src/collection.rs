@@ -25,13 +25,13 @@ use history::KeyHistory;
 pub use history::KeyVersion;
 pub use item::{CollectionItem, KeyEvent, KeyRange, LeaseId, RangeEnd, RevisionEvents};
 pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
+pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
 pub use txn::{
     Compare, CompareOperand, KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Relation, Txn, TxnOpResult, TxnResult,
 };
 
 use crate::key::Key;
 use crate::record::Index;
-use crate::ttl::LeaseCheckpoint;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -266,12 +266,10 @@ impl Collection {
         }
     }
 
-    /// Records the remaining time of a lease, if it still exists.
-    pub(crate) fn checkpoint_lease(&mut self, checkpoint: &LeaseCheckpoint) {
-        if let Some(lease) =
-            self.leases.get_mut(&checkpoint.lease).filter(|l| l.granted == checkpoint.granted)
-        {
-            lease.remaining_ms = checkpoint.remaining_ms;
+    /// Records the remaining time of the lease that the entry `granted` created, if it still exists.
+    pub(crate) fn checkpoint_lease(&mut self, id: LeaseId, granted: Index, remaining_ms: Option<u64>) {
+        if let Some(lease) = self.leases.get_mut(&id).filter(|l| l.granted == granted) {
+            lease.remaining_ms = remaining_ms;
         }
     }
 

@@ -3,45 +3,14 @@
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 
-use crate::collection::{Collection, Edit, EditResult, KeyVersion, LeaseId, StoreError};
+use crate::collection::{
+    Collection, CollectionMetadata, Edit, EditResult, KeyHistoryChunk, LeaseId, StoreError,
+};
 use crate::key::Key;
 use crate::record::Index;
 use crate::ttl::LeaseCheckpoint;
-use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-
-/// The history of one key of a collection, as sent in a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyHistoryChunk {
-    pub(crate) collection: Key,
-    pub(crate) key: Key,
-    /// `versions` replaces the receiver's versions at or after this revision.
-    pub(crate) since: Index,
-    /// If this is empty and the receiver has no version before `since`, it removes the key.
-    pub(crate) versions: Vec<KeyVersion>,
-}
-
-impl KeyHistoryChunk {
-    /// An upper bound of its encoded size.
-    pub(crate) fn size_bytes(&self) -> usize {
-        let versions: usize = self.versions.iter().map(KeyVersion::size_bytes).sum();
-        24 + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
-    }
-}
-
-/// The state of a collection other than its keys, as sent in a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CollectionMetadata {
-    pub(crate) name: Key,
-    pub(crate) revision: Index,
-    pub(crate) compacted: Index,
-    /// For each lease: its ID, the index of the entry that granted it, and its TTL in seconds.
-    pub(crate) leases: Vec<(LeaseId, Index, u64)>,
-    /// The logged remaining times of leases, which only metadata in parts can carry.
-    #[serde(skip)]
-    pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
-}
 
 /// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -150,7 +119,7 @@ impl Collections {
     /// Records the remaining times of leases.
     pub(crate) fn checkpoint_leases(&mut self, name: &Key, leases: &[LeaseCheckpoint]) {
         if let Some(collection) = self.all.get_mut(name) {
-            leases.iter().for_each(|lease| collection.checkpoint_lease(lease));
+            leases.iter().for_each(|c| collection.checkpoint_lease(c.lease, c.granted, c.remaining_ms));
         }
     }
 

@@ -14,8 +14,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::collection::Collection;
-use crate::collections::KeyHistoryChunk;
+use crate::collection::{Collection, KeyHistoryChunk};
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::records::Records;

@@ -8,8 +8,7 @@
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
 //! 2. Parts are used only if the metadata is too large, or has logged remaining times, which need feature level 2.
 
-use crate::collection::LeaseId;
-use crate::collections::CollectionMetadata;
+use crate::collection::{CollectionMetadata, LeaseId};
 use crate::command::CommandResult;
 use crate::key::Key;
 use crate::record::Index;

@@ -1,11 +1,43 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
 use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyVersion, Lease, LeaseId};
-use crate::collections::{CollectionMetadata, KeyHistoryChunk};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The history of one key of a collection, as sent in a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyHistoryChunk {
+    pub(crate) collection: Key,
+    pub(crate) key: Key,
+    /// `versions` replaces the receiver's versions at or after this revision.
+    pub(crate) since: Index,
+    /// If this is empty and the receiver has no version before `since`, it removes the key.
+    pub(crate) versions: Vec<KeyVersion>,
+}
+
+impl KeyHistoryChunk {
+    /// An upper bound of its encoded size.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let versions: usize = self.versions.iter().map(KeyVersion::size_bytes).sum();
+        24 + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
+    }
+}
+
+/// The state of a collection other than its keys, as sent in a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionMetadata {
+    pub(crate) name: Key,
+    pub(crate) revision: Index,
+    pub(crate) compacted: Index,
+    /// For each lease: its ID, the index of the entry that granted it, and its TTL in seconds.
+    pub(crate) leases: Vec<(LeaseId, Index, u64)>,
+    /// The logged remaining times of leases, which only metadata in parts can carry.
+    #[serde(skip)]
+    pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
+}
 
 impl Collection {
     /// The keys after `after` that have a history, or all of them.

@@ -1,0 +1,500 @@
+//! Mutation testing: deliberately violates one protocol rule, to check that the simulator detects it.
+//!
+//! The core is unchanged. A wrapper alters, drops or injects the messages that a node sends and receives,
+//! or lifts one of its limits.
+//!
+//! Invariants:
+//! 1. Every node in a run violates the same rule, and no other.
+
+#![allow(clippy::wildcard_enum_match_arm, reason = "a rule concerns few of the messages")]
+
+mod availability;
+mod durable;
+mod lazy_disk;
+mod rules;
+
+pub(crate) use durable::stored_batch;
+pub(crate) use lazy_disk::{Lazy, delete_segments_early};
+pub use rules::{Mode, Mutation, RULES, Rule, find};
+
+use crate::collections::mutation::CollectionMutator;
+use crate::machine::Machine;
+use crate::settings::Settings;
+use availability::{Hearing, node_settings};
+use core::mem;
+use dht::partition::Partition;
+use dht::{Core, DhtNode, Replay, RestoreError};
+use durable::EarlySync;
+use messages::message::{AttemptResult, PartitionOp, Rejection};
+use messages::stale::StaleAnswer;
+use messages::storage::WriteBatch;
+use messages::{Effect, Message, Request, RequestId};
+use paxos::{Ballot, EntryPayload, Index, Membership, PaxosBody};
+use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use store::{Action, Change, CommandResult, Condition, Intent, Key, ObservedState, TxnStatus};
+
+/// Delay before an attempt is delivered a second time.
+const REPLAY_DELAY: core::time::Duration = core::time::Duration::from_secs(3);
+
+/// The last index that a leader proposed, with its ballot and leadership check id.
+#[derive(Clone, Copy, Debug)]
+struct LastProposal {
+    ballot: Ballot,
+    end: Index,
+    check_id: u64,
+}
+
+/// A node wrapped so that it violates one rule.
+#[derive(Debug)]
+pub struct MutantNode {
+    node: DhtNode,
+    me: NodeRef,
+    rule: Rule,
+    now: Time,
+    /// Forged messages to deliver to the node.
+    injected_inbound: VecDeque<(NodeRef, Message)>,
+    /// Forged messages to send on the node's behalf.
+    injected_outbound: VecDeque<Effect>,
+    proposed: BTreeMap<(PartitionId, NodeId), LastProposal>,
+    check_id: u64,
+    replays: VecDeque<(Time, NodeRef, Message)>,
+    snapshot_keys: BTreeMap<(PartitionId, u64), BTreeSet<Key>>,
+    collections: CollectionMutator,
+    early_sync: EarlySync,
+    hearing: Hearing,
+}
+
+impl MutantNode {
+    fn wrap(node: DhtNode, settings: &Settings, me: NodeRef, now: Time) -> MutantNode {
+        MutantNode {
+            node,
+            me,
+            rule: settings.mutation.expect("the run says which rule is broken").rule,
+            now,
+            injected_inbound: VecDeque::new(),
+            injected_outbound: VecDeque::new(),
+            proposed: BTreeMap::new(),
+            check_id: 0,
+            replays: VecDeque::new(),
+            snapshot_keys: BTreeMap::new(),
+            collections: CollectionMutator::default(),
+            early_sync: EarlySync::default(),
+            hearing: Hearing::new(settings, now),
+        }
+    }
+
+    fn inject_outbound(&mut self, to: NodeRef, message: Message) {
+        self.injected_outbound.push_back(Effect::Send { to, message, trace: None });
+    }
+
+    fn vote(&mut self, to: NodeRef, partition: PartitionId, membership: Index, p: LastProposal) {
+        let LastProposal { ballot, end, check_id } = p;
+        let body =
+            PaxosBody::Accepted { ballot, up_to: end, chosen: 0, has_gap: false, promise_count: 0, check_id };
+        self.inject_outbound(
+            to,
+            Message::Log { partition, message: paxos::PaxosMessage { membership, body } },
+        );
+    }
+
+    fn partition(&self, id: PartitionId) -> Option<&Partition> {
+        self.node.partitions().find(|p| p.id == id)
+    }
+
+    /// Mutates a message for this node, or those that a relay brings it.
+    fn receive(&mut self, from: NodeRef, message: Message) -> Message {
+        match message {
+            Message::Relay { origin, to, messages } if to.id == self.me.id => {
+                let messages = messages.into_iter().map(|m| self.receive(origin, m)).collect();
+                Message::Relay { origin, to, messages }
+            }
+            message => {
+                self.on_heard(from, &message);
+                let message = self.mutate_inbound(from, message);
+                if let Some(reply) = self.reply_before_sync(&message) {
+                    self.inject_outbound(from, reply);
+                }
+                message
+            }
+        }
+    }
+
+    /// Mutates a message of this node, or those that it hands to a relay. Returns `None` to drop it.
+    fn send(&mut self, next_hop: NodeRef, mut message: Message) -> Option<Message> {
+        if !self.mutate_for_availability(next_hop, &mut message) {
+            return None;
+        }
+        match message {
+            Message::Relay { origin, to, messages } if origin.id == self.me.id => {
+                let messages = messages.into_iter().filter_map(|m| self.send(to, m)).collect();
+                Some(Message::Relay { origin, to, messages })
+            }
+            message => self.mutate_outbound(next_hop, message).and_then(|m| self.hold_vote(next_hop, m)),
+        }
+    }
+
+    /// Returns the message that the node receives in place of `message`.
+    fn mutate_inbound(&mut self, from: NodeRef, mut message: Message) -> Message {
+        self.collections.observe_inbound(from, &message);
+        match &mut message {
+            Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
+            Message::LeadershipCheckReply { check_id, promise_count: number } => {
+                if self.rule == Rule::ReadsConfirmed {
+                    *number = 0;
+                }
+                if self.rule == Rule::CheckRepliesFresh {
+                    *check_id = self.check_id;
+                }
+            }
+            Message::SnapshotChunk { partition, transfer, chunk: part, .. } => match self.rule {
+                Rule::SnapshotComplete => {
+                    part.records.pop();
+                }
+                Rule::SnapshotChanges => {
+                    let seen = self.snapshot_keys.entry((*partition, *transfer)).or_default();
+                    part.records.retain(|(key, _)| seen.insert(key.clone()));
+                }
+                _ => {}
+            },
+            Message::Attempt { partition, operation, attempt, op, .. } => match self.rule {
+                Rule::AttemptOnce => {
+                    self.replays.push_back((self.now + REPLAY_DELAY, from, message.clone()));
+                }
+                Rule::AckAfterDecision => {
+                    let is_plain = matches!(op, PartitionOp::Execute(_, Action::Change { change, .. })
+                        if matches!(change, Change::Put { condition: Condition::Always, .. }));
+                    let (operation, attempt) = (*operation, *attempt);
+                    if let Some(p) = self.partition(*partition).filter(|p| is_plain && p.log.is_serving()) {
+                        let answer = CommandResult::Done { version: p.log.last() + 1, value: None };
+                        let outcome = AttemptResult::Applied(answer);
+                        self.inject_outbound(
+                            from,
+                            Message::AttemptReply { operation, attempt, result: outcome },
+                        );
+                    }
+                }
+                _ => {}
+            },
+            Message::AttemptReply { operation, attempt, result: AttemptResult::Rejected(d) }
+                if self.rule == Rule::RejectionPerAttempt =>
+            {
+                for earlier in 1..*attempt {
+                    let outcome = AttemptResult::Rejected(d.clone());
+                    self.injected_inbound.push_back((
+                        from,
+                        Message::AttemptReply { operation: *operation, attempt: earlier, result: outcome },
+                    ));
+                }
+            }
+            _ => {}
+        }
+        message
+    }
+
+    fn mutate_inbound_paxos(
+        &mut self,
+        from: NodeRef,
+        id: PartitionId,
+        message: &mut paxos::PaxosMessage<store::Command>,
+    ) {
+        let own = self.partition(id).map(|p| p.log.members().index);
+        if self.rule == Rule::MembershipChecked {
+            message.membership = own.unwrap_or(message.membership);
+        }
+        let membership = message.membership;
+        let is_ahead = self.rule == Rule::LearnersCaughtUp && own.is_none_or(|o| o < membership);
+        match &mut message.body {
+            PaxosBody::Promise { entries, .. } | PaxosBody::PartialPromise { entries, .. }
+                if self.rule == Rule::HighestBallot =>
+            {
+                entries.iter_mut().for_each(|e| e.0 = Ballot::default());
+            }
+            PaxosBody::Accept { ballot, after, entries, chosen, check_id, .. } => {
+                let end = *after + u64::try_from(entries.len()).unwrap_or(0);
+                let proposed = LastProposal { ballot: *ballot, end, check_id: *check_id };
+                self.proposed.insert((id, from.id), proposed);
+                if self.rule == Rule::DecidedByQuorum {
+                    *chosen = end;
+                }
+                let (after, entries) = (*after, entries.clone());
+                if is_ahead {
+                    self.vote(from, id, membership, proposed);
+                }
+                self.remove_early(from, id, after, &entries);
+            }
+            PaxosBody::Decided { after, entries, .. } => {
+                let (after, entries) = (*after, entries.clone());
+                self.remove_early(from, id, after, &entries);
+            }
+            PaxosBody::Prepare { ballot, chosen } if is_ahead => {
+                let (ballot, chosen) = (*ballot, *chosen);
+                let body = PaxosBody::Promise { ballot, chosen, after: chosen, entries: Vec::new() };
+                self.inject_outbound(
+                    from,
+                    Message::Log { partition: id, message: paxos::PaxosMessage { membership, body } },
+                );
+            }
+            PaxosBody::Accepted { promise_count: number, check_id, .. } => {
+                if self.rule == Rule::ReadsConfirmed {
+                    *number = 0;
+                }
+                if self.rule == Rule::CheckRepliesFresh {
+                    *check_id = self.check_id;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Removes the replica as soon as it receives a reconfiguration that excludes it.
+    fn remove_early(
+        &mut self,
+        from: NodeRef,
+        partition: PartitionId,
+        after: Index,
+        entries: &[Arc<paxos::Entry<store::Command>>],
+    ) {
+        if self.rule != Rule::RemovedMemberRetains {
+            return;
+        }
+        for (index, entry) in (after + 1..).zip(entries) {
+            if let EntryPayload::Reconfigure(nodes) = &entry.command
+                && nodes.iter().all(|n| n.id != self.me.id)
+            {
+                let members = Membership { index, nodes: nodes.clone() };
+                let message = paxos::PaxosMessage { membership: index, body: PaxosBody::Removed { members } };
+                self.injected_inbound.push_back((from, Message::Log { partition, message }));
+            }
+        }
+    }
+
+    /// Returns the message to send in place of `message`, or `None` to drop it.
+    fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
+        self.collections.mutate_outbound(self.rule, to, &mut message);
+        match &mut message {
+            Message::Log { partition, message } => self.mutate_outbound_paxos(to, *partition, message),
+            Message::LeadershipCheck { check_id } => {
+                self.check_id = *check_id;
+                if self.rule == Rule::ReadsConfirmed {
+                    self.injected_inbound.push_back((
+                        to,
+                        Message::LeadershipCheckReply { check_id: *check_id, promise_count: 0 },
+                    ));
+                    return None;
+                }
+            }
+            Message::StaleReadReply { answer: StaleAnswer::Data(_, Some(age)), .. }
+                if self.rule == Rule::AgesTrue =>
+            {
+                *age /= 2;
+            }
+            Message::FreshnessCheck { check_id } if self.rule == Rule::FreshnessByQuorum => {
+                let (check_id, votes_ends) = (*check_id, self.node.partitions().map(|p| (p.id, 0)).collect());
+                self.injected_inbound.push_back((to, Message::FreshnessCheckReply { check_id, votes_ends }));
+                return None;
+            }
+            Message::LeadershipCheckReply { promise_count: number, .. }
+                if self.rule == Rule::PromiseCountsGrow =>
+            {
+                *number = 0
+            }
+            Message::IdentityProbe { nonce }
+                if self.rule == Rule::ProofOfDeath && to.addr != self.me.addr =>
+            {
+                let impostor = NodeRef { id: NodeId(*nonce), addr: to.addr };
+                self.injected_inbound.push_back((impostor, Message::IdentityReply { nonce: *nonce }));
+                return None;
+            }
+            Message::AttemptReply { result: outcome, .. } => match (self.rule, &outcome) {
+                (Rule::UnknownOutcomeKept, AttemptResult::LeadershipLost) => {
+                    *outcome = AttemptResult::Rejected(Rejection::NotLeader(None));
+                }
+                (Rule::AbortWritten, AttemptResult::TxnStatus(TxnStatus::Pending)) => {
+                    *outcome = AttemptResult::TxnStatus(TxnStatus::Aborted);
+                }
+                _ => {}
+            },
+            Message::Attempt { partition, attempt, op, .. } => self.mutate_op(*partition, *attempt, op),
+            Message::ForceRecovery { lost_membership: lost, start_index: begin, .. }
+                if self.rule == Rule::RecoveryEpochGrows =>
+            {
+                *begin = *lost + 1
+            }
+            _ => {}
+        }
+        Some(message)
+    }
+
+    fn mutate_outbound_paxos(
+        &mut self,
+        to: NodeRef,
+        id: PartitionId,
+        message: &mut paxos::PaxosMessage<store::Command>,
+    ) {
+        let proposed = self.proposed.get(&(id, to.id)).copied();
+        match &mut message.body {
+            PaxosBody::Nack { ballot, .. } if self.rule == Rule::PromiseKept => {
+                if let Some(p) = proposed.filter(|p| p.ballot == *ballot) {
+                    self.vote(to, id, message.membership, p);
+                }
+            }
+            PaxosBody::Promise { chosen, after, entries, .. } if self.rule == Rule::PromiseHasEntries => {
+                entries.clear();
+                *chosen = *after;
+            }
+            PaxosBody::PartialPromise { ballot, after, .. } if self.rule == Rule::PromiseHasEntries => {
+                let (ballot, after) = (*ballot, *after);
+                message.body = PaxosBody::Promise { ballot, chosen: after, after, entries: Vec::new() };
+            }
+            PaxosBody::Accepted { up_to, has_gap: is_missing, promise_count: number, .. } => {
+                match (self.rule, proposed) {
+                    (Rule::NoGaps, Some(p)) if *is_missing => (*up_to, *is_missing) = (p.end, false),
+                    (Rule::PromiseCountsGrow, _) => *number = 0,
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Mutates an operation that the gateway sends to a partition.
+    fn mutate_op(&self, partition: PartitionId, attempt: u32, op: &mut PartitionOp) {
+        match op {
+            PartitionOp::Execute(seq, action) => match (self.rule, action) {
+                (Rule::SequenceNumberKept, _) => seq.seq += u64::from(attempt - 1) << 32,
+                (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
+                    keys.iter_mut().for_each(|k| k.1 = ObservedState::Any);
+                }
+                (Rule::ReadsLocked, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
+                    keys.retain(|k| k.2 != Intent::Keep);
+                }
+                _ => {}
+            },
+            PartitionOp::FinishTxn(tx, commits) if self.rule == Rule::CommitApplied => {
+                *commits &= tx.partition == partition
+            }
+            _ => {}
+        }
+    }
+
+    /// Delivers the forged inbound messages. Returns whether there were any.
+    fn deliver_injected(&mut self) -> bool {
+        let more = mem::take(&mut self.injected_inbound);
+        let has_more = !more.is_empty();
+        for (from, message) in more {
+            self.node.handle_message(self.now, from, message);
+        }
+        has_more
+    }
+}
+
+impl Core for MutantNode {
+    fn poll_write(&mut self) -> Option<WriteBatch> {
+        self.take_batch()
+    }
+    fn handle_synced(&mut self, now: Time, end_position: u64) {
+        self.now = now;
+        self.on_synced(end_position);
+    }
+    fn set_disk_full(&mut self, is_full: bool) {
+        self.node.set_disk_full(is_full);
+    }
+    fn set_disk_gone(&mut self) {
+        self.node.set_disk_gone();
+    }
+
+    fn set_space_exhausted(&mut self, is_exhausted: bool) {
+        self.node.set_space_exhausted(is_exhausted);
+    }
+    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+        self.node.handle_peer_protocol(peer, protocol);
+    }
+    fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
+        self.node.accepts(ring, message)
+    }
+    fn handle_message(&mut self, now: Time, from: NodeRef, message: Message) {
+        self.now = now;
+        let message = self.receive(from, message);
+        self.node.handle_message(now, from, message);
+    }
+    fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
+        self.now = now;
+        self.node.handle_request(now, id, request);
+    }
+    fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
+        self.now = now;
+        self.node.handle_connection_lost(now, peer);
+    }
+    fn handle_timeout(&mut self, now: Time) {
+        self.now = now;
+        self.node.handle_timeout(now);
+        self.prepare_before_sync();
+        while let Some((_, from, message)) = self.replays.pop_front_if(|a| a.0 <= now) {
+            self.node.handle_message(now, from, message);
+        }
+    }
+    fn poll_effect(&mut self) -> Option<Effect> {
+        loop {
+            if let Some(effect) = self.injected_outbound.pop_front() {
+                return Some(effect);
+            }
+            match self.node.poll_effect() {
+                Some(Effect::Send { to, message, trace }) => {
+                    if let Some(message) = self.send(to, message) {
+                        return Some(Effect::Send { to, message, trace });
+                    }
+                }
+                None if self.deliver_injected() => {}
+                other => return other,
+            }
+        }
+    }
+    fn next_timeout(&self) -> Option<Time> {
+        let next_replay = self.replays.front().map(|a| a.0);
+        self.node.next_timeout().into_iter().chain(next_replay).min()
+    }
+}
+
+impl Machine for MutantNode {
+    const IS_REPLICATED: bool = true;
+
+    fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> MutantNode {
+        MutantNode::wrap(
+            <DhtNode as Machine>::new(&node_settings(settings), me, seed, now),
+            settings,
+            me,
+            now,
+        )
+    }
+    fn restore(
+        settings: &Settings,
+        me: NodeRef,
+        seed: u64,
+        now: Time,
+        replay: Replay,
+    ) -> Result<MutantNode, RestoreError> {
+        Ok(MutantNode::wrap(
+            DhtNode::restore(&node_settings(settings), me, seed, now, replay)?,
+            settings,
+            me,
+            now,
+        ))
+    }
+    fn core(&self) -> Option<&DhtNode> {
+        Some(&self.node)
+    }
+    fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
+        self.node.partitions()
+    }
+    fn suspect_wrongly(&mut self, now: Time, random: u64) {
+        self.node.suspect_for_tests(now, random);
+    }
+    fn has_no_transactions(&self) -> bool {
+        self.node.has_no_transactions()
+    }
+    fn describe(&self) -> String {
+        self.node.describe()
+    }
+}
