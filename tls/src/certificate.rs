@@ -1,11 +1,10 @@
 //! The fields of an X.509 certificate that error messages and authorization need.
 
-use crate::Error;
+use crate::error::{Error, list};
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
-use x509_parser::time::ASN1Time;
 
 /// The parsed fields of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,19 +89,6 @@ fn text(name: &GeneralName<'_>) -> Option<String> {
     v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
 }
 
-/// Joins names for use in a message.
-pub(crate) fn list(names: &[String]) -> String {
-    if names.is_empty() { "nobody".to_owned() } else { names.join(", ") }
-}
-
-/// Formats a time in Unix seconds for use in a message.
-pub(crate) fn date(seconds: i64) -> String {
-    match ASN1Time::from_timestamp(seconds).map(|t| t.to_datetime()) {
-        Ok(t) => format!("{} {:02}:{:02} UTC", t.date(), t.hour(), t.minute()),
-        Err(_) => format!("{seconds} s after 1970"),
-    }
-}
-
 /// The wall-clock time in Unix seconds, against which certificates are validated.
 #[allow(clippy::disallowed_methods, reason = "certificate validity is defined by the wall clock")]
 pub fn now() -> i64 {
@@ -113,6 +99,7 @@ pub fn now() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::date;
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     #[test]

@@ -3,7 +3,7 @@
 //! rustls derives the alert for the other side from the verifier's error, and that error has no room for names. So the verifier
 //! returns its error unchanged, and leaves the diagnosis with the task that runs the handshake.
 
-use crate::error::from_rustls;
+use crate::explain::from_rustls;
 use crate::{Certificate, Error};
 use core::cell::Cell;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

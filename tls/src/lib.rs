@@ -9,13 +9,15 @@ mod certificate;
 mod credentials;
 mod diagnosis;
 mod error;
+mod explain;
 mod files;
 mod node;
 mod stream;
 
 pub use certificate::{Certificate, now};
 pub use credentials::Credentials;
-pub use error::{Error, explain};
+pub use error::Error;
+pub use explain::explain;
 pub use files::{Contents, Files};
 pub use rustls::{ClientConfig, Connection, ServerConfig};
 pub use stream::{FIRST_BYTE, MaybeTlsStream, accept, connect, is_plain, speaks_tls};
