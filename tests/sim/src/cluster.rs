@@ -22,7 +22,7 @@ use crate::invariants::{InvariantChecker, Violation, violated};
 use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::names;
-use crate::network::Network;
+use crate::network::{Network, address};
 use crate::process::{Clock, Input, Process, ProcessKind, Release};
 use crate::queue::Queue;
 use crate::relay;
@@ -37,7 +37,7 @@ use core::time::Duration;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, Time};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// A timer that the driver of the run has scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,19 +148,6 @@ struct PendingCrash {
     /// Whether to skip the crash if a partition would lose its quorum.
     keeps_quorum: bool,
     outage: Outage,
-}
-
-/// The overlay address of host number `host`.
-pub fn address(host: u16) -> SocketAddr {
-    let [high, low] = host.to_be_bytes();
-    SocketAddr::from(([10, 0, high, low], 14195))
-}
-
-/// The number of the host with this address.
-pub fn host(addr: SocketAddr) -> u16 {
-    let IpAddr::V4(ip) = addr.ip() else { return 0 };
-    let [_, _, high, low] = ip.octets();
-    u16::from_be_bytes([high, low])
 }
 
 impl<M: Machine> Cluster<M> {

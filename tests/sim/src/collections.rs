@@ -1,7 +1,6 @@
 //! The collections workload and its history checker.
 
 mod checker;
-pub(crate) mod mutation;
 mod workload;
 
 pub use checker::{AckedWrite, CollectionHistory, Range as SeenRange, Renewal, WatchObservation, check};

@@ -9,12 +9,15 @@ mod replicas;
 
 pub use durable::{durable_config, replay};
 
-use crate::cluster::{Cluster, SimTimer, address};
+use crate::cluster::{Cluster, SimTimer};
 use crate::invariants::Violation;
 use crate::layout::Layout;
 use crate::machine::Machine;
-use crate::mutation::{MutantNode, Mutation};
-use crate::settings::{Profile, Scenario, Settings};
+use crate::mutant::MutantNode;
+use crate::mutation::Mutation;
+use crate::network::address;
+use crate::run_kind::{Profile, Scenario};
+use crate::settings::Settings;
 use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::{Config, DhtNode};

@@ -1,6 +1,6 @@
 //! The zones and memory limits of the hosts.
 
-use crate::cluster::host;
+use crate::network::host;
 use crate::rng::{RngStream, SimRng};
 use dht::Config;
 use ring::Zone;

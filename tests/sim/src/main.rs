@@ -1,7 +1,8 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::{Profile, Scenario, Settings, SimOutcome, Storage, liveness, mutation, run_nodes, swarm};
+use sim::settings::swarm;
+use sim::{Profile, Scenario, Settings, SimOutcome, Storage, liveness, mutation, run_nodes};
 use std::cell::RefCell;
 use std::io::Write;
 use std::process::ExitCode;
@@ -236,7 +237,7 @@ fn main() -> ExitCode {
     let nodes = |seed| match profile {
         _ if is_growing => 9,
         Profile::Swarm => swarm::nodes(seed),
-        _ if options.storage != Storage::Memory => sim::operator::nodes(seed),
+        _ if options.storage != Storage::Memory => sim::settings::plan::nodes(seed),
         Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,
     };
     let settings = |seed| {

@@ -9,18 +9,16 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "a rule concerns few of the messages")]
 
 mod availability;
+mod collections;
 mod durable;
-mod lazy_disk;
-mod rules;
 
-pub(crate) use durable::stored_batch;
-pub(crate) use lazy_disk::{Lazy, delete_segments_early};
-pub use rules::{Mode, Mutation, RULES, Rule, find};
+pub(crate) use durable::{delete_segments_early, stored_batch};
 
-use crate::collections::mutation::CollectionMutator;
 use crate::machine::Machine;
+use crate::mutation::Rule;
 use crate::settings::Settings;
 use availability::{Hearing, node_settings};
+use collections::CollectionMutator;
 use core::mem;
 use dht::partition::Partition;
 use dht::{Core, DhtNode, Replay, RestoreError};

@@ -1,7 +1,6 @@
 //! The catalogue of mutations: the rule that each violates, and the kind of run that detects it.
 
-use crate::operator::Storage;
-use crate::settings::{Profile, Scenario};
+use crate::run_kind::{Profile, Scenario, Storage};
 
 /// A protocol rule that a mutation violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,13 +12,15 @@
 
 mod nodes;
 
-use crate::cluster::{Cluster, SimTimer, address};
+use crate::cluster::{Cluster, SimTimer};
+use crate::fault::Fault;
 use crate::invariants::Violation;
 use crate::machine::Machine;
-use crate::network::FaultId;
+use crate::network::{FaultId, address};
 use crate::rng::SimRng;
-use crate::settings::{Profile, Scenario, Settings};
-use crate::swarm::Swarm;
+use crate::run_kind::{Profile, Scenario};
+use crate::settings::Settings;
+use crate::settings::swarm::Swarm;
 use core::time::Duration;
 use ring::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,37 +30,6 @@ use std::net::SocketAddr;
 pub const RECOVERY: Duration = Duration::from_secs(6);
 const DISTURBANCES_MAX: usize = 2;
 const HOSTS_MAX: u16 = 30;
-
-/// A fault that the nemesis can inject.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// One node is partitioned from all others.
-    Isolate,
-    /// The network is partitioned into halves.
-    Halves,
-    /// The network is partitioned into two groups of random size.
-    Split,
-    /// An asymmetric partition: one node can only send, or only receive.
-    OneWay,
-    /// A partial partition: only the link between two nodes is cut.
-    Partial,
-    /// All traffic to and from one node is delayed.
-    Clog,
-    /// One node takes a fixed time per input, so its inputs queue up.
-    Slow,
-    /// A process is paused.
-    Pause,
-    /// A clock jumps forward, or freezes while its node keeps running.
-    ClockJump,
-    /// A new node joins.
-    Join,
-    /// A node is asked to leave.
-    Leave,
-    /// Nodes crash and restart with empty memory.
-    Crash,
-    /// Nodes falsely suspect a live member.
-    WrongSuspicion,
-}
 
 #[derive(Debug)]
 enum ActiveFault {

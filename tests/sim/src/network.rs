@@ -13,10 +13,23 @@ use core::time::Duration;
 use messages::Message;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// How often a sender tries again to connect over a link that rejects it.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The overlay address of host number `host`.
+pub fn address(host: u16) -> SocketAddr {
+    let [high, low] = host.to_be_bytes();
+    SocketAddr::from(([10, 0, high, low], 14195))
+}
+
+/// The number of the host with this address.
+pub fn host(addr: SocketAddr) -> u16 {
+    let IpAddr::V4(ip) = addr.ip() else { return 0 };
+    let [_, _, high, low] = ip.octets();
+    u16::from_be_bytes([high, low])
+}
 
 /// How the network of a run behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,17 +9,16 @@
 //! 4. Every node is given the current addresses of all nodes as its join addresses.
 
 mod faults;
-mod plan;
 mod upgrade;
 
-pub use plan::{DurableFault, Plan, Storage, UpgradeFrom, nodes};
-
-use crate::cluster::{Cluster, SimTimer, address};
+use crate::cluster::{Cluster, SimTimer};
 use crate::invariants::Violation;
 use crate::machine::Machine;
+use crate::network::address;
 use crate::process::{ProcessKind, Release};
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
+use crate::settings::plan::{DurableFault, Plan, UpgradeFrom};
 use crate::volume::{Exit, VolumeId};
 use core::time::Duration;
 use memory_disk::MemoryDisk;

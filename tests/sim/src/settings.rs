@@ -3,70 +3,23 @@
 //! Invariants:
 //! 1. The arguments in [`Settings::replay_command`] identify a run.
 
+pub mod plan;
+pub mod swarm;
+
 use crate::layout::Layout;
 use crate::mutation;
 use crate::network::NetworkConditions;
-use crate::operator::Plan;
 use crate::rng::{RngStream, SimRng};
-use crate::swarm::{self, Swarm};
+use crate::run_kind::{Profile, Scenario};
 use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::Config;
+use plan::Plan;
 use std::net::SocketAddr;
+use swarm::Swarm;
 
 /// The time within which a healthy quorum serves, with the default timeouts.
 pub const FAILOVER_TIME: Duration = Duration::from_secs(5);
-
-/// Which faults a run has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Profile {
-    /// No faults.
-    Steady,
-    /// Network faults and pauses.
-    Messages,
-    /// Nodes come and leave, with mild faults of the network.
-    Churn,
-    /// Crashes and restarts, in addition to network faults, pauses and churn.
-    Crash,
-    /// A random subset of the fault types, with random settings: see [`swarm`].
-    Swarm,
-    /// A random choice among the other profiles, except `Swarm`.
-    All,
-}
-
-impl Profile {
-    /// The profiles by name.
-    pub const NAMES: [(&'static str, Profile); 6] = [
-        ("steady", Profile::Steady),
-        ("messages", Profile::Messages),
-        ("churn", Profile::Churn),
-        ("crash", Profile::Crash),
-        ("swarm", Profile::Swarm),
-        ("all", Profile::All),
-    ];
-
-    /// Its name.
-    pub fn name(self) -> &'static str {
-        Profile::NAMES.iter().find(|n| n.1 == self).map_or("all", |n| n.0)
-    }
-}
-
-/// The workload and script of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scenario {
-    /// A ring of a given size under load.
-    Load,
-    /// Like `Load`, on a few keys that are written and deleted often.
-    Hot,
-    /// A ring of one grows to `nodes` and shrinks to one again, under load.
-    GrowShrink,
-    /// A ring that loses quorums and undergoes forced recovery.
-    Salvage,
-    /// A ring of a given size under transactions.
-    Transactions,
-    /// A ring of a given size whose clients use collections.
-    Collections,
-}
 
 /// All parameters of a run.
 #[derive(Clone, Debug)]

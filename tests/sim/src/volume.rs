@@ -4,9 +4,11 @@
 //! 1. A batch is first written and later synced, so that a process can die between the two.
 //! 2. A volume without an injected fault is never refused as damaged or outdated.
 
-use crate::mutation::Lazy;
+mod lazy;
+
 use core::time::Duration;
 use dht::{Replay, RestoreError};
+use lazy::Lazy;
 use memory_disk::{Loss, MemoryDisk};
 use messages::storage::WriteBatch;
 use ring::NodeId;

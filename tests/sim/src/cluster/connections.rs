@@ -5,9 +5,10 @@
 //! 2. A message is dropped if it needs a newer protocol than its connection has.
 //! 3. A late message of a node's earlier process does not undo the handshake with its successor.
 
-use super::{Cluster, Queued, address};
+use super::{Cluster, Queued};
 use crate::invariants::Violation;
 use crate::machine::Machine;
+use crate::network::address;
 use crate::process::{Input, Origin, ProcessKind, Release};
 use crate::settings::Settings;
 use messages::Message;

@@ -1,9 +1,11 @@
 //! Durable processes: starts from a volume, writes and syncs as events, power cuts, and disk faults.
 
-use super::{Cluster, Queued, address};
+use super::{Cluster, Queued};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::mutation::{self, Rule};
+use crate::mutant;
+use crate::mutation::Rule;
+use crate::network::address;
 use crate::process::{Input, ProcessKind};
 use crate::resources::ReplayWork;
 use crate::volume::{Exit, InFlight, Volume, VolumeId};
@@ -193,12 +195,12 @@ impl<M: Machine> Cluster<M> {
         }
         let (Some(wal), Some(in_flight)) = (&mut volume.wal, &mut volume.in_flight) else { return Ok(()) };
         if !in_flight.is_written {
-            let stored = rule.and_then(|rule| mutation::stored_batch(rule, &in_flight.batch));
+            let stored = rule.and_then(|rule| mutant::stored_batch(rule, &in_flight.batch));
             let delay = match wal.write(stored.as_ref().unwrap_or(&in_flight.batch)) {
                 Ok(()) => {
                     in_flight.is_written = true;
                     if rule == Some(Rule::SegmentsKept) {
-                        mutation::delete_segments_early(volume.disk(), disk.segment_bytes).ok();
+                        mutant::delete_segments_early(volume.disk(), disk.segment_bytes).ok();
                     }
                     self.disk_draw.heavy_tailed(disk.sync_latency)
                 }

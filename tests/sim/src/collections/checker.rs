@@ -9,12 +9,11 @@
 //!
 //! If early revisions were compacted before any watcher read them, only the later ones are checked.
 
-use super::workload::number;
 use core::time::Duration;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{CollectionItem, RevisionEvents};
-use store::{Key, LeaseId};
+use store::{Data, Key, LeaseId, Value};
 
 /// A write that was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -253,4 +252,9 @@ fn check_leases(
         }
     }
     Ok(())
+}
+
+/// The unique id stored in a value.
+fn number(value: &Value) -> u64 {
+    if let Data::Int(i) = value.decode() { u64::try_from(&i).unwrap_or(0) } else { 0 }
 }

@@ -12,7 +12,7 @@ use messages::{Failure, Reply, Request};
 use ring::Time;
 use std::collections::BTreeMap;
 use store::collection::{Compare, CompareOperand, KeyRange, Op, PageBudget, Put, RangeQuery, Relation, Txn};
-use store::{Data, Edit, Key, LeaseId, StoreError, Value};
+use store::{Edit, Key, LeaseId, StoreError, Value};
 
 const COLLECTIONS: u64 = 2;
 const KEYS: u64 = 10;
@@ -76,11 +76,6 @@ pub struct CollectionClients {
 
 fn name(n: u64) -> Key {
     Key::new(format!("collection-{n}").as_bytes())
-}
-
-/// The unique id stored in a value.
-pub(super) fn number(value: &Value) -> u64 {
-    if let Data::Int(i) = value.decode() { u64::try_from(&i).unwrap_or(0) } else { 0 }
 }
 
 fn put(key: String, number: u64, lease: LeaseId) -> Op {

@@ -4,8 +4,8 @@
 //! when it moves to another host.
 
 use super::{Hosts, PARTITIONS};
-use crate::cluster::address;
 use crate::machine::Machine;
+use crate::network::address;
 use crate::process::{ProcessKind, Release};
 use crate::volume::{DATA_DIR, Exit, Volume, VolumeId};
 use dht::{Config, Replay};

@@ -1,9 +1,8 @@
 //! Script verbs for the links between hosts.
 
 use super::Hosts;
-use crate::cluster::address;
 use crate::machine::Machine;
-use crate::network::FaultId;
+use crate::network::{FaultId, address};
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

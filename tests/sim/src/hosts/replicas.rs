@@ -1,8 +1,8 @@
 //! Script verbs that inspect the replicas of partition 0, for rings that have only that partition.
 
 use super::Hosts;
-use crate::cluster::address;
 use crate::machine::Machine;
+use crate::network::address;
 use dht::partition::Partition;
 use paxos::Replica;
 use ring::PartitionId;

@@ -5,9 +5,10 @@
 //! 2. Two core nodes whose link is broken both have intact links to a third, and no route needs two relays.
 //! 3. A ring with a node of an earlier release gets only faults that need no newer protocol.
 
-use crate::cluster::{Cluster, Outage, host};
+use crate::cluster::{Cluster, Outage};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
+use crate::network::host;
 use crate::process::{Process, ProcessKind, Release};
 use crate::rng::SimRng;
 use crate::settings::Settings;

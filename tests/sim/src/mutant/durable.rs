@@ -1,10 +1,15 @@
 //! Mutations of the sync rules: votes that leave before their sync, and batches that are stored incompletely.
 
 use super::{MutantNode, Rule};
+use crate::volume::DATA_DIR;
+use memory_disk::MemoryDisk;
 use messages::Message;
 use messages::storage::{WalRecord, WriteBatch};
 use paxos::{PaxosBody, PaxosMessage};
 use ring::NodeRef;
+use std::path::Path;
+use std::sync::Arc;
+use storage::DataDir;
 
 /// The state of a node that treats its batches as synced as soon as it issues them.
 #[derive(Debug, Default)]
@@ -126,4 +131,17 @@ impl MutantNode {
         }
         early.into_iter().for_each(|(to, message)| self.inject_outbound(to, message));
     }
+}
+
+/// Deletes the segments that will be obsolete once the written batch is synced.
+pub(crate) fn delete_segments_early(disk: &MemoryDisk, segment_bytes: u64) -> Result<(), storage::Error> {
+    let synced = disk.fork();
+    let dir = DataDir::open(Arc::new(synced.clone()), Path::new(DATA_DIR))?;
+    dir.replay(|_, _, _| Ok::<(), String>(()))?.into_wal(segment_bytes)?.maintenance().run()?;
+    for (path, _) in disk.files() {
+        if path.extension().is_none_or(|e| e != "tmp") && synced.contents(&path).is_none() {
+            disk.delete(&path);
+        }
+    }
+    Ok(())
 }

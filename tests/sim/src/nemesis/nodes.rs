@@ -1,9 +1,10 @@
 //! Node faults: pauses, slowdowns, clock jumps, false suspicions, joins, leaves and crashes.
 
 use super::{ActiveFault, HOSTS_MAX, Nemesis};
-use crate::cluster::{Cluster, address};
+use crate::cluster::Cluster;
 use crate::invariants::Violation;
 use crate::machine::Machine;
+use crate::network::address;
 use core::time::Duration;
 use messages::Request;
 use ring::NodeId;

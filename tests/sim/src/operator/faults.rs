@@ -1,9 +1,10 @@
 //! The faults of a durable run: restarts, disk faults, and changes to the set of nodes.
 
 use super::{DurableFault, Operator, State};
-use crate::cluster::{Cluster, Outage, address};
+use crate::cluster::{Cluster, Outage};
 use crate::invariants::Violation;
 use crate::machine::Machine;
+use crate::network::address;
 use crate::process::ProcessKind;
 use crate::volume::VolumeId;
 use memory_disk::Loss;

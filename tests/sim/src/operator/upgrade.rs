@@ -6,9 +6,10 @@
 //! 2. No node is rolled back once `kvnode upgrade finish` has been run.
 
 use super::{Operator, Slot, State, UpgradeFrom};
-use crate::cluster::{Cluster, address};
+use crate::cluster::Cluster;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
+use crate::network::address;
 use crate::process::{ProcessKind, Release};
 use crate::volume::{Exit, VolumeId};
 use core::time::Duration;

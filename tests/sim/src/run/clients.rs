@@ -6,7 +6,7 @@ use crate::history::{self, ClientAction};
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::operator::Operator;
-use crate::settings::Scenario;
+use crate::run_kind::Scenario;
 use crate::transactions::workload::PendingTxn;
 use messages::Request;
 use store::Key;

@@ -5,7 +5,7 @@ use crate::collections;
 use crate::history::ClientAction;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::settings::{Profile, Scenario};
+use crate::run_kind::{Profile, Scenario};
 use crate::workload::Workload;
 use core::time::Duration;
 use store::Key;

@@ -4,7 +4,7 @@ use super::{FORM_TIME, HEAL_TIME, LOAD_TIME, Run, SWEEP_TIME};
 use crate::history::ClientAction;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::settings::Profile;
+use crate::run_kind::Profile;
 use core::time::Duration;
 use messages::Request;
 use messages::api::RecoveryReport;

@@ -7,7 +7,7 @@ use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::process::ProcessKind;
 use crate::rng::{RngStream, SimRng};
-use crate::settings::Scenario;
+use crate::run_kind::Scenario;
 use messages::collections::QueryData;
 use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request, RequestId};

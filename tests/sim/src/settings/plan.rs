@@ -1,33 +1,12 @@
 //! The settings of a durable run. They come from a random stream of their own, so that a seed has the same
 //! network, timeouts and workload with and without disks.
 
-use crate::nemesis::Fault;
+use crate::fault::Fault;
 use crate::rng::{RngStream, SimRng};
-use crate::settings::{Profile, Settings};
+use crate::run_kind::{Profile, Storage};
+use crate::settings::Settings;
 use crate::volume::DiskSettings;
 use core::time::Duration;
-
-/// Where the nodes of a run keep their data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Storage {
-    /// In memory only.
-    Memory,
-    /// On disk.
-    Durable,
-    /// They start on an earlier release, and are upgraded under load. Those without disks then get them.
-    Upgrade,
-}
-
-impl Storage {
-    /// The values of `--storage`.
-    pub const NAMES: [(&'static str, Storage); 3] =
-        [("memory", Storage::Memory), ("durable", Storage::Durable), ("upgrade", Storage::Upgrade)];
-
-    /// Its name.
-    pub fn name(self) -> &'static str {
-        Storage::NAMES.iter().find(|n| n.1 == self).map_or("memory", |n| n.0)
-    }
-}
 
 /// The ring with which an upgrade begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +79,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub(super) fn has(&self, fault: DurableFault) -> bool {
+    pub(crate) fn has(&self, fault: DurableFault) -> bool {
         self.faults.contains(&fault)
     }
 }

@@ -10,10 +10,10 @@
 //!
 //! Source: Groce, Zhang, Eide, Chen, Regehr 2012, Swarm Testing; TigerBeetle's simulator for the tunables.
 
-use crate::nemesis::Fault;
+use crate::fault::Fault;
 use crate::network::NetworkConditions;
 use crate::rng::{RngStream, SimRng};
-use crate::settings::Scenario;
+use crate::run_kind::Scenario;
 use crate::settings::Settings;
 use core::time::Duration;
 use dht::Config;
@@ -187,7 +187,7 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Profile, Scenario};
+    use crate::run_kind::{Profile, Scenario};
     use std::collections::BTreeSet;
 
     #[test]

@@ -1,32 +1,18 @@
-//! Mutations of the storage code, made by changing what its disk does.
+//! A disk that can skip writes and syncs, which mutates the storage code without changing it.
 
-use crate::volume::DATA_DIR;
 use memory_disk::MemoryDisk;
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use storage::{Access, DataDir, Disk, DiskFile, DiskLock};
-
-/// Deletes the segments that will be obsolete once the written batch is synced.
-pub(crate) fn delete_segments_early(disk: &MemoryDisk, segment_bytes: u64) -> Result<(), storage::Error> {
-    let synced = disk.fork();
-    let dir = DataDir::open(Arc::new(synced.clone()), Path::new(DATA_DIR))?;
-    dir.replay(|_, _, _| Ok::<(), String>(()))?.into_wal(segment_bytes)?.maintenance().run()?;
-    for (path, _) in disk.files() {
-        if path.extension().is_none_or(|e| e != "tmp") && synced.contents(&path).is_none() {
-            disk.delete(&path);
-        }
-    }
-    Ok(())
-}
+use storage::{Access, Disk, DiskFile, DiskLock};
 
 /// A disk, or one of its files, that skips writes and syncs of files while `is_lazy` is set.
 #[derive(Debug)]
-pub(crate) struct Lazy<T> {
-    pub(crate) inner: T,
-    pub(crate) is_lazy: Arc<AtomicBool>,
+pub(super) struct Lazy<T> {
+    pub(super) inner: T,
+    pub(super) is_lazy: Arc<AtomicBool>,
 }
 
 impl Disk for Lazy<MemoryDisk> {

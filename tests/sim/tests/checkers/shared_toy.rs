@@ -6,7 +6,7 @@ use dht::partition::Partition;
 use messages::api::Phase;
 use messages::{Effect, Event, Failure, Reply, Request, RequestId};
 use ring::{NodeRef, RingId, Time};
-use sim::cluster::address;
+use sim::network::address;
 use sim::{Machine, Settings};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

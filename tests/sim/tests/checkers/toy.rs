@@ -6,7 +6,7 @@ use dht::{Config, Core};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
-use sim::cluster::address;
+use sim::network::address;
 use sim::{Machine, Settings};
 use std::collections::{BTreeMap, VecDeque};
 use store::{Action, CommandResult, Key, Record, SessionSeq, Value};

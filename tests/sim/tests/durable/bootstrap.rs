@@ -5,9 +5,8 @@ use core::time::Duration;
 use dht::Config;
 use messages::api::Phase;
 use messages::{Event, Reply, Request};
-use sim::cluster::address;
 use sim::hosts::{Hosts, put};
-use sim::network::NetworkConditions;
+use sim::network::{NetworkConditions, address};
 use sim::rng::{RngStream, SimRng};
 
 #[test]

@@ -5,7 +5,7 @@ use dht::DhtNode;
 use messages::storage::WalRecord;
 use messages::{Effect, Event, Message, Reply, Request};
 use ring::{NodeId, NodeRef, Time};
-use sim::cluster::address;
+use sim::network::address;
 
 #[test]
 fn nodes_that_all_leave_at_once_keep_their_data() {

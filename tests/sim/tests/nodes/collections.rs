@@ -66,7 +66,7 @@ fn leader(h: &Hosts) -> u16 {
         p.machine.partitions().any(|p| p.id == id && p.log.is_leader())
     };
     let addr = h.cluster.processes().find(leads).expect("a node leads").me.addr;
-    (1..=9).find(|host| sim::cluster::address(*host) == addr).expect("a host of this ring")
+    (1..=9).find(|host| sim::network::address(*host) == addr).expect("a host of this ring")
 }
 
 #[test]

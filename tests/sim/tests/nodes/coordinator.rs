@@ -53,7 +53,7 @@ impl Run {
 
     /// Submits a transaction to `host`, or to the next running host.
     fn begin(&mut self, host: u16, request: TxRequest) -> RequestId {
-        let runs = |h: &u16| self.hosts.cluster.processes().any(|p| p.me.addr == sim::cluster::address(*h));
+        let runs = |h: &u16| self.hosts.cluster.processes().any(|p| p.me.addr == sim::network::address(*h));
         let host = (host..=5).chain(1..host).find(runs).expect("four nodes live");
         self.hosts.submit(host, Request::Transact(Box::new(request)))
     }
@@ -139,7 +139,7 @@ fn kill(seed: u64, shape: Shape, victim: u16, effects: u64) -> bool {
         h.cluster.unfinished().is_none() && h.is_fully_replicated(h.cluster.processes().count())
     });
     let was_killed = run.hosts.cluster.processes().all(|p| p.me.id != node);
-    run.hosts.cluster.cancel_pending_crash(sim::cluster::address(victim));
+    run.hosts.cluster.cancel_pending_crash(sim::network::address(victim));
     let last = run.values(2);
     let int = |n: i64| Some(Value::int(n));
     let is_done = last == [int(1), int(1), int(0)];

@@ -7,8 +7,8 @@ use messages::api::{NodeStatus, ScannedKey};
 use messages::message::JoinRefusal;
 use messages::{Effect, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Position, Time};
-use sim::cluster::address;
 use sim::hosts::{Hosts, PARTITIONS};
+use sim::network::address;
 use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
 pub(crate) fn status(h: &mut Hosts, host: u16) -> NodeStatus {

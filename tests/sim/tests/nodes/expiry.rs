@@ -4,7 +4,7 @@ use core::time::Duration;
 use dht::{Config, DhtNode};
 use messages::{Request, RequestId};
 use ring::{NodeId, NodeRef, Time};
-use sim::cluster::address;
+use sim::network::address;
 use store::{Change, Condition, Edit, Key, LeaseId, Value};
 
 const TTL: Duration = Duration::from_secs(5);

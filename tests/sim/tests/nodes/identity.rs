@@ -6,8 +6,8 @@ use messages::api::{AddressReport, Phase, RemoveOutcome};
 use messages::collections::{Query, QueryData};
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, RingId, Time};
-use sim::cluster::address;
 use sim::hosts::{Hosts, PARTITIONS};
+use sim::network::address;
 use store::collection::{Op, Put, Txn};
 use store::{Edit, Key, LeaseId, Value};
 

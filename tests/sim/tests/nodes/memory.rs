@@ -4,8 +4,8 @@ use crate::counts::status;
 use dht::Config;
 use messages::collections::Query;
 use messages::{Failure, Reply, Request};
-use sim::cluster::address;
 use sim::hosts::{Hosts, PARTITIONS};
+use sim::network::address;
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Txn};
 use store::{Change, Condition, Edit, Key, LeaseId, Value};
 

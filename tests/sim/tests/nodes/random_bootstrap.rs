@@ -3,9 +3,8 @@
 use core::time::Duration;
 use messages::{Reply, Request, RequestId};
 use ring::{NodeId, RingId, Time};
-use sim::cluster::address;
 use sim::hosts::Hosts;
-use sim::network::NetworkConditions;
+use sim::network::{NetworkConditions, address};
 use sim::rng::{RngStream, SimRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -2,9 +2,8 @@
 //! is soon readable.
 
 use core::time::Duration;
-use sim::cluster::address;
 use sim::hosts::Hosts;
-use sim::network::NetworkConditions;
+use sim::network::{NetworkConditions, address};
 
 const SOON: Duration = Duration::from_secs(2);
 

@@ -60,7 +60,7 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
         (1..=3).for_each(|host| {
             h.start_old(host, &[1], false);
         });
-        let third = [1, 2].map(|host| (sim::cluster::address(3), sim::cluster::address(host)));
+        let third = [1, 2].map(|host| (sim::network::address(3), sim::network::address(host)));
         h.cluster.network().mute_kind(third.into(), "message Chord");
         h.until("the ring is bootstrapped", |h| h.cluster.serving().len() == 3);
         for _ in 0..300 {

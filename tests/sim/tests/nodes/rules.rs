@@ -5,11 +5,10 @@ use dht::Config;
 use dht::partition::Partition;
 use messages::RequestId;
 use ring::Time;
-use sim::cluster::address;
 use sim::history::{ClientAction, ClientOutcome, History};
 use sim::hosts::Hosts;
 use sim::mutation::find;
-use sim::network::FaultId;
+use sim::network::{FaultId, address};
 use sim::{Machine, Violation, order};
 use store::{Change, Condition, Key, Value};
 

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use messages::{Reply, Request};
 use ring::RingId;
-use sim::cluster::address;
 use sim::hosts::{Hosts, get};
+use sim::network::address;
 use std::collections::BTreeSet;
 
 /// A fully replicated ring with one key.

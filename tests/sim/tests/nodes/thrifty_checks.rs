@@ -6,9 +6,8 @@ use messages::api::TxRequest;
 use messages::tx::Step;
 use messages::{Reply, Request};
 use ring::{NodeId, Partitions, Space};
-use sim::cluster::address;
 use sim::hosts::Hosts;
-use sim::network::NetworkConditions;
+use sim::network::{NetworkConditions, address};
 use std::collections::BTreeSet;
 use store::Key;
 

@@ -1,8 +1,9 @@
 //! Durable rings under restarts, disk faults and upgrades.
 
 use sim::coverage::Coverage;
-use sim::operator::UpgradeFrom;
-use sim::{Profile, Scenario, Settings, SimOutcome, Storage, operator, run_nodes};
+use sim::settings::plan;
+use sim::settings::plan::UpgradeFrom;
+use sim::{Profile, Scenario, Settings, SimOutcome, Storage, run_nodes};
 
 /// Runs one seed, and demands that it passes and that operations succeeded.
 fn passes(settings: &Settings) -> SimOutcome {
@@ -13,7 +14,7 @@ fn passes(settings: &Settings) -> SimOutcome {
 }
 
 fn durable(seed: u64, profile: Profile, scenario: Scenario) -> Settings {
-    Settings::draw(seed, profile, scenario, operator::nodes(seed), 400).with_storage(Storage::Durable)
+    Settings::draw(seed, profile, scenario, plan::nodes(seed), 400).with_storage(Storage::Durable)
 }
 
 #[test]
@@ -70,7 +71,7 @@ fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
             if rollbacks > 0 && !crate::sample(1..13).contains(&seed) {
                 break;
             }
-            let settings = Settings::draw(seed, Profile::All, Scenario::Load, operator::nodes(seed), 200);
+            let settings = Settings::draw(seed, Profile::All, Scenario::Load, plan::nodes(seed), 200);
             let mut settings = settings.with_storage(Storage::Upgrade);
             settings.plan.iter_mut().for_each(|plan| plan.upgrade_from = Some(from));
             let outcome = passes(&settings);

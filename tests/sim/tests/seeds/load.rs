@@ -89,7 +89,7 @@ fn partitions_without_quorum_are_unavailable_until_forced_recovery() {
 #[test]
 fn swarms_of_faults_break_nothing() {
     for seed in crate::sample(1..25) {
-        seeds(Profile::Swarm, Scenario::Load, sim::swarm::nodes(seed), seed..seed + 1);
+        seeds(Profile::Swarm, Scenario::Load, sim::settings::swarm::nodes(seed), seed..seed + 1);
     }
 }
 

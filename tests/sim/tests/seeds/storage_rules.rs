@@ -42,7 +42,7 @@ fn fail_a_sync_then_cut_power<M: Machine>(h: Hosts<M>) -> Result<(), Violation> 
     Ok(())
 }
 
-fn mutated(name: &str) -> Hosts<mutation::MutantNode> {
+fn mutated(name: &str) -> Hosts<sim::mutant::MutantNode> {
     Hosts::with_mutation(1, durable_config(), mutation::find(name).expect("the mutation exists"))
 }
 
