@@ -90,8 +90,8 @@ impl WalWriter {
         }
         // A checkpoint is of the current state, which the rest of the node has to match.
         replicas.write_updates(journal);
-        let pins = journal.oldest_pin().map(|(at, _)| at).into_iter().chain(incoming);
-        self.retain_from = pins.map(|at| at.batch).fold(number, u64::min).max(self.retain_from);
+        let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
+        self.retain_from = pins.map(|pin| pin.batch).fold(number, u64::min).max(self.retain_from);
         if node.is_none() && self.node.1 < self.retain_from {
             node = Some(self.node.0.clone());
         }

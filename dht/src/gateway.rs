@@ -148,24 +148,13 @@ impl Gateway {
         self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut().filter(|o| o.id == op_id)
     }
 
-    /// Starts an operation.
-    pub(crate) fn begin(
-        &mut self,
-        ctx: &mut Context,
-        waiter: Waiter,
-        partition: PartitionId,
-        operation: GatewayOp,
-    ) {
-        self.start(ctx, waiter, partition, operation);
-    }
-
     /// Ends a read whose result is no longer needed, unless it has ended already.
     pub(crate) fn cancel_read(&mut self, ctx: &mut Context, op_id: u64) {
         self.complete(ctx, op_id, OperationResult::Unavailable(Duration::ZERO));
     }
 
-    /// Like `begin`, and returns the operation's id.
-    pub(crate) fn start(
+    /// Starts an operation, and returns its id.
+    pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
         waiter: Waiter,
@@ -290,14 +279,14 @@ impl Gateway {
                     self.sessions.get(session).enqueue(op_id);
                     return self.open_session(ctx, session);
                 };
-                let low = self.sessions.get(session).acked_up_to(seq.session);
-                PartitionOp::Execute(SessionSeq { acked_up_to: low, ..seq }, action)
+                let acked_up_to = self.sessions.get(session).acked_up_to(seq.session);
+                PartitionOp::Execute(SessionSeq { acked_up_to, ..seq }, action)
             }
             GatewayOp::ExecuteWithSeq(seq, action) => {
                 let (seq, action) = (*seq, action.clone());
                 self.sessions.get(session).assign(seq, op_id);
-                let low = self.sessions.get(session).acked_up_to(seq.session);
-                PartitionOp::Execute(SessionSeq { acked_up_to: low, ..seq }, action)
+                let acked_up_to = self.sessions.get(session).acked_up_to(seq.session);
+                PartitionOp::Execute(SessionSeq { acked_up_to, ..seq }, action)
             }
         };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
@@ -371,14 +360,14 @@ impl Gateway {
         from: NodeRef,
         op_id: u64,
         attempt: u32,
-        outcome: AttemptResult,
+        result: AttemptResult,
     ) {
         let Some(o) = self.get(op_id) else { return };
         let partition = o.partition;
-        match outcome {
+        match result {
             AttemptResult::Rejected(rejection) => {
-                let Some(at) = o.unanswered.iter().position(|a| *a == attempt) else { return };
-                o.unanswered.swap_remove(at);
+                let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
+                o.unanswered.swap_remove(i);
                 if attempt != o.attempt {
                     return;
                 }
@@ -415,8 +404,8 @@ impl Gateway {
                 }
             }
             AttemptResult::Applied(CommandResult::Closed) => {
-                let Some(at) = o.unanswered.iter().position(|a| *a == attempt) else { return };
-                o.unanswered.swap_remove(at);
+                let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
+                o.unanswered.swap_remove(i);
                 let (is_certain, waited) = (o.unanswered.is_empty(), ctx.now.since(o.began));
                 let (decision, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &o.operation {
                     (true, Some(*seq))
@@ -445,7 +434,7 @@ impl Gateway {
                 if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {
                     self.sessions.set_leader(partition, Some(from));
                 }
-                self.complete(ctx, op_id, OperationResult::Answered(outcome));
+                self.complete(ctx, op_id, OperationResult::Answered(result));
             }
         }
     }

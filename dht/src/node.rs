@@ -289,32 +289,39 @@ impl DhtNode {
                 ctx.reply(id, Reply::Ok);
             }
             Request::Get { key } => {
-                let (refused, at) = (limits::check(&ctx.config, &key, None), ctx.partition(&key));
-                self.begin_operation(id, refused, at, GatewayOp::Read(key));
+                let invalid = limits::check(&ctx.config, &key, None);
+                let partition = ctx.partition(&key);
+                self.begin_operation(id, invalid, partition, GatewayOp::Read(key));
             }
             Request::Change { key, change } => {
-                let (refused, at) = (limits::check(&ctx.config, &key, Some(&change)), ctx.partition(&key));
-                let refused =
-                    refused.or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
+                let invalid = limits::check(&ctx.config, &key, Some(&change))
+                    .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
+                let partition = ctx.partition(&key);
                 let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
                 self.begin_operation(
                     id,
-                    refused,
-                    at,
+                    invalid,
+                    partition,
                     GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
                 );
             }
             Request::Edit { collection, edit } => {
-                let refused = limits::check_edit(&ctx.config, &collection, Some(&edit));
-                let at = ctx.partition(&collection);
-                self.begin_operation(id, refused, at, GatewayOp::Execute(Action::Edit { collection, edit }));
+                let invalid = limits::check_edit(&ctx.config, &collection, Some(&edit));
+                let partition = ctx.partition(&collection);
+                self.begin_operation(
+                    id,
+                    invalid,
+                    partition,
+                    GatewayOp::Execute(Action::Edit { collection, edit }),
+                );
             }
             Request::Query { collection, query } => {
-                let refused = limits::check_edit(&ctx.config, &collection, None);
-                let at = ctx.partition(&collection);
-                let is_follower_read = self.replicas.get(at).is_some_and(|p| p.prefers_follower_read(&query));
+                let invalid = limits::check_edit(&ctx.config, &collection, None);
+                let partition = ctx.partition(&collection);
+                let is_follower_read =
+                    self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
                 let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
-                self.begin_operation(id, refused, at, operation(collection, query));
+                self.begin_operation(id, invalid, partition, operation(collection, query));
             }
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
@@ -448,8 +455,8 @@ impl DhtNode {
     pub fn suspect_for_tests(&mut self, now: Time, random: u64) {
         self.begin_input(now);
         let others: Vec<NodeId> = self.ctx.members.iter().map(|m| m.info.node.id).collect();
-        let at = usize::try_from(random >> 1).unwrap_or(0) % others.len().max(1);
-        if let Some(id) = others.get(at) {
+        let i = usize::try_from(random >> 1).unwrap_or(0) % others.len().max(1);
+        if let Some(id) = others.get(i) {
             self.replicas.on_node_lost(&mut self.ctx, *id);
         }
         self.drain_queues();
@@ -504,15 +511,17 @@ impl DhtNode {
     fn begin_operation(
         &mut self,
         id: RequestId,
-        refused: Option<Failure>,
-        at: PartitionId,
+        invalid: Option<Failure>,
+        partition: PartitionId,
         operation: GatewayOp,
     ) {
-        let failure = self.admission_failure().or(refused);
+        let failure = self.admission_failure().or(invalid);
         let ctx = &mut self.ctx;
         match failure {
             Some(f) => ctx.reply(id, Reply::Failed(f)),
-            None => self.gateway.begin(ctx, Waiter::Client(id), at, operation),
+            None => {
+                self.gateway.begin(ctx, Waiter::Client(id), partition, operation);
+            }
         }
     }
 }

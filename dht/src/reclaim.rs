@@ -100,8 +100,8 @@ impl Reclaim {
 
     /// A compaction was answered or has failed. The next pass sees what is left to do.
     pub(crate) fn on_compaction_done(&mut self, id: PartitionId) {
-        if let Some(at) = self.in_flight.iter().position(|other| *other == id) {
-            self.in_flight.swap_remove(at);
+        if let Some(i) = self.in_flight.iter().position(|other| *other == id) {
+            self.in_flight.swap_remove(i);
         }
     }
 }

@@ -123,7 +123,7 @@ impl PendingRead {
             }
         };
         let waiter = Waiter::StaleRead(self.id);
-        self.linearizable = Some(node.gateway.start(node.ctx, waiter, self.partition, operation));
+        self.linearizable = Some(node.gateway.begin(node.ctx, waiter, self.partition, operation));
     }
 
     /// Records one node's answer. Returns the client's reply if it has the data.

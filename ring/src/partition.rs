@@ -69,7 +69,7 @@ impl Partitions {
         partition.0 < self.count
     }
 
-    /// The partition, home slot and offset of a key, with one hash.
+    /// The partition, slot and offset of a key, with one hash.
     pub fn locate(&self, key: &[u8]) -> (PartitionId, Slot, Offset) {
         let (slot, offset) = self.space.locate(key);
         (self.of(offset), slot, offset)

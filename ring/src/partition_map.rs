@@ -39,11 +39,11 @@ impl<T> PartitionMap<T> {
 
     /// Sets the value for a partition and returns the previous one.
     pub fn insert(&mut self, id: PartitionId, value: T) -> Option<T> {
-        let at = index_of(id);
-        if at >= self.all.len() {
-            self.all.resize_with(at + 1, || None);
+        let i = index_of(id);
+        if i >= self.all.len() {
+            self.all.resize_with(i + 1, || None);
         }
-        let old = self.all.get_mut(at).and_then(|slot| slot.replace(Box::new(value)));
+        let old = self.all.get_mut(i).and_then(|slot| slot.replace(Box::new(value)));
         self.len += usize::from(old.is_none());
         old.map(|old| *old)
     }

@@ -52,8 +52,8 @@ impl HashRing {
 
     /// Removes a node and returns its position, if it was present.
     pub fn remove(&mut self, node: NodeId) -> Option<Position> {
-        let at = self.nodes.iter().position(|(_, n)| n.id == node)?;
-        Some(self.nodes.remove(at).0)
+        let i = self.nodes.iter().position(|(_, n)| n.id == node)?;
+        Some(self.nodes.remove(i).0)
     }
 
     /// The position of `node`.
@@ -275,9 +275,11 @@ mod tests {
         let hash_ring: HashRing = (1..=1000).map(|id| (random_position(p.space(), id), node(id))).collect();
         for partition in p.all() {
             let naive: Vec<NodeRef> = p.space().slots().fold(Vec::new(), |mut out, slot| {
-                let begin = p.position(partition, slot);
+                let start = p.position(partition, slot);
                 let free = hash_ring.iter().filter(|(_, n)| !out.contains(n));
-                out.extend(free.min_by_key(|(at, _)| p.space().distance(begin, *at)).map(|(_, n)| n));
+                out.extend(
+                    free.min_by_key(|(position, _)| p.space().distance(start, *position)).map(|(_, n)| n),
+                );
                 out
             });
             assert_eq!(compute_placement(&p, partition, &hash_ring), naive);
@@ -302,8 +304,8 @@ mod tests {
             r in 0usize..5, ends in proptest::collection::vec(any::<u128>(), 0..40), is_even: bool,
         ) {
             let p = Partitions::new(Space::new([1, 3, 4, 5, 7][r]).expect("a valid factor"), 64).expect("a valid count");
-            let at = |nth: u64, end: u128| if is_even { u128::from(nth) << 122 | end >> 8 } else { end };
-            let hash_ring: HashRing = ends.iter().zip(1..).map(|(end, id)| (at(id, *end), node(id))).collect();
+            let position = |nth: u64, end: u128| if is_even { u128::from(nth) << 122 | end >> 8 } else { end };
+            let hash_ring: HashRing = ends.iter().zip(1..).map(|(end, id)| (position(id, *end), node(id))).collect();
             for (_, n) in hash_ring.iter() {
                 let is_target = |id: &PartitionId| compute_placement(&p, *id, &hash_ring).contains(&n);
                 prop_assert_eq!(partitions_placed_on(&p, n.id, &hash_ring), p.all().filter(is_target).collect::<Vec<_>>());

@@ -115,7 +115,7 @@ impl Space {
         self.step().and_then(|s| s.checked_mul(u128::from(self.r)))
     }
 
-    /// The home slot and offset of a key: the first 128 bits of SHA-256 of its bytes, divided by STEP.
+    /// The slot and offset of a key: the first 128 bits of SHA-256 of its bytes, divided by STEP.
     pub fn locate(&self, key: &[u8]) -> (Slot, Offset) {
         let digest = Sha256::digest(key);
         let mut first = [0u8; 16];
@@ -123,7 +123,7 @@ impl Space {
         self.locate_hash(u128::from_be_bytes(first))
     }
 
-    /// The home slot and offset of a key's hash.
+    /// The slot and offset of a key's hash.
     pub fn locate_hash(&self, hash: u128) -> (Slot, Offset) {
         match self.step() {
             None => (0, hash),

@@ -138,13 +138,13 @@ mod type_name {
     ];
 
     pub(super) fn serialize<S: Serializer>(name: &&'static str, to: S) -> Result<S::Ok, S::Error> {
-        let at = NAMES.iter().position(|n| n == name).and_then(|i| u8::try_from(i).ok());
-        to.serialize_u8(at.unwrap_or(8))
+        let number = NAMES.iter().position(|n| n == name).and_then(|i| u8::try_from(i).ok());
+        to.serialize_u8(number.unwrap_or(8))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
-        let at = usize::from(u8::deserialize(from)?);
-        NAMES.get(at).copied().ok_or_else(|| D::Error::custom("unknown value type number"))
+        let number = usize::from(u8::deserialize(from)?);
+        NAMES.get(number).copied().ok_or_else(|| D::Error::custom("unknown value type number"))
     }
 }
 

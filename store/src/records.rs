@@ -248,7 +248,7 @@ impl Records {
                 CommandResult::Done { version: index, value: None }
             }
             Command::ForgetCommits { up_to } => {
-                self.commits.retain(|_, (at, _)| *at > *up_to);
+                self.commits.retain(|_, (recorded, _)| *recorded > *up_to);
                 CommandResult::Done { version: index, value: None }
             }
             Command::Expire { keys } => {

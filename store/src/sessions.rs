@@ -145,7 +145,7 @@ impl ClientSessions {
             return SeqStatus::Stale;
         }
         match session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) {
-            Ok(at) => session.results.get(at).map_or(SeqStatus::Stale, |(_, a)| SeqStatus::Done(a.clone())),
+            Ok(i) => session.results.get(i).map_or(SeqStatus::Stale, |(_, a)| SeqStatus::Done(a.clone())),
             Err(_) => SeqStatus::New,
         }
     }
@@ -154,12 +154,12 @@ impl ClientSessions {
     #[must_use]
     pub(crate) fn record_result(&mut self, seq: &SessionSeq, answer: &CommandResult) -> bool {
         let Some(session) = self.open.get_mut(&seq.session) else { return false };
-        let Err(at) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) else { return false };
+        let Err(i) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) else { return false };
         let bytes = cached_bytes(answer);
         let fits = bytes <= SMALL_RESULT_BYTES || self.results_bytes + bytes <= RESULTS_BYTES_MAX;
         let cached = if fits && !is_large_refusal(answer) { answer.clone() } else { answer.truncated() };
         self.results_bytes += cached_bytes(&cached);
-        session.results.insert(at, (seq.seq, cached));
+        session.results.insert(i, (seq.seq, cached));
         true
     }
 }

@@ -107,8 +107,8 @@ impl Records {
 
     /// Builds the next chunk, of about `bytes_max`. The last one completes the snapshot at the current state.
     pub fn next_chunk(&mut self, id: u64, bytes_max: usize) -> Option<SnapshotChunk> {
-        let at = self.outgoing.iter().position(|o| o.id == id)?;
-        let mut out = self.outgoing.swap_remove(at);
+        let i = self.outgoing.iter().position(|o| o.id == id)?;
+        let mut out = self.outgoing.swap_remove(i);
         let mut chunk =
             SnapshotChunk { number: out.next, records: Vec::new(), histories: Vec::new(), metadata: None };
         out.next += 1;

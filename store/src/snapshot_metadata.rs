@@ -212,8 +212,8 @@ impl Whole {
                         .push((index, ClientSession { gateway, nonce, acked_up_to, results: Vec::new() }));
                 }
                 (ItemName::Result(index, seq), Item::Result(result)) => {
-                    let at = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-                    whole.sessions.get_mut(at)?.1.results.push((seq, result));
+                    let i = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+                    whole.sessions.get_mut(i)?.1.results.push((seq, result));
                 }
                 (ItemName::Lock(key), Item::Lock(lock)) => whole.locks.push((key, lock)),
                 (ItemName::Decision(session, seq), Item::Decision(d)) => {
@@ -239,8 +239,8 @@ impl Whole {
                     });
                 }
                 (ItemName::Lease(name, id), Item::Lease { granted, ttl_s, remaining_ms }) => {
-                    let at = whole.collections.binary_search_by(|c| c.name.cmp(&name)).ok()?;
-                    let collection = whole.collections.get_mut(at)?;
+                    let i = whole.collections.binary_search_by(|c| c.name.cmp(&name)).ok()?;
+                    let collection = whole.collections.get_mut(i)?;
                     collection.leases.push((id, granted, ttl_s));
                     collection.remaining_ms.extend(remaining_ms.map(|ms| (id, ms)));
                 }

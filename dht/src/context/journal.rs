@@ -169,14 +169,14 @@ impl Journal {
         }
     }
 
-    pub(crate) fn pin(&mut self, partition: PartitionId, at: Option<WalPosition>) {
+    pub(crate) fn pin(&mut self, partition: PartitionId, position: Option<WalPosition>) {
         self.replay_work.remove(&partition);
         if let Some(before) = self.pins.remove(&partition) {
             self.pins_by_age.remove(&(before, partition));
         }
-        if let Some(at) = at {
-            self.pins.insert(partition, at);
-            self.pins_by_age.insert((at, partition));
+        if let Some(position) = position {
+            self.pins.insert(partition, position);
+            self.pins_by_age.insert((position, partition));
         }
     }
 

@@ -155,16 +155,18 @@ impl Replay {
         }
     }
 
-    fn apply_checkpoint(&mut self, at: Stream, snapshot: LogSnapshot) {
-        let stream =
-            self.streams.remove(&(at.partition, StreamKind::of(at.id))).filter(|s| s.stream.id == at.id);
-        let data = stream.and_then(|s| Some((s.complete?, s.stream.start)));
+    fn apply_checkpoint(&mut self, stream: Stream, snapshot: LogSnapshot) {
+        let replayed = self
+            .streams
+            .remove(&(stream.partition, StreamKind::of(stream.id)))
+            .filter(|s| s.stream.id == stream.id);
+        let data = replayed.and_then(|s| Some((s.complete?, s.stream.start)));
         let is_damaged = data.is_none();
-        self.deferred.remove(&at.partition);
-        let (records, pin) = data.unwrap_or((Records::default(), at.start));
-        let partition = Partition::new(at.partition, Replica::from_snapshot(snapshot), records);
+        self.deferred.remove(&stream.partition);
+        let (records, pin) = data.unwrap_or((Records::default(), stream.start));
+        let partition = Partition::new(stream.partition, Replica::from_snapshot(snapshot), records);
         self.replicas.insert(
-            at.partition,
+            stream.partition,
             ReplayedReplica { partition, pin, is_damaged, is_truncated: false, work_bytes: 0 },
         );
     }

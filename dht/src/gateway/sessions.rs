@@ -53,25 +53,25 @@ impl GatewaySession {
     /// Marks a sequence number as ended.
     pub(super) fn complete(&mut self, index: Index, number: u64) {
         if self.index == Some(index)
-            && let Ok(at) = self.in_flight.binary_search_by_key(&number, |(n, _)| *n)
+            && let Ok(i) = self.in_flight.binary_search_by_key(&number, |(n, _)| *n)
         {
-            self.in_flight.remove(at);
+            self.in_flight.remove(i);
         }
     }
 
     /// Records the operation that uses a sequence number which was reserved earlier.
     pub(super) fn assign(&mut self, seq: SessionSeq, operation: u64) {
         if self.index == Some(seq.session)
-            && let Ok(at) = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n)
+            && let Ok(i) = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n)
         {
-            self.in_flight[at].1 = operation;
+            self.in_flight[i].1 = operation;
         }
     }
 
     /// The operation with this sequence number, if it is still in flight.
     pub(super) fn operation(&self, seq: SessionSeq) -> Option<u64> {
-        let at = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n).ok()?;
-        self.in_flight.get(at).filter(|_| self.index == Some(seq.session)).map(|(_, operation)| *operation)
+        let i = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n).ok()?;
+        self.in_flight.get(i).filter(|_| self.index == Some(seq.session)).map(|(_, operation)| *operation)
     }
 
     /// Whether an operation up to this sequence number is still in flight in the same session.
@@ -115,11 +115,11 @@ pub(super) struct GatewaySessions {
 
 impl GatewaySessions {
     pub(super) fn get(&mut self, id: SessionKey) -> &mut GatewaySession {
-        let at = id.partition.index() * 2 + usize::from(id.for_decisions);
-        if at >= self.sessions.len() {
-            self.sessions.resize_with(at + 1, || None);
+        let i = id.partition.index() * 2 + usize::from(id.for_decisions);
+        if i >= self.sessions.len() {
+            self.sessions.resize_with(i + 1, || None);
         }
-        self.sessions.get_mut(at).expect("the vector was just resized").get_or_insert_default()
+        self.sessions.get_mut(i).expect("the vector was just resized").get_or_insert_default()
     }
 
     pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeRef> {
@@ -127,11 +127,11 @@ impl GatewaySessions {
     }
 
     pub(super) fn set_leader(&mut self, partition: PartitionId, leader: Option<NodeRef>) {
-        let at = partition.index();
-        if at >= self.leaders.len() {
-            self.leaders.resize(at + 1, None);
+        let i = partition.index();
+        if i >= self.leaders.len() {
+            self.leaders.resize(i + 1, None);
         }
-        if let Some(l) = self.leaders.get_mut(at) {
+        if let Some(l) = self.leaders.get_mut(i) {
             *l = leader;
         }
     }

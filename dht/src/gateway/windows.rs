@@ -28,11 +28,11 @@ impl Windows {
     /// Removes a write that has ended, and returns those that may be sent in its place.
     pub(super) fn leave(&mut self, partition: PartitionId, slot: usize, window_bytes: usize) -> Vec<usize> {
         let Some(writes) = self.0.get_mut(&partition) else { return Vec::new() };
-        let Some(at) = writes.iter().position(|(s, _)| *s == slot) else { return Vec::new() };
+        let Some(i) = writes.iter().position(|(s, _)| *s == slot) else { return Vec::new() };
         let sent = count_within(writes, window_bytes);
-        writes.remove(at);
+        writes.remove(i);
         let now_sent = writes.iter().take(count_within(writes, window_bytes));
-        let released = now_sent.skip(sent - usize::from(at < sent)).map(|(s, _)| *s).collect();
+        let released = now_sent.skip(sent - usize::from(i < sent)).map(|(s, _)| *s).collect();
         if writes.is_empty() {
             self.0.remove(&partition);
         }

@@ -155,8 +155,9 @@ impl Routing {
     fn owned_partitions<'a>(&self, ctx: &'a Context) -> impl Iterator<Item = PartitionId> + use<'a> {
         let chord = self.chord.as_ref();
         let (me, before) = (chord.map_or(0, |c| c.me().position), chord.and_then(Chord::predecessor));
-        let is_here =
-            move |at: Position| before.is_some_and(|p| me.wrapping_sub(at) < me.wrapping_sub(p.position));
+        let is_here = move |position: Position| {
+            before.is_some_and(|p| me.wrapping_sub(position) < me.wrapping_sub(p.position))
+        };
         let p = &ctx.partitions;
         p.all().filter(move |id| p.space().slots().any(|slot| is_here(p.position(*id, slot))))
     }

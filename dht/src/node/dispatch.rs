@@ -155,8 +155,14 @@ impl DhtNode {
             Message::RecoverySurveyReply { survey, summaries, is_last } => {
                 self.recovery.on_survey_reply(ctx, &mut self.replicas, from, survey, summaries, is_last);
             }
-            Message::ForceRecovery { partition, lost_membership: lost, start_index: begin } => {
-                forced_recovery::recover_partition(ctx, &mut self.replicas, partition, lost, begin);
+            Message::ForceRecovery { partition, lost_membership, start_index } => {
+                forced_recovery::recover_partition(
+                    ctx,
+                    &mut self.replicas,
+                    partition,
+                    lost_membership,
+                    start_index,
+                );
             }
         }
     }
@@ -214,8 +220,8 @@ impl DhtNode {
                 self.dispatch(me, message);
             } else if let Some((partition, entry, answer)) = self.ctx.local_results.pop_front() {
                 self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
-            } else if let Some((name, index)) = self.gateway.follower_reads.pop_front() {
-                self.gateway.follower_read(&mut self.ctx, &self.replicas, name, index);
+            } else if let Some((op_id, index)) = self.gateway.follower_reads.pop_front() {
+                self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, index);
             } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
                 self.on_operation_done(waiter, result);
             } else if let Some(notice) = self.replicas.notices.pop() {
@@ -241,7 +247,9 @@ impl DhtNode {
                 }
                 ctx.reply(id, client_reply(result));
             }
-            Waiter::Coordinator(job, at) => self.tx.on_result(ctx, &mut self.gateway, job, at, result),
+            Waiter::Coordinator(job, op_index) => {
+                self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
+            }
             Waiter::TxnRecovery(partition, tx) => {
                 self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx), &result);
             }

@@ -259,8 +259,8 @@ impl DhtNode {
         let (partition, _, offset) = self.ctx.partitions.locate(key.as_bytes());
         let space = self.ctx.partitions.space();
         let members = self.members_by_slot(partition);
-        let at = |slot| members.get(usize::from(slot)).copied();
-        let replicas = space.slots().map(|slot| (space.position(slot, offset), at(slot))).collect();
+        let member_in = |slot| members.get(usize::from(slot)).copied();
+        let replicas = space.slots().map(|slot| (space.position(slot, offset), member_in(slot))).collect();
         KeyLocation { partition, preferred_slot: self.ctx.partitions.preferred_slot(partition), replicas }
     }
 
@@ -289,11 +289,11 @@ impl DhtNode {
                 }
                 for (key, record) in p.records.iter() {
                     let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
-                    let at = (space.position(slot, offset), key.clone());
-                    if at.0 < from || at.0 > to || after.is_some_and(|a| at <= *a) {
+                    let sort_key = (space.position(slot, offset), key.clone());
+                    if sort_key.0 < from || sort_key.0 > to || after.is_some_and(|a| sort_key <= *a) {
                         continue;
                     }
-                    held.insert(at, (p, record));
+                    held.insert(sort_key, (p, record));
                     if held.len() > SCAN_MAX {
                         held.pop_last();
                         has_more = true;

@@ -36,10 +36,10 @@ impl UndecidedWork {
     }
 
     pub(super) fn on_decided(&mut self, index: Index) {
-        while let Some((_, bytes)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
+        while let Some((_, bytes)) = self.entries.pop_front_if(|(entry_index, _)| *entry_index <= index) {
             self.total_bytes -= bytes;
         }
-        while self.largest.pop_front_if(|(at, _)| *at <= index).is_some() {}
+        while self.largest.pop_front_if(|(entry_index, _)| *entry_index <= index).is_some() {}
     }
 }
 

@@ -213,17 +213,19 @@ impl Coordinator {
     }
 
     /// Handles the result of the submitted operation with index `at`.
-    pub(super) fn on_result(&mut self, at: usize, outcome: OperationResult) -> Vec<CoordinatorOutput> {
+    pub(super) fn on_result(&mut self, op_index: usize, outcome: OperationResult) -> Vec<CoordinatorOutput> {
         self.waiting = self.waiting.saturating_sub(1);
         match self.stage {
             CoordinatorStage::Reading | CoordinatorStage::Validating | CoordinatorStage::ReadingLocked => {
-                self.on_read_result(at, outcome)
+                self.on_read_result(op_index, outcome)
             }
-            CoordinatorStage::Locking | CoordinatorStage::WritingIntents => self.on_lock_result(at, outcome),
+            CoordinatorStage::Locking | CoordinatorStage::WritingIntents => {
+                self.on_lock_result(op_index, outcome)
+            }
             CoordinatorStage::Installing => return self.on_installed(outcome),
             CoordinatorStage::Deciding => return self.on_decided(outcome),
             CoordinatorStage::Resolving => return self.on_resolved(&outcome),
-            CoordinatorStage::Unlocking => return self.on_unlock_result(at, &outcome),
+            CoordinatorStage::Unlocking => return self.on_unlock_result(op_index, &outcome),
             CoordinatorStage::AllocatingId | CoordinatorStage::Done => return Vec::new(),
         }
         if self.waiting > 0 {
@@ -245,8 +247,8 @@ impl Coordinator {
         }
     }
 
-    fn on_read_result(&mut self, at: usize, outcome: OperationResult) {
-        let Some(key) = self.keys.get(at) else { return };
+    fn on_read_result(&mut self, op_index: usize, outcome: OperationResult) {
+        let Some(key) = self.keys.get(op_index) else { return };
         let OperationResult::Answered(AttemptResult::Read { version, value }) = outcome else {
             self.failure = self.failure.take().or(Some(failure(&outcome)));
             return;

@@ -226,12 +226,8 @@ impl TxnRecovery {
     ) {
         let Some(participants) = self.orphans.get_mut(&tx) else { return };
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
-            return gateway.begin(
-                ctx,
-                Waiter::Orphan(tx, participant),
-                participant,
-                GatewayOp::FinishTxn(tx, true),
-            );
+            gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, GatewayOp::FinishTxn(tx, true));
+            return;
         }
         participants.remove(&participant);
         if participants.is_empty() {

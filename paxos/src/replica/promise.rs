@@ -27,8 +27,8 @@ pub(super) struct Promise<C> {
 impl<C> Promise<C> {
     /// The entry reported for `index`, with its ballot. A decided entry outranks every ballot.
     pub(super) fn get(&self, index: Index) -> Option<(Ballot, &Arc<Entry<C>>)> {
-        let at = usize::try_from(index.checked_sub(self.after + 1)?).ok()?;
-        let (ballot, entry) = self.entries.get(at)?;
+        let i = usize::try_from(index.checked_sub(self.after + 1)?).ok()?;
+        let (ballot, entry) = self.entries.get(i)?;
         let decided = Ballot { round: u64::MAX, node: NodeId(u64::MAX) };
         Some((if index <= self.chosen { decided } else { *ballot }, entry))
     }
@@ -136,7 +136,7 @@ impl<C: Payload> Replica<C> {
         if c.ballot != ballot || c.promises.iter().any(|p| p.0.id == from.id) {
             return None;
         }
-        let earlier = c.partial.iter().position(|p| p.0 == from.id).map(|at| c.partial.swap_remove(at).1);
+        let earlier = c.partial.iter().position(|p| p.0 == from.id).map(|i| c.partial.swap_remove(i).1);
         if part.after <= self.chosen {
             return Some(part);
         }

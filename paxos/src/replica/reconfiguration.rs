@@ -176,7 +176,7 @@ impl<C: Payload> Replica<C> {
     /// Switches to the membership of the reconfiguration entry that was just decided.
     pub(super) fn change_members(&mut self, nodes: Vec<NodeRef>, out: &mut Outbox<C>) {
         let index = self.chosen;
-        let is_repeated = |(at, n): (usize, &NodeRef)| nodes[..at].iter().any(|earlier| earlier.id == n.id);
+        let is_repeated = |(i, n): (usize, &NodeRef)| nodes[..i].iter().any(|earlier| earlier.id == n.id);
         self.check(!nodes.iter().enumerate().any(is_repeated), "no node votes twice in a membership");
         let before = std::mem::replace(&mut self.members, Membership { index, nodes });
         let leader = self.leader();

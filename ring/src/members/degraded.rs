@@ -68,7 +68,7 @@ mod tests {
 
     fn slow_of(delays_ms: &[u16]) -> Vec<u64> {
         let all: Vec<(u16, u16)> = delays_ms.iter().map(|delay| (*delay, 0)).collect();
-        degraded_of(&all).into_iter().map(|(at, _)| at).collect()
+        degraded_of(&all).into_iter().map(|(id, _)| id).collect()
     }
 
     #[test]

@@ -125,11 +125,11 @@ impl Members {
             .filter(|info| theirs.get(&info.node.id).is_none_or(|t| rank(info) > *t))
             .collect();
         // A reply that must be truncated starts at a random entry, so a few digests cover the whole table.
-        let begin = Members::random_index(&mut self.rng, newer.len());
+        let first = Members::random_index(&mut self.rng, newer.len());
         let members: Vec<MemberInfo> = newer
             .iter()
             .cycle()
-            .skip(begin)
+            .skip(first)
             .take(newer.len().min(self.config.table_members_max))
             .map(|info| (*info).clone())
             .collect();

@@ -173,7 +173,7 @@ impl Members {
         let here = ring.iter().position(|(_, id)| *id == self.me.node.id).unwrap_or(0);
         let near: BTreeSet<NodeId> = (1..=self.config.neighbours_per_side)
             .flat_map(|d| [here + d, here + n.saturating_sub(d)])
-            .filter_map(|at| ring.get(at % n).map(|(_, id)| *id))
+            .filter_map(|i| ring.get(i % n).map(|(_, id)| *id))
             .filter(|id| *id != self.me.node.id)
             .collect();
         near.into_iter().collect()
@@ -427,8 +427,8 @@ impl Members {
         let mut picked: Vec<NodeId> = Vec::with_capacity(count);
         let n = self.schedule.members.len();
         for attempt in 0..4 * count {
-            let at = Members::random_index(&mut self.rng, n);
-            let Some(id) = self.schedule.members.get(at).copied() else { break };
+            let i = Members::random_index(&mut self.rng, n);
+            let Some(id) = self.schedule.members.get(i).copied() else { break };
             let is_fit =
                 self.is_live(id) || (attempt >= 3 * count && self.get(id).is_some_and(|m| m.is_in_ring()));
             if picked.len() < count && id != except && is_fit && !picked.contains(&id) {

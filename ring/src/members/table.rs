@@ -117,8 +117,8 @@ impl Member {
 
     /// Updates the smoothed round-trip time from an ack.
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) {
-        let Some(at) = self.in_flight.iter().position(|(p, _)| *p == probe) else { return };
-        let Some((_, sent)) = self.in_flight.remove(at) else { return };
+        let Some(i) = self.in_flight.iter().position(|(p, _)| *p == probe) else { return };
+        let Some((_, sent)) = self.in_flight.remove(i) else { return };
         let sample = now.since(sent);
         self.round_trip = Some(self.round_trip.map_or(sample, |old| (old * 7 + sample) / 8));
     }

@@ -136,7 +136,7 @@ impl Assignment {
                 let place = match members.get(round) {
                     Some(node) if led[*node] >= bounds[*node] => return true,
                     Some(_) => round,
-                    None => (0..round).min_by_key(|at| led[members[*at]] - bounds[members[*at]]).unwrap_or(0),
+                    None => (0..round).min_by_key(|i| led[members[*i]] - bounds[members[*i]]).unwrap_or(0),
                 };
                 led[members[place]] += 1;
                 members.swap(place, partition % self.replicas);

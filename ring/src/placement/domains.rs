@@ -130,19 +130,19 @@ fn apportion(mut total: u64, claims: impl Iterator<Item = Claim>) -> Vec<u64> {
     while !open.is_empty() {
         let weights: u128 = open.iter().map(|(_, claim)| claim.weight).sum();
         let (mut excess, mut lack) = (0, 0);
-        for (at, claim) in &open {
-            shares[*at] = u64::try_from(u128::from(total) * claim.weight / weights).unwrap_or(total);
-            excess += shares[*at].saturating_sub(claim.max);
-            lack += claim.min.saturating_sub(shares[*at]);
+        for (i, claim) in &open {
+            shares[*i] = u64::try_from(u128::from(total) * claim.weight / weights).unwrap_or(total);
+            excess += shares[*i].saturating_sub(claim.max);
+            lack += claim.min.saturating_sub(shares[*i]);
         }
         if excess == 0 && lack == 0 {
             break;
         }
-        open.retain(|(at, claim)| {
-            let is_fixed = if excess > lack { shares[*at] > claim.max } else { shares[*at] < claim.min };
+        open.retain(|(i, claim)| {
+            let is_fixed = if excess > lack { shares[*i] > claim.max } else { shares[*i] < claim.min };
             if is_fixed {
-                shares[*at] = shares[*at].clamp(claim.min, claim.max);
-                total = total.saturating_sub(shares[*at]);
+                shares[*i] = shares[*i].clamp(claim.min, claim.max);
+                total = total.saturating_sub(shares[*i]);
             }
             !is_fixed
         });

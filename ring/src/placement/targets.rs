@@ -66,7 +66,7 @@ impl Placement {
 
     /// The node with this id, if it is one that holds replicas.
     pub fn holder(&self, id: NodeId) -> Option<NodeRef> {
-        self.nodes.binary_search_by_key(&id, |n| n.id).ok().map(|at| self.nodes[at])
+        self.nodes.binary_search_by_key(&id, |n| n.id).ok().map(|i| self.nodes[i])
     }
 
     /// Whether every node has a profile.
@@ -77,7 +77,7 @@ impl Placement {
     /// A partition's computed members in slot order. See [`super::pick_preferred_leader`] for their leader.
     pub fn members(&self, partition: PartitionId) -> Vec<NodeRef> {
         match self.rows().nth(usize::try_from(partition.0).unwrap_or(usize::MAX)) {
-            Some(row) => row.iter().map(|at| self.nodes[*at]).collect(),
+            Some(row) => row.iter().map(|i| self.nodes[*i]).collect(),
             None => compute_placement(&self.partitions, partition, &self.hash_ring),
         }
     }
@@ -91,13 +91,8 @@ impl Placement {
         if self.table.is_empty() {
             return partitions_placed_on(&self.partitions, node, &self.hash_ring);
         }
-        let Ok(at) = self.nodes.binary_search_by_key(&node, |n| n.id) else { return Vec::new() };
-        self.partitions
-            .all()
-            .zip(self.rows())
-            .filter(|(_, row)| row.contains(&at))
-            .map(|(id, _)| id)
-            .collect()
+        let Ok(i) = self.nodes.binary_search_by_key(&node, |n| n.id) else { return Vec::new() };
+        self.partitions.all().zip(self.rows()).filter(|(_, row)| row.contains(&i)).map(|(id, _)| id).collect()
     }
 
     /// A partition's members under an override that names `wanted`. Computed members take the places of nodes that
@@ -105,14 +100,14 @@ impl Placement {
     pub fn overridden(&self, partition: PartitionId, wanted: &[NodeId]) -> Vec<NodeRef> {
         let computed = self.members(partition);
         let mut places: Vec<Option<NodeRef>> = vec![None; computed.len()];
-        for (at, id) in wanted.iter().enumerate().take(places.len()) {
-            places[at] = self.holder(*id).filter(|node| !places.contains(&Some(*node)));
+        for (slot, id) in wanted.iter().enumerate().take(places.len()) {
+            places[slot] = self.holder(*id).filter(|node| !places.contains(&Some(*node)));
         }
-        while let Some(at) = places.iter().position(Option::is_none) {
+        while let Some(slot) = places.iter().position(Option::is_none) {
             let unused = computed.iter().filter(|node| !places.contains(&Some(**node)));
             let best = unused.min_by_key(|node| self.overlap(places.iter().flatten().chain([*node])));
             let Some(best) = best.copied() else { return computed };
-            places[at] = Some(best);
+            places[slot] = Some(best);
         }
         let members: Vec<NodeRef> = places.into_iter().flatten().collect();
         if self.overlap(members.iter()) <= self.overlap(computed.iter()) { members } else { computed }

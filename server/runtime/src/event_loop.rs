@@ -189,7 +189,7 @@ impl EventLoop {
                 let mut traces = traces.into_iter().peekable();
                 for (i, message) in messages.into_iter().enumerate() {
                     self.0.traffic.received(MessageKind::of(&message));
-                    let trace = traces.next_if(|(at, _)| *at == i);
+                    let trace = traces.next_if(|(traced, _)| *traced == i);
                     if !state.core.accepts(ring, &message) {
                         continue;
                     }

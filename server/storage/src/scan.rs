@@ -257,7 +257,8 @@ impl<'a> Scanner<'a> {
                 continue;
             }
             let written = reader.find(offset, |sector| sector != Sector::Zero)?;
-            let next = written.map_or(Ok(None), |at| reader.find(at.max(offset + SECTOR), starts_frame))?;
+            let next =
+                written.map_or(Ok(None), |found| reader.find(found.max(offset + SECTOR), starts_frame))?;
             if sector == Sector::Zero && next.is_none() {
                 self.report.torn_tail = written.map(|_| self.location(segment, offset));
                 return Ok(End::Open(offset));

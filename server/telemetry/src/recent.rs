@@ -187,8 +187,8 @@ impl RecentActivity {
         }
         while inner.others.len() > TRANSACTIONS_MAX {
             let oldest =
-                inner.others.iter().min_by_key(|(_, (ended, _, _))| *ended).map(|(at, _)| at.clone());
-            oldest.and_then(|at| inner.others.remove(&at));
+                inner.others.iter().min_by_key(|(_, (ended, _, _))| *ended).map(|(node, _)| node.clone());
+            oldest.and_then(|node| inner.others.remove(&node));
         }
         inner.hot.retain(|_, o| o.received_at.until(now) < HOT_KEYS_TTL_MS);
         if inner.hot.len() < NODES_MAX || inner.hot.contains_key(&node.id) {

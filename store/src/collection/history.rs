@@ -78,8 +78,8 @@ impl KeyHistory {
         if let Some(last) = self.last().filter(|v| v.mod_revision == revision) {
             return Some((last, self.older.last()));
         }
-        let at = self.older.binary_search_by_key(&revision, |v| v.mod_revision).ok()?;
-        Some((self.older.get(at)?, at.checked_sub(1).and_then(|b| self.older.get(b))))
+        let i = self.older.binary_search_by_key(&revision, |v| v.mod_revision).ok()?;
+        Some((self.older.get(i)?, i.checked_sub(1).and_then(|b| self.older.get(b))))
     }
 
     pub(super) fn push(&mut self, version: KeyVersion) {
@@ -115,7 +115,7 @@ impl KeyHistory {
             return freed;
         }
         let after = self.older.partition_point(|v| v.mod_revision <= revision);
-        let is_kept = after.checked_sub(1).and_then(|at| self.older.get(at)).is_some_and(is_visible);
+        let is_kept = after.checked_sub(1).and_then(|i| self.older.get(i)).is_some_and(is_visible);
         let gone = if is_kept { after - 1 } else { after };
         let freed = self.older.drain(..gone).map(|v| v.size_bytes()).sum();
         self.trim();

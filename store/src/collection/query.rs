@@ -72,13 +72,13 @@ pub struct RangeQuery {
 impl RangeQuery {
     /// Reads all keys and values of `span` at the latest revision.
     pub fn of(span: KeyRange) -> RangeQuery {
-        let (order, shows) = (RangeOrder::default(), Projection::default());
+        let (order, projection) = (RangeOrder::default(), Projection::default());
         RangeQuery {
             span,
             revision: 0,
             limit: 0,
             order,
-            projection: shows,
+            projection,
             create_revision: (0, 0),
             mod_revision: (0, 0),
         }
@@ -191,7 +191,7 @@ impl Collection {
     /// Reads from the start of the range until it ends or the budget is spent.
     pub fn page(&self, range: &RangeQuery, budget: PageBudget) -> Result<RangePage, StoreError> {
         self.check_revision(range.revision)?;
-        let at = if range.revision == 0 { Index::MAX } else { range.revision };
+        let read_revision = if range.revision == 0 { Index::MAX } else { range.revision };
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
         let needs_all = !range.order.is_key_order();
         let needs_value = range.projection == Projection::All || range.order.by == OrderBy::Value;
@@ -202,7 +202,7 @@ impl Collection {
                 break;
             }
             seen += 1;
-            let Some(version) = history.live_at(at) else { continue };
+            let Some(version) = history.live_at(read_revision) else { continue };
             page.count += 1;
             if !range.matches_filters(version.create_revision, version.mod_revision) {
                 continue;

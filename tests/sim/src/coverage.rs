@@ -147,7 +147,7 @@ impl Coverage {
             } => {
                 self.count("result of a closed session");
             }
-            Message::SnapshotChunk { chunk: part, .. } if part.number == 1 => {
+            Message::SnapshotChunk { chunk, .. } if chunk.number == 1 => {
                 self.count("snapshot in several chunks")
             }
             _ => {}

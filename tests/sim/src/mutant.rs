@@ -138,21 +138,21 @@ impl MutantNode {
         self.collections.observe_inbound(from, &message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
-            Message::LeadershipCheckReply { check_id, promise_count: number } => {
+            Message::LeadershipCheckReply { check_id, promise_count } => {
                 if self.rule == Rule::ReadsConfirmed {
-                    *number = 0;
+                    *promise_count = 0;
                 }
                 if self.rule == Rule::CheckRepliesFresh {
                     *check_id = self.check_id;
                 }
             }
-            Message::SnapshotChunk { partition, transfer, chunk: part, .. } => match self.rule {
+            Message::SnapshotChunk { partition, transfer, chunk, .. } => match self.rule {
                 Rule::SnapshotComplete => {
-                    part.records.pop();
+                    chunk.records.pop();
                 }
                 Rule::SnapshotChanges => {
                     let seen = self.snapshot_keys.entry((*partition, *transfer)).or_default();
-                    part.records.retain(|(key, _)| seen.insert(key.clone()));
+                    chunk.records.retain(|(key, _)| seen.insert(key.clone()));
                 }
                 _ => {}
             },
@@ -166,11 +166,8 @@ impl MutantNode {
                     let (operation, attempt) = (*operation, *attempt);
                     if let Some(p) = self.partition(*partition).filter(|p| is_plain && p.log.is_serving()) {
                         let answer = CommandResult::Done { version: p.log.last() + 1, value: None };
-                        let outcome = AttemptResult::Applied(answer);
-                        self.inject_outbound(
-                            from,
-                            Message::AttemptReply { operation, attempt, result: outcome },
-                        );
+                        let result = AttemptResult::Applied(answer);
+                        self.inject_outbound(from, Message::AttemptReply { operation, attempt, result });
                     }
                 }
                 _ => {}
@@ -179,10 +176,10 @@ impl MutantNode {
                 if self.rule == Rule::RejectionPerAttempt =>
             {
                 for earlier in 1..*attempt {
-                    let outcome = AttemptResult::Rejected(d.clone());
+                    let result = AttemptResult::Rejected(d.clone());
                     self.injected_inbound.push_back((
                         from,
-                        Message::AttemptReply { operation: *operation, attempt: earlier, result: outcome },
+                        Message::AttemptReply { operation: *operation, attempt: earlier, result },
                     ));
                 }
             }
@@ -234,9 +231,9 @@ impl MutantNode {
                     Message::Log { partition: id, message: paxos::PaxosMessage { membership, body } },
                 );
             }
-            PaxosBody::Accepted { promise_count: number, check_id, .. } => {
+            PaxosBody::Accepted { promise_count, check_id, .. } => {
                 if self.rule == Rule::ReadsConfirmed {
-                    *number = 0;
+                    *promise_count = 0;
                 }
                 if self.rule == Rule::CheckRepliesFresh {
                     *check_id = self.check_id;
@@ -293,10 +290,8 @@ impl MutantNode {
                 self.injected_inbound.push_back((to, Message::FreshnessCheckReply { check_id, votes_ends }));
                 return None;
             }
-            Message::LeadershipCheckReply { promise_count: number, .. }
-                if self.rule == Rule::PromiseCountsGrow =>
-            {
-                *number = 0
+            Message::LeadershipCheckReply { promise_count, .. } if self.rule == Rule::PromiseCountsGrow => {
+                *promise_count = 0
             }
             Message::IdentityProbe { nonce }
                 if self.rule == Rule::ProofOfDeath && to.addr != self.me.addr =>
@@ -305,20 +300,20 @@ impl MutantNode {
                 self.injected_inbound.push_back((impostor, Message::IdentityReply { nonce: *nonce }));
                 return None;
             }
-            Message::AttemptReply { result: outcome, .. } => match (self.rule, &outcome) {
+            Message::AttemptReply { result, .. } => match (self.rule, &result) {
                 (Rule::UnknownOutcomeKept, AttemptResult::LeadershipLost) => {
-                    *outcome = AttemptResult::Rejected(Rejection::NotLeader(None));
+                    *result = AttemptResult::Rejected(Rejection::NotLeader(None));
                 }
                 (Rule::AbortWritten, AttemptResult::TxnStatus(TxnStatus::Pending)) => {
-                    *outcome = AttemptResult::TxnStatus(TxnStatus::Aborted);
+                    *result = AttemptResult::TxnStatus(TxnStatus::Aborted);
                 }
                 _ => {}
             },
             Message::Attempt { partition, attempt, op, .. } => self.mutate_op(*partition, *attempt, op),
-            Message::ForceRecovery { lost_membership: lost, start_index: begin, .. }
+            Message::ForceRecovery { lost_membership, start_index, .. }
                 if self.rule == Rule::RecoveryEpochGrows =>
             {
-                *begin = *lost + 1
+                *start_index = *lost_membership + 1
             }
             _ => {}
         }
@@ -346,13 +341,11 @@ impl MutantNode {
                 let (ballot, after) = (*ballot, *after);
                 message.body = PaxosBody::Promise { ballot, chosen: after, after, entries: Vec::new() };
             }
-            PaxosBody::Accepted { up_to, has_gap: is_missing, promise_count: number, .. } => {
-                match (self.rule, proposed) {
-                    (Rule::NoGaps, Some(p)) if *is_missing => (*up_to, *is_missing) = (p.end, false),
-                    (Rule::PromiseCountsGrow, _) => *number = 0,
-                    _ => {}
-                }
-            }
+            PaxosBody::Accepted { up_to, has_gap, promise_count, .. } => match (self.rule, proposed) {
+                (Rule::NoGaps, Some(p)) if *has_gap => (*up_to, *has_gap) = (p.end, false),
+                (Rule::PromiseCountsGrow, _) => *promise_count = 0,
+                _ => {}
+            },
             _ => {}
         }
     }

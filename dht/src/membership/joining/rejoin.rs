@@ -155,30 +155,30 @@ impl Joining {
             .filter(|m| ctx.is_live(m.node.id) && !is_silent(m.node.id))
             .map(|m| m.node.addr)
             .collect();
-        let mut at: Vec<SocketAddr> = ctx.members.dead_infos().map(|m| m.node.addr).collect();
+        let mut addresses: Vec<SocketAddr> = ctx.members.dead_infos().map(|m| m.node.addr).collect();
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
-        at.extend(infos().filter(|m| is_silent(m.node.id)).map(|m| m.node.addr));
-        at.extend(self.seeds.iter().copied());
+        addresses.extend(infos().filter(|m| is_silent(m.node.id)).map(|m| m.node.addr));
+        addresses.extend(self.seeds.iter().copied());
         // The first node's settings tell it to bootstrap a ring, also after a graceful stop.
         let has_left = |addr: &SocketAddr| {
             ctx.members.iter().any(|m| m.info.state == MemberState::Left && m.info.node.addr == *addr)
         };
-        at.extend(self.bootstrap.first_address().filter(has_left));
-        at.sort_unstable();
-        at.dedup();
-        at.retain(|a| !live.contains(a));
-        if at.is_empty() {
+        addresses.extend(self.bootstrap.first_address().filter(has_left));
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses.retain(|a| !live.contains(a));
+        if addresses.is_empty() {
             return false;
         }
         let others = live.len() + 1;
         let count = if others <= PROBERS_MAX {
-            PROBES_MAX.max(PROBERS_PER_ADDRESS * at.len().div_ceil(others)).min(at.len())
+            PROBES_MAX.max(PROBERS_PER_ADDRESS * addresses.len().div_ceil(others)).min(addresses.len())
         } else {
             // Round the fractional share up or down at random.
             let chance = usize::try_from(ctx.rng.next_u64() >> 33).unwrap_or(0) % others;
-            (PROBERS_PER_ADDRESS * at.len() + chance) / others
+            (PROBERS_PER_ADDRESS * addresses.len() + chance) / others
         };
-        let first = self.probe_cursor % at.len();
+        let first = self.probe_cursor % addresses.len();
         self.probe_cursor = first + count;
         // A single-node ring with data reports two members, because it stays as a larger ring would.
         let least = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
@@ -186,8 +186,8 @@ impl Joining {
         // Few members know of a suspicion, so the probing of suspects cannot be shared.
         let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
         let mut chosen: BTreeSet<SocketAddr> =
-            suspects.filter(|a| at.contains(a)).take(PROBERS_PER_ADDRESS).collect();
-        chosen.extend(at.iter().cycle().skip(first).take(count));
+            suspects.filter(|a| addresses.contains(a)).take(PROBERS_PER_ADDRESS).collect();
+        chosen.extend(addresses.iter().cycle().skip(first).take(count));
         for addr in chosen {
             let to = NodeRef { id: NodeId::ANY, addr };
             ctx.send(to, Message::RejoinProbe { info: info.clone(), members });

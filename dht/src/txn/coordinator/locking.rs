@@ -88,17 +88,17 @@ impl Coordinator {
         let end = if is_one { self.locks_requested + 1 } else { self.participants.len() };
         let waits = self.order == LockOrder::BeforeReading;
         let requests = (core::mem::replace(&mut self.locks_requested, end)..end)
-            .filter_map(|at| self.lock_request(at, waits))
+            .filter_map(|op_index| self.lock_request(op_index, waits))
             .collect();
         self.submit(CoordinatorStage::Locking, requests)
     }
 
-    fn lock_request(&mut self, at: usize, waits: bool) -> Option<(usize, PartitionId, GatewayOp)> {
-        let (tx, participant) = (self.tx?, self.participants.get_mut(at)?);
+    fn lock_request(&mut self, op_index: usize, waits: bool) -> Option<(usize, PartitionId, GatewayOp)> {
+        let (tx, participant) = (self.tx?, self.participants.get_mut(op_index)?);
         participant.may_hold_lock = true;
         let action = Action::Lock { tx, keys: participant.keys.clone() };
         Some((
-            at,
+            op_index,
             participant.id,
             if waits { GatewayOp::Execute(action) } else { GatewayOp::TryExecute(action) },
         ))
@@ -123,15 +123,15 @@ impl Coordinator {
             return outputs;
         }
         let mut requests = Vec::new();
-        for at in 0..self.participants.len() {
-            let Some(participant) = self.participants.get_mut(at) else { continue };
+        for op_index in 0..self.participants.len() {
+            let Some(participant) = self.participants.get_mut(op_index) else { continue };
             let mut is_written = false;
             for (key, _, intent) in &mut participant.keys {
                 if let Some(new) = intents.remove(key) {
                     (*intent, is_written) = (new, true);
                 }
             }
-            requests.extend(if is_written { self.lock_request(at, false) } else { None });
+            requests.extend(if is_written { self.lock_request(op_index, false) } else { None });
         }
         self.failure = self.participants.iter().find_map(|p| self.check_size(&p.keys));
         if self.failure.is_some() {
@@ -143,8 +143,8 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn on_lock_result(&mut self, at: usize, result: OperationResult) {
-        let Some(participant) = self.participants.get_mut(at) else { return };
+    pub(super) fn on_lock_result(&mut self, op_index: usize, result: OperationResult) {
+        let Some(participant) = self.participants.get_mut(op_index) else { return };
         match result {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
                 participant.version = version
@@ -219,14 +219,18 @@ impl Coordinator {
         if ends.is_empty() { self.on_unlocked() } else { self.submit(CoordinatorStage::Unlocking, ends) }
     }
 
-    pub(super) fn on_unlock_result(&mut self, at: usize, result: &OperationResult) -> Vec<CoordinatorOutput> {
-        let Some(participant) = self.participants.get_mut(at) else { return Vec::new() };
+    pub(super) fn on_unlock_result(
+        &mut self,
+        op_index: usize,
+        result: &OperationResult,
+    ) -> Vec<CoordinatorOutput> {
+        let Some(participant) = self.participants.get_mut(op_index) else { return Vec::new() };
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
             // The partition has no leader at present. Retry, since the lock remains until it has one.
             self.waiting += 1;
             let (Some(tx), id) = (self.tx, participant.id) else { return Vec::new() };
             return vec![CoordinatorOutput::Submit(vec![(
-                at,
+                op_index,
                 id,
                 GatewayOp::FinishTxn(tx, self.is_committed),
             )])];

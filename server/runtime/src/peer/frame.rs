@@ -45,24 +45,24 @@ impl FrameBuffer {
     /// Appends a message to the open frame, or to a new one if that would exceed the size limit.
     pub(super) fn put(&mut self, message: &Message, trace: Option<Trace>, peers: &Peers, peer: NodeRef) {
         let frame_bytes_max = peers.options.frame_bytes_max;
-        let begin = self.open.unwrap_or_else(|| self.begin(peers));
+        let start = self.open.unwrap_or_else(|| self.open_frame(peers));
         let before = self.buffer.len();
         put_traced_message(&mut self.buffer, message, trace);
         self.messages += 1;
         let size = self.buffer.len() - before;
         peers.traffic().encoded(MessageKind::of(message), size);
-        if self.buffer.len() - begin - HEAD_BYTES > frame_bytes_max {
+        if self.buffer.len() - start - HEAD_BYTES > frame_bytes_max {
             let last = self.buffer.split_off(before);
-            self.end();
-            let begin = self.begin(peers);
-            if self.buffer.len() - begin - HEAD_BYTES + size <= frame_bytes_max {
+            self.close_frame();
+            let start = self.open_frame(peers);
+            if self.buffer.len() - start - HEAD_BYTES + size <= frame_bytes_max {
                 self.buffer.unsplit(last);
             } else {
                 // Rare: the core bounds what it puts into one message.
                 warn!(peer = %peer, size_bytes = size, limit_bytes = frame_bytes_max, "dropped an oversized peer message");
             }
-        } else if self.buffer.len() - begin > peers.options.batch_bytes_max {
-            self.end();
+        } else if self.buffer.len() - start > peers.options.batch_bytes_max {
+            self.close_frame();
         }
     }
 
@@ -78,23 +78,23 @@ impl FrameBuffer {
         self.buffer.len()
     }
 
-    fn begin(&mut self, peers: &Peers) -> usize {
-        let begin = self.buffer.len();
+    fn open_frame(&mut self, peers: &Peers) -> usize {
+        let start = self.buffer.len();
         self.buffer.put_u32_le(0);
         put_ring(&mut self.buffer, peers.ring());
-        self.open = Some(begin);
-        begin
+        self.open = Some(start);
+        start
     }
 
-    fn end(&mut self) {
-        let Some(begin) = self.open.take() else { return };
-        let size = u32::try_from(self.buffer.len() - begin - HEAD_BYTES).unwrap_or(u32::MAX);
-        self.buffer[begin..begin + HEAD_BYTES].copy_from_slice(&size.to_le_bytes());
+    fn close_frame(&mut self) {
+        let Some(start) = self.open.take() else { return };
+        let size = u32::try_from(self.buffer.len() - start - HEAD_BYTES).unwrap_or(u32::MAX);
+        self.buffer[start..start + HEAD_BYTES].copy_from_slice(&size.to_le_bytes());
     }
 
     /// Finishes the open frame and returns the buffer. The caller advances it past the bytes it writes.
     pub(super) fn finish(&mut self) -> &mut BytesMut {
-        self.end();
+        self.close_frame();
         &mut self.buffer
     }
 

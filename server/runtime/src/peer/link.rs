@@ -122,11 +122,11 @@ impl Link {
                 let _reservation = is_relayed.then(|| peers.outbound.charge(size));
                 // A ping behind megabytes of entries would make a busy peer look dead.
                 let is_urgent = matches!(message, Message::Gossip(Gossip::Ping { .. } | Gossip::Ack { .. }));
-                let at =
+                let position =
                     is_urgent.then(|| state.queue.iter().position(|i| offload::is_large(i.size))).flatten();
                 state.bytes += size;
                 state.queue.insert(
-                    at.unwrap_or(state.queue.len()),
+                    position.unwrap_or(state.queue.len()),
                     QueuedMessage { to, size, message, trace, _reservation },
                 );
                 self.shed_load(state, peers);
@@ -140,12 +140,14 @@ impl Link {
     fn shed_load(&self, state: &mut LinkState, peers: &Peers) {
         while state.bytes > peers.options.queue_bytes_max && state.queue.len() > 1 {
             let mut large = state.queue.iter().enumerate().filter(|(_, i)| offload::is_large(i.size));
-            let (kept, newest) =
-                (large.next().map(|(at, i)| (at, i.size)), large.next_back().map(|(at, _)| at));
+            let (kept, newest) = (
+                large.next().map(|(position, i)| (position, i.size)),
+                large.next_back().map(|(position, _)| position),
+            );
             if state.bytes - kept.map_or(0, |(_, size)| size) <= peers.options.queue_bytes_max {
                 break;
             }
-            let oldest_small = usize::from(kept.is_some_and(|(at, _)| at == 0));
+            let oldest_small = usize::from(kept.is_some_and(|(position, _)| position == 0));
             let Some(dropped) = state.queue.remove(newest.unwrap_or(oldest_small)) else { break };
             state.bytes -= dropped.size;
             peers.sub_waiting(1);

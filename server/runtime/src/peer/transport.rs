@@ -51,11 +51,11 @@ impl Transport {
         if is_own && !matches!(message, Message::IdentityProbe { .. }) {
             return;
         }
-        let begin = || link::start(to.addr, &self.peers, &self.on_input);
-        let link = self.links.entry(to.addr).or_insert_with(begin);
+        let start_link = || link::start(to.addr, &self.peers, &self.on_input);
+        let link = self.links.entry(to.addr).or_insert_with(start_link);
         if link.is_closed() {
             // The link closed after its idle timeout.
-            *link = begin();
+            *link = start_link();
         }
         if link.stage(to.id, message, trace, &self.peers) {
             self.staged.push(Rc::clone(link));

@@ -39,8 +39,8 @@ pub(super) fn decode(node: schema::Node) -> Result<NodeRecord, DecodeError> {
 }
 
 fn encode_ring(ring: &RingRecord) -> schema::Ring {
-    let founder = |(at, node): &(Position, NodeRef)| schema::Founder {
-        position: encode_position(*at),
+    let founder = |(position, node): &(Position, NodeRef)| schema::Founder {
+        position: encode_position(*position),
         node: encode_ref(node),
         profile: ring.founder_profiles.iter().find(|(id, _)| *id == node.id).map(|(_, p)| encode_profile(p)),
     };
@@ -80,7 +80,11 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
         founder_profiles: ring.founders.iter().filter_map(founder_profile).collect::<Result<_, _>>()?,
         members: ring.members.iter().map(decode_member).collect::<Result<_, _>>()?,
         peer_marks: ring.peer_marks.iter().map(|peer| (NodeId(peer.node), decode_mark(&peer.mark))).collect(),
-        removed_at: ring.removed_at.iter().map(|at| (PartitionId(at.partition), at.index)).collect(),
+        removed_at: ring
+            .removed_at
+            .iter()
+            .map(|removal| (PartitionId(removal.partition), removal.index))
+            .collect(),
     })
 }
 
