@@ -1,8 +1,10 @@
 //! The command line, as a person or script uses it.
 
 use crate::Res;
+use crate::load::{Client, Connect, WriteOutcome};
 use crate::process::bare_command;
 use serde_json::Value;
+use std::sync::Arc;
 
 /// The result of running the program.
 #[derive(Debug)]
@@ -63,4 +65,35 @@ pub fn json(args: &[&str]) -> Res<Value> {
     }
     serde_json::from_str(&out.stdout)
         .map_err(|e| format!("kvnode {} -o json: {e}: {}", args.join(" "), out.stdout))
+}
+
+/// Clients that run the command line once per operation: slow, and exactly what a script does.
+pub fn by_command_line() -> Connect {
+    Arc::new(|endpoint| Box::new(CommandLine { endpoint: endpoint.to_owned() }))
+}
+
+struct CommandLine {
+    endpoint: String,
+}
+
+impl Client for CommandLine {
+    fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
+        match run(&["put", "--endpoint", &self.endpoint, key, value]) {
+            Err(e) => WriteOutcome::NotDone(e),
+            Ok(out) => match out.code {
+                Some(0) => WriteOutcome::Done,
+                Some(2 | 4 | 6 | 7) => WriteOutcome::NotDone(out.stderr),
+                _ => WriteOutcome::Unknown(out.stderr),
+            },
+        }
+    }
+
+    fn get(&mut self, key: &str) -> Res<Option<String>> {
+        let out = run(&["get", "--endpoint", &self.endpoint, key])?;
+        match out.code {
+            Some(0) => Ok(Some(out.stdout)),
+            Some(3) => Ok(None),
+            code => Err(format!("get {key} at {}: exit {code:?}: {}", self.endpoint, out.stderr)),
+        }
+    }
 }

@@ -8,8 +8,8 @@
 //! 2. A number below the last acknowledged or read one is read only if its own outcome is unknown.
 //! 3. Every key that was ever acknowledged is read at the end, through every given node.
 
+use crate::Res;
 use crate::poll::until;
-use crate::{Res, cli};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,37 +37,6 @@ pub trait Client: Send {
 
 /// Makes a client for an endpoint.
 pub type Connect = Arc<dyn Fn(&str) -> Box<dyn Client> + Send + Sync>;
-
-/// Clients that run the command line once per operation: slow, and exactly what a script does.
-pub fn by_command_line() -> Connect {
-    Arc::new(|endpoint| Box::new(CommandLine { endpoint: endpoint.to_owned() }))
-}
-
-struct CommandLine {
-    endpoint: String,
-}
-
-impl Client for CommandLine {
-    fn put(&mut self, key: &str, value: &str) -> WriteOutcome {
-        match cli::run(&["put", "--endpoint", &self.endpoint, key, value]) {
-            Err(e) => WriteOutcome::NotDone(e),
-            Ok(out) => match out.code {
-                Some(0) => WriteOutcome::Done,
-                Some(2 | 4 | 6 | 7) => WriteOutcome::NotDone(out.stderr),
-                _ => WriteOutcome::Unknown(out.stderr),
-            },
-        }
-    }
-
-    fn get(&mut self, key: &str) -> Res<Option<String>> {
-        let out = cli::run(&["get", "--endpoint", &self.endpoint, key])?;
-        match out.code {
-            Some(0) => Ok(Some(out.stdout)),
-            Some(3) => Ok(None),
-            code => Err(format!("get {key} at {}: exit {code:?}: {}", self.endpoint, out.stderr)),
-        }
-    }
-}
 
 /// What a writer knows of one of its keys.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,9 @@
 //! One ring across several machines, deployed with the files in `deploy/three-hosts`.
 
 use crate::deployment::{SETTLES_WITHIN, Target};
+use harness::cli::by_command_line;
 use harness::grpc::by_grpc;
-use harness::load::{Load, by_command_line};
+use harness::load::Load;
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
 use harness::{Res, binary, cli, docker};

@@ -5,9 +5,10 @@
 use crate::deployment::{Target, extract_previous};
 use crate::multi_host::{Site, docker_on, file};
 use crate::{containers, debian};
+use harness::cli::by_command_line;
 use harness::docker::{Composed, Image, arguments_to_build};
 use harness::grpc::by_grpc;
-use harness::load::{Load, by_command_line};
+use harness::load::Load;
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
 use harness::release::{FEATURE_LEVEL, Release, previous_program};
