@@ -31,5 +31,6 @@ mod slow;
 mod split_brain;
 mod stale;
 mod start;
+mod status;
 mod thrifty_checks;
 mod totals;

@@ -2,6 +2,7 @@
 //! is soon readable.
 
 use core::time::Duration;
+use dht::Config;
 use sim::hosts::Hosts;
 use sim::network::{NetworkConditions, address};
 
@@ -75,4 +76,25 @@ fn a_late_message_of_a_dead_partner_does_not_keep_its_death_from_being_proved() 
     h.advance_ms(4000);
     h.cluster.network().end(unanswered);
     assert!(h.time_to_read(1, &["key".to_owned()]) < Duration::from_secs(5));
+}
+
+#[test]
+fn a_memory_only_node_in_a_crash_loop_campaigns_last() {
+    for seed in 1..=10 {
+        let mut h = Hosts::with(seed, Config { partitions: 1, ..Config::default() }).formed(3);
+        h.write(1, "first");
+        let [sick, ..] = h.roles();
+        for _ in 0..4 {
+            h.start(sick, &[1, 2, 3], false);
+            h.until("it is a member again", |h| h.is_fully_replicated(3));
+        }
+        let [leader, one, other] = h.roles();
+        assert_ne!(leader, sick, "seed {seed}");
+        let survivor = if one == sick { other } else { one };
+        h.crash(leader);
+        h.step_until("the node that stayed up leads", |h| {
+            assert!(!h.log(sick).is_candidate() && !h.leads(sick), "seed {seed}: it campaigned first");
+            h.leads(survivor)
+        });
+    }
 }

@@ -1,0 +1,66 @@
+//! What a node reports about partitions of which it has no replica, and about members that it cannot reach.
+
+use core::time::Duration;
+use dht::Config;
+use sim::hosts::{Hosts, durable_config};
+
+#[test]
+fn an_isolated_node_claims_no_quorum_for_remote_partitions() {
+    let mut h = Hosts::ring(1, 5);
+    h.write(1, "first");
+    h.isolate(5);
+    h.advance_ms(5000);
+    let status = h.status(5);
+    assert_eq!(status.members_alive, 1, "it is alone in its hash ring");
+    assert!(status.replicas + 2 <= status.partitions, "several partitions are remote");
+    assert_eq!(status.partitions_without_quorum, status.partitions);
+}
+
+#[test]
+fn no_node_reports_full_replication_while_a_replacement_awaits_its_snapshot() {
+    let all = [1, 2, 3, 4, 5];
+    let config = Config { partitions: 1, replace_after: Duration::from_secs(2), ..durable_config() };
+    let mut h = Hosts::with(1, config).formed_durable(5);
+    h.write(1, "first");
+    h.advance_ms(3000);
+    let follower = all.into_iter().find(|host| h.replica(*host).is_some() && !h.leads(*host));
+    let absent = follower.expect("the partition has a follower");
+    let running: Vec<u16> = all.into_iter().filter(|host| *host != absent).collect();
+    let snapshots = h.mute(&all, &all, "SnapshotChunk");
+    h.cut_power(absent);
+    h.advance_ms(8000);
+
+    let statuses: Vec<_> = running.iter().map(|host| h.status(*host)).collect();
+    assert_eq!(statuses.iter().filter(|s| s.partitions_awaited == 1).count(), 1, "one node is to replace it");
+    assert_eq!(statuses.iter().filter(|s| s.replicas == 0).count(), 2, "the snapshot has not arrived");
+    for status in statuses {
+        assert!(!status.is_fully_replicated && status.tolerated_failures == 0, "{status:?}");
+    }
+
+    h.reconnect(snapshots);
+    h.advance_ms(8000);
+    assert!(running.iter().all(|host| h.status(*host).is_fully_replicated));
+}
+
+/// Host 5 loses host 1 last, and meanwhile hears from it that the others are alive. If it trusted those again, they
+/// would keep reviving each other in its member table.
+#[test]
+fn gossip_does_not_revive_the_members_that_a_node_cannot_send_to() {
+    for seed in 1..=3 {
+        let mut h = Hosts::ring(seed, 5);
+        h.write(1, "first");
+        h.cut(&[5], &[2, 3, 4]);
+        h.mute(&[1], &[2, 3, 4], "Relay");
+        h.advance_ms(1000 + seed * 300);
+        h.cut(&[5], &[1]);
+        assert!(h.status(5).members_alive > 1, "seed {seed}: it still trusts a member");
+        for round in 1..=50 {
+            // Writes change the members' entries, which gives gossip something new to report.
+            h.put(1, &format!("key {round}"));
+            h.advance_ms(200);
+            let status = h.status(5);
+            let knows = status.members_alive == 1 && status.partitions_without_quorum == status.partitions;
+            assert!(knows || round < 25, "seed {seed}, round {round}: {status:?}");
+        }
+    }
+}
