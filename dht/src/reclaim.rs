@@ -17,7 +17,7 @@ use core::cmp::Reverse;
 use core::time::Duration;
 use messages::api::Phase;
 use ring::{PartitionId, Time};
-use store::{Action, Edit, Key};
+use store::{Action, CollectionEdit, Key};
 
 /// The least time between two passes over the replicas.
 const PASS_INTERVAL: Duration = Duration::from_millis(10);
@@ -64,7 +64,8 @@ impl Reclaim {
             match point {
                 Some(revision) => {
                     self.in_flight.push(id);
-                    let action = Action::Edit { collection: name, edit: Edit::Compact { revision } };
+                    let action =
+                        Action::Edit { collection: name, edit: CollectionEdit::Compact { revision } };
                     gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
                 }
                 None => replicas.release_history(id, &name),

@@ -23,7 +23,7 @@ use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
-use store::{Change, ChangeRefusal, CommitId, Edit, EditResult, Key, StoreError, Value};
+use store::{Change, ChangeRefusal, CollectionEdit, CommitId, EditResult, Key, StoreError, Value};
 
 /// Chosen by the caller, echoed in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,7 +63,7 @@ pub enum Request {
         /// The collection's name.
         collection: Key,
         /// The write to apply.
-        edit: Edit,
+        edit: CollectionEdit,
     },
     /// A linearizable query of a collection.
     Query {

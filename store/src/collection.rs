@@ -75,7 +75,7 @@ pub enum StoreError {
 
 /// A change of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Edit {
+pub enum CollectionEdit {
     /// Runs a transaction.
     Txn(Txn),
     /// Grants a lease.
@@ -97,18 +97,18 @@ pub enum Edit {
     },
 }
 
-impl Edit {
+impl CollectionEdit {
     /// Approximate size of the payload.
     pub fn size_bytes(&self) -> usize {
-        if let Edit::Txn(t) = self { t.size_bytes() } else { 16 }
+        if let CollectionEdit::Txn(t) = self { t.size_bytes() } else { 16 }
     }
 
     /// Whether a node accepts this edit even when its memory is full.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
-            Edit::Txn(t) => t.is_allowed_when_full(),
-            Edit::Grant { .. } => false,
-            Edit::Revoke { .. } | Edit::Compact { .. } => true,
+            CollectionEdit::Txn(t) => t.is_allowed_when_full(),
+            CollectionEdit::Grant { .. } => false,
+            CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => true,
         }
     }
 }
@@ -118,7 +118,7 @@ impl Edit {
 pub struct EditResult {
     /// The collection's revision after the edit. It is new only if a key changed.
     pub revision: Index,
-    /// The transaction's result, for [`Edit::Txn`].
+    /// The transaction's result, for [`CollectionEdit::Txn`].
     pub txn: Option<TxnResult>,
 }
 
@@ -231,23 +231,23 @@ impl Collection {
     }
 
     /// Applies the edit of the log entry at `index`.
-    pub(crate) fn edit(&mut self, index: Index, edit: &Edit) -> Result<EditResult, StoreError> {
+    pub(crate) fn edit(&mut self, index: Index, edit: &CollectionEdit) -> Result<EditResult, StoreError> {
         let mut txn = None;
         match edit {
-            Edit::Txn(t) => txn = Some(self.txn(index, t)?),
-            Edit::Grant { lease, ttl_s } => {
+            CollectionEdit::Txn(t) => txn = Some(self.txn(index, t)?),
+            CollectionEdit::Grant { lease, ttl_s } => {
                 if self.leases.contains_key(lease) {
                     return Err(StoreError::LeaseExists);
                 }
                 self.leases.insert(*lease, Lease::new(index, *ttl_s));
                 self.bytes += KEY_BYTES;
             }
-            Edit::Revoke { lease } => {
+            CollectionEdit::Revoke { lease } => {
                 if !self.revoke_lease(index, *lease) {
                     return Err(StoreError::LeaseNotFound);
                 }
             }
-            Edit::Compact { revision } => {
+            CollectionEdit::Compact { revision } => {
                 if *revision > self.revision() {
                     return Err(StoreError::FutureRevision(self.revision()));
                 } else if *revision <= self.compacted {

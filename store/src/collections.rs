@@ -4,7 +4,7 @@
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 
 use crate::collection::{
-    Collection, CollectionMetadata, Edit, EditResult, KeyHistoryChunk, LeaseId, StoreError,
+    Collection, CollectionEdit, CollectionMetadata, EditResult, KeyHistoryChunk, LeaseId, StoreError,
 };
 use crate::key::Key;
 use crate::record::Index;
@@ -99,7 +99,7 @@ impl Collections {
         &mut self,
         index: Index,
         name: &Key,
-        edit: &Edit,
+        edit: &CollectionEdit,
         on_changed: impl FnMut(&Key),
     ) -> Result<EditResult, StoreError> {
         self.change(index, name, on_changed, |c| c.edit(index, edit))

@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::change::{Change, ChangeRefusal};
-use crate::collection::{Edit, EditResult, LeaseId, StoreError, TxnResult};
+use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError, TxnResult};
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
@@ -127,7 +127,7 @@ pub enum Action {
         /// The collection's name.
         collection: Key,
         /// The edit to apply.
-        edit: Edit,
+        edit: CollectionEdit,
     },
     /// Commits, in one step, a transaction whose keys are all in this partition.
     Commit {
@@ -270,7 +270,7 @@ impl CommandResult {
             CommandResult::Refused { version, value, .. } => value.is_none() && *version > 0,
             CommandResult::Edited(edited) => {
                 matches!(**edited, Ok(EditResult { txn: None, .. }))
-                    && matches!(action, Action::Edit { edit: Edit::Txn(_), .. })
+                    && matches!(action, Action::Edit { edit: CollectionEdit::Txn(_), .. })
             }
             CommandResult::Conflict(keys) => keys.is_empty(),
             CommandResult::Locked(_)

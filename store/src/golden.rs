@@ -5,8 +5,8 @@ use crate::restore::{RestoreId, RestoreStep};
 use crate::testing::{TestLog, change, edit, key};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::{
-    Action, Change, Command, CommitId, CommitSessionId, Condition, Edit, IncomingSnapshot, Intent, LeaseId,
-    ObservedState, SnapshotChunk, TxId, Value,
+    Action, Change, CollectionEdit, Command, CommitId, CommitSessionId, Condition, IncomingSnapshot, Intent,
+    LeaseId, ObservedState, SnapshotChunk, TxId, Value,
 };
 use ring::{NodeId, PartitionId};
 use serde::Serialize;
@@ -34,7 +34,7 @@ fn samples() -> (String, TestLog) {
     };
     let mut leases = Vec::new();
     for (id, remaining_ms) in [(6, Some(800)), (7, None)] {
-        log.execute(edit(Edit::Grant { lease: LeaseId(id), ttl_s: 60 }));
+        log.execute(edit(CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 60 }));
         leases.push(LeaseCheckpoint {
             lease: LeaseId(id),
             granted: log.records.version_at(log.index),

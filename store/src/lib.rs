@@ -29,7 +29,7 @@ pub mod value;
 mod varint;
 
 pub use change::{Change, ChangeOutcome, ChangeRefusal, Condition, REMOVED_ITEMS_MAX};
-pub use collection::{Collection, Edit, EditResult, LeaseId, StoreError};
+pub use collection::{Collection, CollectionEdit, EditResult, LeaseId, StoreError};
 pub use collections::Collections;
 pub use command::{Action, Command, CommandResult, SessionSeq};
 pub use key::Key;

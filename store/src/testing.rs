@@ -2,7 +2,8 @@
 
 use crate::collection::{KeyRange, Op, Put, RangeQuery, Txn};
 use crate::{
-    Action, Change, Command, CommandResult, Condition, Edit, Index, Key, LeaseId, Records, SessionSeq, Value,
+    Action, Change, CollectionEdit, Command, CommandResult, Condition, Index, Key, LeaseId, Records,
+    SessionSeq, Value,
 };
 
 /// The ID of the session.
@@ -56,12 +57,12 @@ pub(crate) fn put(name: &str, value: Value) -> Action {
 }
 
 /// An edit of the collection "c".
-pub(crate) fn edit(edit: Edit) -> Action {
+pub(crate) fn edit(edit: CollectionEdit) -> Action {
     Action::Edit { collection: key("c"), edit }
 }
 
 pub(crate) fn txn(success: Vec<Op>) -> Action {
-    edit(Edit::Txn(Txn { success, ..Txn::default() }))
+    edit(CollectionEdit::Txn(Txn { success, ..Txn::default() }))
 }
 
 pub(crate) fn put_op(name: &str, value: Value) -> Op {

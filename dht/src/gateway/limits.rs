@@ -4,7 +4,7 @@ use crate::config::Config;
 use messages::api::Failure;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
-use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
+use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
 /// The reason to reject an action of this size, whose entry could not be replicated.
 pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option<Failure> {
@@ -12,8 +12,12 @@ pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option
 }
 
 /// The reason to reject a request on this collection, if there is one.
-pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
-    let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };
+pub(crate) fn check_edit(
+    config: &Config,
+    collection: &Key,
+    edit: Option<&CollectionEdit>,
+) -> Option<Failure> {
+    let txn = if let Some(CollectionEdit::Txn(txn)) = edit { Some(txn) } else { None };
     let is_valid = txn.is_none_or(Txn::has_disjoint_writes);
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))

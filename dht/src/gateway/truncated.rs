@@ -6,7 +6,7 @@
 use super::{Gateway, OperationResult, SLOT_BITS, SessionKey};
 use crate::context::Context;
 use messages::message::AttemptResult;
-use store::{Action, CommandResult, Edit};
+use store::{Action, CollectionEdit, CommandResult};
 
 impl Gateway {
     /// Ends an operation with the result of its entry, unless it has to run again.
@@ -15,7 +15,8 @@ impl Gateway {
         let Some(action) = o.operation.action().filter(|action| answer.is_truncated(action)) else {
             return self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
         };
-        let is_read_only = matches!(action, Action::Edit { edit: Edit::Txn(txn), .. } if txn.is_read_only());
+        let is_read_only =
+            matches!(action, Action::Edit { edit: CollectionEdit::Txn(txn), .. } if txn.is_read_only());
         if is_read_only || matches!(answer, CommandResult::Refused { .. } | CommandResult::Conflict(_)) {
             self.run_again(ctx, op_id);
         } else {

@@ -18,7 +18,7 @@ use ring::{NodeRef, Time};
 use store::collection::HistoryLimits;
 use store::expiry::{Expiring, ExpiryTimers, lease_checkpoints};
 use store::ttl::LeaseCheckpoint;
-use store::{Action, Change, Command, Edit, Key, LeaseId};
+use store::{Action, Change, CollectionEdit, Command, Key, LeaseId};
 
 /// The feature level of the commands that log remaining times.
 const CHECKPOINT_LEVEL: u32 = 2;
@@ -149,7 +149,7 @@ impl Partition {
                 return;
             }
             Command::Execute { action: Action::Edit { collection, edit }, .. } => {
-                if let Edit::Grant { lease, ttl_s } = edit
+                if let CollectionEdit::Grant { lease, ttl_s } = edit
                     && self
                         .records
                         .collections()

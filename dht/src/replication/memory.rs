@@ -10,7 +10,7 @@ use core::cmp::Reverse;
 use messages::message::Rejection;
 use ring::PartitionId;
 use ring::members::Impairment;
-use store::{Action, Command, Edit, Key};
+use store::{Action, CollectionEdit, Command, Key};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
@@ -129,7 +129,7 @@ fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
 /// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
 /// compacted. Without this exception, deleting many small keys at once would leave a full node full.
 fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
-    let Action::Edit { collection, edit: Edit::Txn(_) } = action else { return false };
+    let Action::Edit { collection, edit: CollectionEdit::Txn(_) } = action else { return false };
     p.log.last() == p.log.chosen()
         && p.records
             .collections()

@@ -159,7 +159,8 @@ fn imported_files_allocate_within_the_bound() {
 
 /// A message that ends in `txn`, without the head that it has in a frame.
 fn attempt(txn: Txn) -> Vec<u8> {
-    let action = store::Action::Edit { collection: store::Key::new(b"c"), edit: store::Edit::Txn(txn) };
+    let action =
+        store::Action::Edit { collection: store::Key::new(b"c"), edit: store::CollectionEdit::Txn(txn) };
     let work = messages::message::PartitionOp::Execute(store::SessionSeq::default(), action);
     let partition = ring::PartitionId(0);
     let message = messages::Message::Attempt {

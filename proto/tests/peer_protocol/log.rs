@@ -6,8 +6,8 @@ use messages::message::AttemptResult;
 use ring::{NodeId, PartitionId};
 use store::collection::{KeyRange, Op, Put, RangeEnd, Txn};
 use store::{
-    Action, Change, Command, CommandResult, CommitId, CommitSessionId, Condition, Data, Edit, Intent,
-    LeaseId, ObservedState, Records, SessionSeq, TxId, Value,
+    Action, Change, CollectionEdit, Command, CommandResult, CommitId, CommitSessionId, Condition, Data,
+    Intent, LeaseId, ObservedState, Records, SessionSeq, TxId, Value,
 };
 
 const PARTITION: PartitionId = PartitionId(7);
@@ -44,12 +44,12 @@ impl Replica {
         self.act(Action::Change { key: key(name), change, value_bytes_max: 64 })
     }
 
-    fn edit(&mut self, collection: &str, edit: Edit) -> u64 {
+    fn edit(&mut self, collection: &str, edit: CollectionEdit) -> u64 {
         self.act(Action::Edit { collection: key(collection), edit })
     }
 
     fn write(&mut self, collection: &str, success: Vec<Op>) -> u64 {
-        self.edit(collection, Edit::Txn(Txn { compares: Vec::new(), success, failure: Vec::new() }))
+        self.edit(collection, CollectionEdit::Txn(Txn { compares: Vec::new(), success, failure: Vec::new() }))
     }
 
     fn tx(&self, number: u64) -> TxId {
@@ -88,18 +88,18 @@ fn collections(replica: &mut Replica) {
         span: KeyRange { from: key(name), until: RangeEnd::SingleKey },
         include_previous: true,
     };
-    let granted = replica.edit("c", Edit::Grant { lease: LeaseId(101), ttl_s: 60 });
-    replica.edit("c", Edit::Grant { lease: LeaseId(102), ttl_s: 70 });
-    replica.edit("c", Edit::Grant { lease: LeaseId(103), ttl_s: 80 });
+    let granted = replica.edit("c", CollectionEdit::Grant { lease: LeaseId(101), ttl_s: 60 });
+    replica.edit("c", CollectionEdit::Grant { lease: LeaseId(102), ttl_s: 70 });
+    replica.edit("c", CollectionEdit::Grant { lease: LeaseId(103), ttl_s: 80 });
     replica.write("c", vec![put("a", 1, 0)]);
     let revision = replica.write("c", vec![put("a", 2, 0), put("b", 3, 101), put("c", 4, 102)]);
-    replica.edit("c", Edit::Compact { revision });
+    replica.edit("c", CollectionEdit::Compact { revision });
     replica
         .write("c", vec![put("d", 5, 103), put("e", 6, 0), put("f", 7, 0), put("g", 8, 0), put("a", 9, 103)]);
     replica.write("c", vec![put("h", 10, 104)]);
     replica.write("c", vec![delete("e")]);
     replica.apply(&Command::ExpireLease { collection: key("c"), lease: LeaseId(101), granted });
-    replica.edit("c", Edit::Revoke { lease: LeaseId(102) });
+    replica.edit("c", CollectionEdit::Revoke { lease: LeaseId(102) });
     replica.write("emptied", vec![put("a", 1, 0)]);
     let first = replica.write("emptied", vec![delete("a")]);
     replica.apply(&Command::Compact { collection: key("emptied"), first: first + 1 });

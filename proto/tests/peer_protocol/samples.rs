@@ -20,8 +20,9 @@ use store::collection::{
     TxnResult,
 };
 use store::{
-    Action, Change, ChangeRefusal, Command, CommandResult, CommitId, CommitSessionId, Condition, Data, Edit,
-    EditResult, Intent, Key, LeaseId, ObservedState, SessionSeq, StoreError, TxId, TxnStatus, Value,
+    Action, Change, ChangeRefusal, CollectionEdit, Command, CommandResult, CommitId, CommitSessionId,
+    Condition, Data, EditResult, Intent, Key, LeaseId, ObservedState, SessionSeq, StoreError, TxId,
+    TxnStatus, Value,
 };
 
 const PARTITION: PartitionId = PartitionId(1023);
@@ -382,10 +383,10 @@ fn actions() -> Vec<Action> {
         change(Change::TestAndSet { old: Value::int(4), new: Value::int(5) }),
         change(Change::AddOnNumber { by: Value::int(6) }),
         change(Change::AddDelOnList { add: every_type(), remove: Value::encode(&Data::List(Vec::new())) }),
-        edit(Edit::Txn(txn())),
-        edit(Edit::Grant { lease: LEASE, ttl_s: 10 }),
-        edit(Edit::Revoke { lease: LEASE }),
-        edit(Edit::Compact { revision: 11 }),
+        edit(CollectionEdit::Txn(txn())),
+        edit(CollectionEdit::Grant { lease: LEASE, ttl_s: 10 }),
+        edit(CollectionEdit::Revoke { lease: LEASE }),
+        edit(CollectionEdit::Compact { revision: 11 }),
         Action::Commit { keys: keys(), op: Some(OP) },
         Action::Lock { tx: TX, keys: keys() },
         Action::Decide { participants: vec![PartitionId(12), PARTITION], op: None },

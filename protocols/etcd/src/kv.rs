@@ -10,7 +10,7 @@ use proto::etcd::etcdserverpb::{
 };
 use service::collections::{CollectionError, Collections};
 use store::collection::{Op, Txn, TxnOpResult, TxnResult};
-use store::{Edit, EditResult};
+use store::{CollectionEdit, EditResult};
 use tonic::{Request, Response, Status, async_trait};
 
 /// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it stays with one
@@ -24,7 +24,7 @@ pub(super) fn staleness(r: &RangeRequest) -> Option<Staleness> {
 
 /// A write call, converted to an edit of the collection.
 pub(super) struct PreparedEdit<T> {
-    pub(super) edit: Edit,
+    pub(super) edit: CollectionEdit,
     /// Builds the response from the edit's result.
     pub(super) respond: fn(Option<ResponseHeader>, EditResult) -> Result<T, Status>,
 }
@@ -38,8 +38,8 @@ fn single_result(edited: EditResult) -> Result<TxnOpResult, Status> {
     txn_result(edited)?.results.pop().ok_or_else(|| to_status(CollectionError::UnexpectedReply))
 }
 
-fn single_op(op: Op) -> Edit {
-    Edit::Txn(Txn::unconditional(op))
+fn single_op(op: Op) -> CollectionEdit {
+    CollectionEdit::Txn(Txn::unconditional(op))
 }
 
 pub(super) fn put(r: &PutRequest) -> Result<PreparedEdit<PutResponse>, Status> {
@@ -69,7 +69,7 @@ pub(super) fn txn(r: &TxnRequest) -> Result<PreparedEdit<TxnResponse>, Status> {
         let revision = edited.revision;
         Ok(responses::txn(header, revision, &txn_result(edited)?))
     };
-    Ok(PreparedEdit { edit: Edit::Txn(request::txn(r, request::OPERATIONS_MAX)?), respond: answer })
+    Ok(PreparedEdit { edit: CollectionEdit::Txn(request::txn(r, request::OPERATIONS_MAX)?), respond: answer })
 }
 
 impl Etcd {
@@ -78,13 +78,13 @@ impl Etcd {
         self.collections().clone().with_staleness(Some(SERIALIZABLE))
     }
 
-    pub(super) async fn edit(&self, edit: Edit) -> Result<EditResult, Status> {
+    pub(super) async fn edit(&self, edit: CollectionEdit) -> Result<EditResult, Status> {
         self.collections().edit(&self.collection, edit).await.map_err(to_status)
     }
 
     /// Runs a transaction. Returns the revision after it, and its result.
     pub(super) async fn transact(&self, txn: Txn) -> Result<(u64, TxnResult), Status> {
-        let edited = self.edit(Edit::Txn(txn)).await?;
+        let edited = self.edit(CollectionEdit::Txn(txn)).await?;
         Ok((edited.revision, txn_result(edited)?))
     }
 
@@ -122,7 +122,7 @@ impl Kv for Etcd {
 
     async fn compact(&self, r: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
         let revision = u64::try_from(r.get_ref().revision).unwrap_or(0);
-        let revision = self.edit(Edit::Compact { revision }).await?.revision;
+        let revision = self.edit(CollectionEdit::Compact { revision }).await?.revision;
         Ok(Response::new(CompactionResponse { header: self.header(revision).await? }))
     }
 }

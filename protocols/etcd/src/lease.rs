@@ -11,7 +11,7 @@ use proto::etcd::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use runtime::task;
-use store::{Edit, LeaseId};
+use store::{CollectionEdit, LeaseId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -68,7 +68,7 @@ impl Lease for Etcd {
         &self,
         r: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let revision = self.edit(Edit::Revoke { lease: LeaseId(r.get_ref().id) }).await?.revision;
+        let revision = self.edit(CollectionEdit::Revoke { lease: LeaseId(r.get_ref().id) }).await?.revision;
         Ok(Response::new(LeaseRevokeResponse { header: self.header(revision).await? }))
     }
 

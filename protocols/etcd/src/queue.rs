@@ -13,7 +13,7 @@ use store::collection::{
     CollectionItem, Compare, CompareOperand, KeyRange, Op, OrderBy, Put, RangeOrder, RangeQuery, Relation,
     Txn, TxnOpResult,
 };
-use store::{Edit, Key, LeaseId, Value};
+use store::{CollectionEdit, Key, LeaseId, Value};
 use tokio::runtime::Handle;
 use tonic::Status;
 
@@ -65,7 +65,7 @@ impl Drop for WaitGuard<'_> {
         if let (false, Ok(runtime)) = (self.is_finished, Handle::try_current()) {
             let (etcd, txn) = (self.etcd.clone(), self.entry.delete());
             // If this fails, the key expires with its lease.
-            runtime.spawn(async move { etcd.edit(Edit::Txn(txn)).await });
+            runtime.spawn(async move { etcd.edit(CollectionEdit::Txn(txn)).await });
         }
     }
 }

@@ -20,7 +20,7 @@ use runtime::{offload, request_budget, task};
 use service::collections::{CollectionError, Watch};
 use service::error::{ApiError, closed, collection_error, unexpected};
 use store::collection::Txn;
-use store::{Edit, Key, LeaseId, StoreError};
+use store::{CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
@@ -102,8 +102,11 @@ impl Service for GrpcApi {
         let name = collection_key(&r.collection)?;
         self.check_length(operations(&r), "send it as several changes")?;
         let txn: Txn = edit_from_wire(r).map_err(malformed)?;
-        let edited =
-            self.collections().edit(&name, Edit::Txn(txn)).await.map_err(|t| collection_error(&name, t))?;
+        let edited = self
+            .collections()
+            .edit(&name, CollectionEdit::Txn(txn))
+            .await
+            .map_err(|t| collection_error(&name, t))?;
         let done = edited.txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
         Ok(Response::new(edited_to_wire(&done, edited.revision)))
     }
@@ -135,7 +138,8 @@ impl Service for GrpcApi {
     async fn revoke(&self, r: Request<v1::RevokeRequest>) -> Result<Response<v1::RevokeResponse>, Status> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let revoked = self.collections().edit(&name, Edit::Revoke { lease: LeaseId(r.lease) }).await;
+        let revoked =
+            self.collections().edit(&name, CollectionEdit::Revoke { lease: LeaseId(r.lease) }).await;
         let revision = revoked.map_err(|t| collection_error(&name, t))?.revision;
         Ok(Response::new(v1::RevokeResponse { revision }))
     }
@@ -186,7 +190,8 @@ impl Service for GrpcApi {
     async fn compact(&self, r: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let compacted = self.collections().edit(&name, Edit::Compact { revision: r.revision }).await;
+        let compacted =
+            self.collections().edit(&name, CollectionEdit::Compact { revision: r.revision }).await;
         compacted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::CompactResponse {}))
     }

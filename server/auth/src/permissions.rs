@@ -119,7 +119,7 @@ impl Caller {
                 return Ok(());
             }
             // A collection is authorized as a whole, and its name is matched against the key prefixes.
-            Request::Edit { collection, edit: store::Edit::Txn(txn) } if txn.is_read_only() => {
+            Request::Edit { collection, edit: store::CollectionEdit::Txn(txn) } if txn.is_read_only() => {
                 Permission::Read(collection.as_bytes())
             }
             Request::Query { collection, query: Query::Renew(_) } | Request::Edit { collection, .. } => {

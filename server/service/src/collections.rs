@@ -30,7 +30,7 @@ use runtime::memory_budget::MemoryBudget;
 use stale::OldestAge;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
-use store::{Edit, EditResult, Key, LeaseId, StoreError};
+use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 use tokio::sync::Semaphore;
 
 /// The most work that one page of a range may cause at the leader.
@@ -73,8 +73,8 @@ pub fn edit_result(reply: Reply) -> Result<EditResult, CollectionError> {
 }
 
 /// The edit's transaction, if it only reads.
-pub fn read_only_txn(edit: &Edit) -> Option<&Txn> {
-    if let Edit::Txn(txn) = edit { txn.is_read_only().then_some(txn) } else { None }
+pub fn read_only_txn(edit: &CollectionEdit) -> Option<&Txn> {
+    if let CollectionEdit::Txn(txn) = edit { txn.is_read_only().then_some(txn) } else { None }
 }
 
 /// Extracts the result of a query from the core's reply.
@@ -173,7 +173,7 @@ impl Collections {
     }
 
     /// Changes a collection.
-    pub async fn edit(&self, collection: &Key, edit: Edit) -> Result<EditResult, CollectionError> {
+    pub async fn edit(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {
         let read_only = read_only_txn(&edit).cloned();
         match (self.propose(collection, edit).await, read_only) {
             (Err(CollectionError::Store(StoreError::TooLarge)), Some(txn)) => {
@@ -183,7 +183,7 @@ impl Collections {
         }
     }
 
-    async fn propose(&self, collection: &Key, edit: Edit) -> Result<EditResult, CollectionError> {
+    async fn propose(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {
         let collection = collection.clone();
         edit_result(self.handle.request(Request::Edit { collection, edit }).await?)
     }
@@ -198,7 +198,7 @@ impl Collections {
         loop {
             let random_id = getrandom::u64().map_err(|_| CollectionError::UnexpectedReply)? >> 1;
             let lease = id.unwrap_or(LeaseId(i64::try_from(random_id).unwrap_or(0)));
-            match self.edit(collection, Edit::Grant { lease, ttl_s }).await {
+            match self.edit(collection, CollectionEdit::Grant { lease, ttl_s }).await {
                 Err(CollectionError::Store(StoreError::LeaseExists)) if id.is_none() => {}
                 // Clients treat ID 0 as "no lease".
                 Ok(_) if lease == LeaseId::NONE && id.is_none() => {}

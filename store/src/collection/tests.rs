@@ -26,7 +26,7 @@ fn range(span: KeyRange) -> Op {
 }
 
 fn do_ops(c: &mut Collection, index: Index, ops: Vec<Op>) -> Result<EditResult, StoreError> {
-    c.edit(index, &Edit::Txn(Txn { success: ops, ..Txn::default() }))
+    c.edit(index, &CollectionEdit::Txn(Txn { success: ops, ..Txn::default() }))
 }
 
 fn contents_at(c: &Collection, revision: Index) -> Result<Vec<(String, String)>, StoreError> {
@@ -53,10 +53,10 @@ fn a_revision_is_readable_until_it_is_compacted() {
     assert_eq!(contents_at(&c, 8), Ok(pairs(&[("a", "2"), ("b", "1")])));
     assert_eq!(contents_at(&c, 0), Ok(pairs(&[("a", "2")])));
     assert_eq!(contents_at(&c, 10), Err(StoreError::FutureRevision(9)));
-    assert_eq!(c.edit(11, &Edit::Compact { revision: 10 }), Err(StoreError::FutureRevision(9)));
-    c.edit(11, &Edit::Compact { revision: 7 }).expect("done");
+    assert_eq!(c.edit(11, &CollectionEdit::Compact { revision: 10 }), Err(StoreError::FutureRevision(9)));
+    c.edit(11, &CollectionEdit::Compact { revision: 7 }).expect("done");
     c.purge();
-    assert_eq!(c.edit(12, &Edit::Compact { revision: 7 }), Err(StoreError::Compacted(7)));
+    assert_eq!(c.edit(12, &CollectionEdit::Compact { revision: 7 }), Err(StoreError::Compacted(7)));
     assert_eq!(contents_at(&c, 5), Err(StoreError::Compacted(7)));
     assert_eq!(contents_at(&c, 7), Ok(pairs(&[("a", "2"), ("b", "1")])));
     assert_eq!(c.changes(5, true, 1000), Err(StoreError::Compacted(7)));
@@ -86,8 +86,10 @@ fn versions_that_are_compacted_during_a_snapshot_transfer_do_not_stay_at_the_rec
     let (mut records, mut receiver) = (Records::default(), IncomingSnapshot::default());
     records.apply(1, &Command::OpenSession { gateway: ring::NodeId(1), nonce: 1 });
     for (index, name) in (2..).zip(["a", "a", "a", "b"]) {
-        let action =
-            Action::Edit { collection: key("c"), edit: Edit::Txn(Txn::unconditional(put(name, "value"))) };
+        let action = Action::Edit {
+            collection: key("c"),
+            edit: CollectionEdit::Txn(Txn::unconditional(put(name, "value"))),
+        };
         records.apply(
             index,
             &Command::Execute { seq: SessionSeq { session: 1, seq: index, acked_up_to: 0 }, action },
@@ -114,7 +116,7 @@ fn a_transaction_compares_first_and_reads_its_own_writes() {
         success: vec![range(KeyRange::all()), put("a", "1"), range(KeyRange::all())],
         failure: vec![range(KeyRange::one(key("a")))],
     };
-    let done = c.edit(4, &Edit::Txn(txn.clone())).expect("done");
+    let done = c.edit(4, &CollectionEdit::Txn(txn.clone())).expect("done");
     let txn_done = done.txn.expect("a transaction");
     assert!(txn_done.succeeded && done.revision == 4);
     let counts: Vec<(u64, Index)> = txn_done
@@ -123,7 +125,7 @@ fn a_transaction_compares_first_and_reads_its_own_writes() {
         .filter_map(|r| if let TxnOpResult::Range(r) = r { Some((r.count, r.revision)) } else { None })
         .collect();
     assert_eq!(counts, [(0, 1), (1, 4)]);
-    let again = c.edit(6, &Edit::Txn(txn)).expect("done");
+    let again = c.edit(6, &CollectionEdit::Txn(txn)).expect("done");
     assert!(!again.txn.expect("a transaction").succeeded);
     assert_eq!(again.revision, 4, "nothing was changed");
 }
@@ -145,9 +147,9 @@ fn a_failing_transaction_changes_nothing() {
 fn keys_expire_with_their_latest_lease_in_one_revision() {
     let mut c = Collection::default();
     let (one, two) = (LeaseId(1), LeaseId(2));
-    c.edit(2, &Edit::Grant { lease: one, ttl_s: 5 }).expect("done");
-    c.edit(3, &Edit::Grant { lease: two, ttl_s: 5 }).expect("done");
-    assert_eq!(c.edit(3, &Edit::Grant { lease: two, ttl_s: 5 }), Err(StoreError::LeaseExists));
+    c.edit(2, &CollectionEdit::Grant { lease: one, ttl_s: 5 }).expect("done");
+    c.edit(3, &CollectionEdit::Grant { lease: two, ttl_s: 5 }).expect("done");
+    assert_eq!(c.edit(3, &CollectionEdit::Grant { lease: two, ttl_s: 5 }), Err(StoreError::LeaseExists));
     do_ops(&mut c, 4, vec![put_with("b", "1", one), put_with("a", "1", one), put_with("c", "1", one)])
         .expect("done");
     do_ops(&mut c, 5, vec![put_with("c", "2", two)]).expect("done");
@@ -158,7 +160,7 @@ fn keys_expire_with_their_latest_lease_in_one_revision() {
     let last = c.changes(6, true, 1000).expect("known");
     let gone: Vec<&[u8]> = last.iter().flat_map(|r| &r.events).map(|e| e.current.key.as_bytes()).collect();
     assert_eq!((last.len(), gone), (1, vec![&b"a"[..], b"b"]));
-    assert_eq!(c.edit(8, &Edit::Revoke { lease: one }), Err(StoreError::LeaseNotFound));
+    assert_eq!(c.edit(8, &CollectionEdit::Revoke { lease: one }), Err(StoreError::LeaseNotFound));
 }
 
 #[test]
@@ -249,16 +251,16 @@ proptest! {
             let name = names.get(i % 2).expect("two").clone();
             let at = |k: u8| Key::new(&[b'a' + k]);
             let edit = match step {
-                Step::Put(k, l) => Edit::Txn(Txn::unconditional(Op::Put(Put {
+                Step::Put(k, l) => CollectionEdit::Txn(Txn::unconditional(Op::Put(Put {
                     key: at(k), value: Some(Value::int(i64::from(k))), lease: Some(LeaseId(l)), include_previous: false,
                 }))),
                 Step::Delete(a, b) => {
                     let span = KeyRange { from: at(a), until: RangeEnd::Before(at(b)) };
-                    Edit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false }))
+                    CollectionEdit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false }))
                 }
-                Step::Grant(l) => Edit::Grant { lease: LeaseId(l), ttl_s: 1 },
-                Step::Revoke(l) => Edit::Revoke { lease: LeaseId(l) },
-                Step::Compact(r) => Edit::Compact { revision: r },
+                Step::Grant(l) => CollectionEdit::Grant { lease: LeaseId(l), ttl_s: 1 },
+                Step::Revoke(l) => CollectionEdit::Revoke { lease: LeaseId(l) },
+                Step::Compact(r) => CollectionEdit::Compact { revision: r },
                 Step::SendChunk => {
                     send_chunk(&mut records, &mut receiver_state);
                     continue;

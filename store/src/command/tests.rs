@@ -108,7 +108,7 @@ fn action() -> impl Strategy<Value = Action> {
         vec(entry, 0..30).prop_map(RestoreStep::Load),
         Just(RestoreStep::BeginHigh { first_version: u64::MAX })
     ];
-    let edit = prop_oneof![3 => txn().prop_map(Edit::Txn), 1 => number().prop_map(|n| Edit::Grant { lease: lease(n), ttl_s: n })];
+    let edit = prop_oneof![3 => txn().prop_map(CollectionEdit::Txn), 1 => number().prop_map(|n| CollectionEdit::Grant { lease: lease(n), ttl_s: n })];
     prop_oneof![
         (key(), change).prop_map(|(key, change)| Action::Change { key, change, value_bytes_max: u64::MAX }),
         (key(), edit).prop_map(|(collection, edit)| Action::Edit { collection, edit }),

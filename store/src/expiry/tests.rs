@@ -1,6 +1,6 @@
 use super::*;
 use crate::testing::{TestLog, change, edit, key};
-use crate::{Change, Condition, Edit, Value};
+use crate::{Change, CollectionEdit, Condition, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -17,7 +17,7 @@ fn put_for(log: &mut TestLog, name: &str, ttl_ms: u64) -> Expiring {
 }
 
 fn grant(log: &mut TestLog, id: i64, ttl_s: u64) -> Expiring {
-    log.execute(edit(Edit::Grant { lease: LeaseId(id), ttl_s }));
+    log.execute(edit(CollectionEdit::Grant { lease: LeaseId(id), ttl_s }));
     Expiring::Lease(key("c"), LeaseId(id), log.index)
 }
 

@@ -3,7 +3,7 @@ use crate::collection::{Compare, CompareOperand, KeyRange, Op, Put, Relation, Tx
 use crate::patch::Patch;
 use crate::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId, RestoreStep};
 use crate::testing::{TestLog, blob, change, edit, key, put, put_op, range_op, txn};
-use crate::{Condition, Data, Edit, LeaseId, Value};
+use crate::{CollectionEdit, Condition, Data, LeaseId, Value};
 
 const KEYS: usize = 10_000;
 
@@ -27,7 +27,7 @@ fn compare(span: KeyRange) -> Compare {
 fn populated() -> TestLog {
     let mut log = TestLog::new();
     log.execute(put("list", list(100_000)));
-    log.execute(edit(Edit::Grant { lease: LeaseId(1), ttl_s: 1 }));
+    log.execute(edit(CollectionEdit::Grant { lease: LeaseId(1), ttl_s: 1 }));
     let leased = |n| {
         Op::Put(Put {
             key: key(&format!("{n:05}")),
@@ -52,7 +52,7 @@ fn ordinary_writes_are_no_work() {
         put("list", blob(1 << 20)),
         change("list", Change::Delete { condition: Condition::Always }),
         change("counter", Change::AddOnNumber { by: Value::int(1) }),
-        edit(Edit::Txn(update)),
+        edit(CollectionEdit::Txn(update)),
         txn(vec![delete_op(one())]),
     ] {
         assert_eq!(log.records.action_work_bytes(&action, 1 << 20), 0);
@@ -64,7 +64,8 @@ fn work_grows_with_the_state_that_a_command_processes() {
     let mut log = populated();
     let (list_bytes, all) = (list(100_000).as_bytes().len(), KeyRange::all);
     let patch = |patch| change("list", Change::Patch { patch, condition: Condition::Always });
-    let compares = |count| edit(Edit::Txn(Txn { compares: vec![compare(all()); count], ..Txn::default() }));
+    let compares =
+        |count| edit(CollectionEdit::Txn(Txn { compares: vec![compare(all()); count], ..Txn::default() }));
     let nested = Op::Txn(Box::new(Txn { failure: vec![range_op(all())], ..Txn::default() }));
     for (action, bytes_min) in [
         (patch(Patch::Operations(list(10))), 10 * list_bytes),
@@ -77,7 +78,7 @@ fn work_grows_with_the_state_that_a_command_processes() {
         (compares(100), 100 * 10 * KEYS),
         (txn(vec![nested]), 50 * KEYS),
         (txn(vec![delete_op(all())]), 200 * KEYS),
-        (edit(Edit::Revoke { lease: LeaseId(1) }), 200 * KEYS),
+        (edit(CollectionEdit::Revoke { lease: LeaseId(1) }), 200 * KEYS),
     ] {
         assert!(log.records.work_bytes(&log.command(action.clone())) >= bytes_min, "{action:?}");
         assert!(Records::default().action_work_bytes(&action, 0) < bytes_min / 10);

@@ -5,7 +5,7 @@
 
 use super::Records;
 use crate::change::Change;
-use crate::collection::Edit;
+use crate::collection::CollectionEdit;
 use crate::command::{Action, Command};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
@@ -49,11 +49,17 @@ impl Records {
         significant(match action {
             Action::Change { key, change, .. } => self.change_work_bytes(key, change, pending_bytes),
             Action::Edit { collection, edit } => match edit {
-                Edit::Txn(txn) if txn.has_only_single_keys() => 0,
-                Edit::Txn(txn) => self.collections.get(collection).txn_work_bytes(txn, pending_bytes),
-                Edit::Revoke { lease } => self.collections.get(collection).revoke_work_bytes(*lease),
-                Edit::Compact { revision } => self.collections.get(collection).purge_work_bytes(*revision),
-                Edit::Grant { .. } => 0,
+                CollectionEdit::Txn(txn) if txn.has_only_single_keys() => 0,
+                CollectionEdit::Txn(txn) => {
+                    self.collections.get(collection).txn_work_bytes(txn, pending_bytes)
+                }
+                CollectionEdit::Revoke { lease } => {
+                    self.collections.get(collection).revoke_work_bytes(*lease)
+                }
+                CollectionEdit::Compact { revision } => {
+                    self.collections.get(collection).purge_work_bytes(*revision)
+                }
+                CollectionEdit::Grant { .. } => 0,
             },
             Action::RaiseRevision { collection, .. } => {
                 self.collections.get(collection).purge_work_bytes(u64::MAX)

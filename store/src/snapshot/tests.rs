@@ -3,8 +3,8 @@ use crate::collection::{KeyRange, Op};
 use crate::testing::{SESSION, TestLog, blob, change, edit, key, put, put_op, range_op, txn};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::{
-    Action, Change, Command, CommitId, CommitSessionId, Condition, Edit, Intent, LeaseId, ObservedState,
-    TxId, Value,
+    Action, Change, CollectionEdit, Command, CommitId, CommitSessionId, Condition, Intent, LeaseId,
+    ObservedState, TxId, Value,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -33,13 +33,14 @@ fn step(log: &mut TestLog, kind: u8, n: u64) {
         3 => log.execute(Action::Resolve { op: CommitId { session: CommitSessionId(u64::MAX), seq: n } }),
         4 => log
             .execute(change(&name, Change::PutFor { value, condition: Condition::Always, ttl_ms: u64::MAX })),
-        5 => {
-            log.execute(Action::Edit { collection: key(&name), edit: Edit::Grant { lease, ttl_s: u64::MAX } })
-        }
-        6 => log.execute(edit(Edit::Grant { lease, ttl_s: u64::MAX })),
+        5 => log.execute(Action::Edit {
+            collection: key(&name),
+            edit: CollectionEdit::Grant { lease, ttl_s: u64::MAX },
+        }),
+        6 => log.execute(edit(CollectionEdit::Grant { lease, ttl_s: u64::MAX })),
         7 => log.execute(txn(vec![put_op("one key", value)])),
         8 => log.apply(&Command::FinishTxn { tx: tx(n), commits: true }),
-        9 => log.execute(edit(Edit::Revoke { lease })),
+        9 => log.execute(edit(CollectionEdit::Revoke { lease })),
         10 => log.execute(put(&format!("4/{n}"), value)),
         11 => log.apply(&Command::CheckpointKeyAges { ages: vec![KeyAge { up_to: log.index, age_ms: n }] }),
         12 => {

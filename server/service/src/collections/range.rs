@@ -12,7 +12,7 @@ use store::collection::{
     CollectionItem, KeyRange, Op, Projection, RangeOrder, RangePage, RangeQuery, RangeResult, Txn,
     TxnOpResult, TxnResult,
 };
-use store::{Edit, EditResult, Key, StoreError};
+use store::{CollectionEdit, EditResult, Key, StoreError};
 
 /// A response larger than this waits for one of the node's permits before it grows further.
 const LARGE_BYTES: usize = 2 << 20;
@@ -140,7 +140,7 @@ impl Collections {
     pub async fn read_large_txn(&self, collection: &Key, txn: &Txn) -> Result<EditResult, CollectionError> {
         let mut tries = 0;
         loop {
-            let mut edited = self.propose(collection, Edit::Txn(without_ranges(txn))).await?;
+            let mut edited = self.propose(collection, CollectionEdit::Txn(without_ranges(txn))).await?;
             let done = edited.txn.as_mut().ok_or(CollectionError::UnexpectedReply)?;
             let read = self.fill_ranges(collection, edited.revision, txn, done).await;
             tries += 1;

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use storage::codec::{decode, encode};
 use store::collection::Txn;
-use store::{Action, Command, Edit, Key, SessionSeq};
+use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
 /// Ballots are often equal, since the encoding omits repeated ones.
 fn ballot() -> impl Strategy<Value = Ballot> {
@@ -120,7 +120,7 @@ fn field(tag: u8, content: Vec<u8>) -> Vec<u8> {
 
 #[test]
 fn an_endlessly_nested_transaction_is_an_error() {
-    let action = Action::Edit { collection: Key::new(b"c"), edit: Edit::Txn(Txn::default()) };
+    let action = Action::Edit { collection: Key::new(b"c"), edit: CollectionEdit::Txn(Txn::default()) };
     let command = EntryPayload::Apply(Command::Execute { seq: SessionSeq::default(), action });
     let mut payload = postcard::to_allocvec(&command).unwrap();
     let record = |payload| delimited(field(3, field(6, field(3, payload)))).into();

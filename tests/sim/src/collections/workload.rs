@@ -12,7 +12,7 @@ use messages::{Failure, Reply, Request};
 use ring::Time;
 use std::collections::BTreeMap;
 use store::collection::{Compare, CompareOperand, KeyRange, Op, PageBudget, Put, RangeQuery, Relation, Txn};
-use store::{Edit, Key, LeaseId, StoreError, Value};
+use store::{CollectionEdit, Key, LeaseId, StoreError, Value};
 
 const COLLECTIONS: u64 = 2;
 const KEYS: u64 = 10;
@@ -114,7 +114,8 @@ impl CollectionClients {
                     } else {
                         KeyRange::one(self.key())
                     };
-                    let edit = Edit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false }));
+                    let edit =
+                        CollectionEdit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false }));
                     (
                         PendingCollectionCall {
                             client,
@@ -152,7 +153,7 @@ impl CollectionClients {
             target: CompareOperand::CreateRevision(0),
         };
         let compares = if self.draw.chance(500) { vec![is_new] } else { Vec::new() };
-        let edit = Edit::Txn(Txn { compares, success, failure: Vec::new() });
+        let edit = CollectionEdit::Txn(Txn { compares, success, failure: Vec::new() });
         (
             PendingCollectionCall {
                 client,
@@ -206,13 +207,16 @@ impl CollectionClients {
             None => {
                 self.last_lease += 1;
                 let (lease, ttl_s) = (LeaseId(self.last_lease), self.draw.between(TTLS_S.0, TTLS_S.1));
-                (CollectionCall::Grant(lease, ttl_s), edit_of(collection, Edit::Grant { lease, ttl_s }))
+                (
+                    CollectionCall::Grant(lease, ttl_s),
+                    edit_of(collection, CollectionEdit::Grant { lease, ttl_s }),
+                )
             }
             Some(HeldLease { lease, has_key: false, .. }) => {
                 let number = self.number();
                 let op = put(format!("l{}", lease.0), number, lease);
                 let call = CollectionCall::Write { numbers: vec![number], lease: Some(lease) };
-                (call, edit_of(collection, Edit::Txn(Txn::unconditional(op))))
+                (call, edit_of(collection, CollectionEdit::Txn(Txn::unconditional(op))))
             }
             Some(HeldLease { lease, .. }) => {
                 (CollectionCall::Renew(lease), query_of(collection, Query::Renew(vec![lease])))
@@ -340,7 +344,7 @@ impl CollectionClients {
     }
 }
 
-fn edit_of(collection: u64, edit: Edit) -> Request {
+fn edit_of(collection: u64, edit: CollectionEdit) -> Request {
     Request::Edit { collection: name(collection), edit }
 }
 

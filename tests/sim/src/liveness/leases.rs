@@ -9,7 +9,7 @@ use core::time::Duration;
 use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use ring::Time;
-use store::{Edit, Key, LeaseId};
+use store::{CollectionEdit, Key, LeaseId};
 
 /// How many times its TTL an abandoned lease may last.
 pub const LATE_FACTOR: u32 = 5;
@@ -63,7 +63,7 @@ impl LeaseHolder {
         let collection = self.collection.clone();
         if self.granted_at.is_none() {
             self.lease.0 += 1;
-            let edit = Edit::Grant { lease: self.lease, ttl_s: self.ttl.as_secs() };
+            let edit = CollectionEdit::Grant { lease: self.lease, ttl_s: self.ttl.as_secs() };
             return Some((self.lease, Request::Edit { collection, edit }));
         }
         let query = if self.is_renewing { Query::Renew(vec![self.lease]) } else { Query::Lease(self.lease) };

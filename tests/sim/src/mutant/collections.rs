@@ -7,7 +7,7 @@ use messages::message::{AttemptResult, PartitionOp};
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeMap;
 use store::collection::{CollectionItem, RangePage, RevisionEvents};
-use store::{Action, Edit, Key};
+use store::{Action, CollectionEdit, Key};
 
 /// Per-node state of the collection mutations.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl CollectionMutator {
     /// Alters an outbound message so that it violates `rule`.
     pub(crate) fn mutate_outbound(&mut self, rule: Rule, to: NodeRef, message: &mut Message) {
         if let Message::Attempt { op: PartitionOp::Execute(_, Action::Edit { edit, .. }), .. } = message
-            && let (Rule::LeaseTtlKept, Edit::Grant { ttl_s, .. }) = (rule, edit)
+            && let (Rule::LeaseTtlKept, CollectionEdit::Grant { ttl_s, .. }) = (rule, edit)
         {
             *ttl_s = 1;
         } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(queried), .. } =

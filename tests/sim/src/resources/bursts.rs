@@ -9,7 +9,7 @@ use num_bigint::BigInt;
 use ring::PartitionId;
 use store::collection::{KeyRange, Op, Put, Txn};
 use store::patch::Patch;
-use store::{Change, Condition, Data, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Data, Key, LeaseId, Value};
 
 /// The length of the keys that expire together. Real keys are shorter in relation, and then it takes more of them.
 pub const LONG_KEY_BYTES: usize = 2000;
@@ -131,8 +131,10 @@ impl Burst {
     }
 
     fn of_items(d: &mut SimRng, collection: Key, count: usize, bytes: usize) -> Burst {
-        let edit =
-            |op| Request::Edit { collection: collection.clone(), edit: Edit::Txn(Txn::unconditional(op)) };
+        let edit = |op| Request::Edit {
+            collection: collection.clone(),
+            edit: CollectionEdit::Txn(Txn::unconditional(op)),
+        };
         let put = |n: usize| {
             let (key, value) = (Key::new(&n.to_be_bytes()), Some(large_value(d, bytes)));
             edit(Op::Put(Put { key, value, lease: Some(LeaseId::NONE), include_previous: false }))

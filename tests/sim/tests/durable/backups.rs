@@ -12,7 +12,7 @@ use sim::network::{NetworkConditions, address};
 use sim::rng::{RngStream, SimRng};
 use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
-use store::{Change, Condition, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const ACCOUNTS: u64 = 40;
 const BALANCE: i64 = 100;
@@ -194,11 +194,16 @@ fn a_backup_has_the_state_of_its_beginning_whatever_changes_while_it_is_read() {
         }
         if step == 1 {
             h.call(3, set("expiring", 5));
-            edit(h, 3, "items", Edit::Revoke { lease: LeaseId(7) });
+            edit(h, 3, "items", CollectionEdit::Revoke { lease: LeaseId(7) });
             let span = KeyRange { from: Key::new(b"item 1"), until: RangeEnd::Before(Key::new(b"item 25")) };
-            edit(h, 3, "items", Edit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false })));
+            edit(
+                h,
+                3,
+                "items",
+                CollectionEdit::Txn(Txn::unconditional(Op::Delete { span, include_previous: false })),
+            );
             let revision = crate::support::revision(h.call(3, put_item("items", "last")));
-            edit(h, 3, "items", Edit::Compact { revision });
+            edit(h, 3, "items", CollectionEdit::Compact { revision });
         }
         step += 1;
     });

@@ -9,7 +9,7 @@ use memory_disk::Loss;
 use messages::{Reply, Request};
 use sim::Machine;
 use sim::hosts::Hosts;
-use store::{Edit, Key};
+use store::{CollectionEdit, Key};
 
 fn cut_power_at_each_acknowledgement<M: Machine>(h: Hosts<M>, count: u16) {
     let mut h = ring(h, count);
@@ -73,8 +73,10 @@ fn a_power_cut_at_any_write_of_a_compaction_lowers_no_revision() {
     let workload = |h: &mut Hosts, host| {
         let mut highest = 0;
         for round in 0..8 {
-            let compact =
-                Request::Edit { collection: Key::new(b"jobs"), edit: Edit::Compact { revision: highest } };
+            let compact = Request::Edit {
+                collection: Key::new(b"jobs"),
+                edit: CollectionEdit::Compact { revision: highest },
+            };
             let id = h.submit(host, if round % 2 == 0 { put_item("jobs", "key") } else { compact });
             let Some(reply) = step_to_reply(h, id) else { break };
             highest = revision(reply);

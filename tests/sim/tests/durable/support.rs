@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use store::backup::BackupEntry;
 use store::collection::{Op, Put, Txn};
 use store::restore::RestoreId;
-use store::{Change, Condition, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 pub(crate) const ALL: [u16; 3] = [1, 2, 3];
 
@@ -89,7 +89,10 @@ pub(crate) fn write_and_stop<M: Machine>(h: &mut Hosts<M>, host: u16, key: &str)
 pub(crate) fn put_item(collection: &str, key: &str) -> Request {
     let (key, value) = (Key::new(key.as_bytes()), Some(Value::string("item")));
     let put = Op::Put(Put { key, value, lease: Some(LeaseId(0)), include_previous: false });
-    Request::Edit { collection: Key::new(collection.as_bytes()), edit: Edit::Txn(Txn::unconditional(put)) }
+    Request::Edit {
+        collection: Key::new(collection.as_bytes()),
+        edit: CollectionEdit::Txn(Txn::unconditional(put)),
+    }
 }
 
 /// The revision in the reply to a successful edit.
@@ -196,7 +199,7 @@ pub(crate) fn empty_ring(seed: u64, count: u16, replication_factor: u8) -> Hosts
     Hosts::with(seed, Config { partitions: 32, replication_factor, ..durable_config() }).formed_durable(count)
 }
 
-pub(crate) fn edit(h: &mut Hosts, host: u16, collection: &str, edit: Edit) -> u64 {
+pub(crate) fn edit(h: &mut Hosts, host: u16, collection: &str, edit: CollectionEdit) -> u64 {
     revision(h.call(host, Request::Edit { collection: Key::new(collection.as_bytes()), edit }))
 }
 
@@ -209,12 +212,12 @@ pub(crate) fn populate(h: &mut Hosts) {
         Reply::Changed { .. }
     ));
     (0..40).for_each(|i| _ = revision(h.call(1, put_item("items", &format!("item {:02}", i % 30)))));
-    edit(h, 1, "items", Edit::Grant { lease: LeaseId(7), ttl_s: 20 });
+    edit(h, 1, "items", CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 20 });
     let put = Put {
         key: Key::new(b"leased"),
         value: Some(Value::int(2)),
         lease: Some(LeaseId(7)),
         include_previous: false,
     };
-    edit(h, 1, "items", Edit::Txn(Txn::unconditional(Op::Put(put))));
+    edit(h, 1, "items", CollectionEdit::Txn(Txn::unconditional(Op::Put(put))));
 }

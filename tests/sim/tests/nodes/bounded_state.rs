@@ -11,7 +11,7 @@ use sim::hosts::Hosts;
 use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, Put, RangeQuery, Txn};
 use store::restore::FIRST_VERSION_MAX;
-use store::{Change, ChangeRefusal, Condition, Edit, Key, LeaseId, StoreError, Value};
+use store::{Change, ChangeRefusal, CollectionEdit, Condition, Key, LeaseId, StoreError, Value};
 
 fn key(text: &str) -> Key {
     Key::new(text.as_bytes())
@@ -26,7 +26,7 @@ fn put(name: &str, value: Value, condition: Condition) -> Request {
 }
 
 fn txn(success: Vec<Op>) -> Request {
-    Request::Edit { collection: key("c"), edit: Edit::Txn(Txn { success, ..Txn::default() }) }
+    Request::Edit { collection: key("c"), edit: CollectionEdit::Txn(Txn { success, ..Txn::default() }) }
 }
 
 fn read_all() -> Request {
@@ -161,7 +161,10 @@ fn a_write_whose_entry_would_not_fit_into_a_message_is_refused() {
 fn a_reply_that_would_not_fit_into_a_message_is_not_sent() {
     let (mut h, _, gateway) = ring_with_gateway(small_messages());
     let lease = LeaseId(1);
-    h.call(gateway, Request::Edit { collection: key("c"), edit: Edit::Grant { lease, ttl_s: 600 } });
+    h.call(
+        gateway,
+        Request::Edit { collection: key("c"), edit: CollectionEdit::Grant { lease, ttl_s: 600 } },
+    );
     let names = || (0..40).map(|n| format!("{n:02000}"));
     for name in names() {
         assert!(matches!(h.call(gateway, txn(vec![put_op(&name, 15_000, lease)])), Reply::Edited(_)));

@@ -6,7 +6,7 @@ use messages::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeQuery, RevisionEvents, Txn};
-use store::{Edit, EditResult, Key, LeaseId, Value};
+use store::{CollectionEdit, EditResult, Key, LeaseId, Value};
 
 const BUDGET: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
 
@@ -14,9 +14,9 @@ fn name() -> Key {
     Key::new(b"services")
 }
 
-pub(crate) fn put(key: &str, lease: i64) -> Edit {
+pub(crate) fn put(key: &str, lease: i64) -> CollectionEdit {
     let (key, value) = (Key::new(key.as_bytes()), Some(Value::string("here")));
-    Edit::Txn(Txn::unconditional(Op::Put(Put {
+    CollectionEdit::Txn(Txn::unconditional(Op::Put(Put {
         key,
         value,
         lease: Some(LeaseId(lease)),
@@ -24,7 +24,7 @@ pub(crate) fn put(key: &str, lease: i64) -> Edit {
     })))
 }
 
-pub(crate) fn edit(h: &mut Hosts, host: u16, edit: Edit) -> EditResult {
+pub(crate) fn edit(h: &mut Hosts, host: u16, edit: CollectionEdit) -> EditResult {
     let id = h.submit(host, Request::Edit { collection: name(), edit });
     match h.reply(id) {
         Some(Reply::Edited(edited)) => edited.expect("it fits"),
@@ -72,7 +72,7 @@ fn leader(h: &Hosts) -> u16 {
 #[test]
 fn a_renewed_lease_survives_failover_and_then_expires_with_its_keys() {
     let mut h = Hosts::ring(1, 4);
-    edit(&mut h, 1, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
+    edit(&mut h, 1, CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 3 });
     edit(&mut h, 2, put("a", 7));
     let last = edit(&mut h, 3, put("b", 7)).revision;
     let dies = leader(&h);
@@ -159,7 +159,7 @@ fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
     h.advance_ms(2000);
     let old = leader(&h);
     let others: Vec<u16> = (1..=3).filter(|host| *host != old).collect();
-    edit(&mut h, old, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
+    edit(&mut h, old, CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 3 });
     edit(&mut h, old, put("a", 7));
     let cuts = [h.cut(&[old], &others), h.cut(&others, &[old])];
     h.submit(old, Request::Edit { collection: name(), edit: put("a", 7) });
@@ -179,7 +179,7 @@ fn a_lease_of_a_lone_node_outlasts_jumps_of_its_clock() {
     for jumps in [&[2500][..], &[9000; 10]] {
         let mut h = Hosts::ring(1, 1);
         h.advance_ms(30_000);
-        edit(&mut h, 1, Edit::Grant { lease: LeaseId(7), ttl_s: 3 });
+        edit(&mut h, 1, CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 3 });
         edit(&mut h, 1, put("a", 7));
         for millis in jumps {
             h.cluster

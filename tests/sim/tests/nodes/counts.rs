@@ -9,7 +9,7 @@ use messages::{Effect, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Position, Time};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::address;
-use store::{Change, Condition, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 pub(crate) fn status(h: &mut Hosts, host: u16) -> NodeStatus {
     let id = h.submit(host, Request::Status);
@@ -17,8 +17,8 @@ pub(crate) fn status(h: &mut Hosts, host: u16) -> NodeStatus {
     *status
 }
 
-fn grant() -> Edit {
-    Edit::Grant { lease: LeaseId(7), ttl_s: 600 }
+fn grant() -> CollectionEdit {
+    CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 600 }
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn status_members_and_dissolve_count_collection_keys_and_leases() {
     let Some(Reply::Dissolved(report)) = h.reply(id) else { panic!("no report") };
     assert_eq!(report.keys, 3);
 
-    edit(&mut h, 1, Edit::Revoke { lease: LeaseId(7) });
+    edit(&mut h, 1, CollectionEdit::Revoke { lease: LeaseId(7) });
     h.advance_ms(500);
     let s = status(&mut h, 3);
     assert_eq!((s.keys, s.leases), (1, 0));

@@ -5,7 +5,7 @@ use dht::{Config, DhtNode};
 use messages::{Request, RequestId};
 use ring::{NodeId, NodeRef, Time};
 use sim::network::address;
-use store::{Change, Condition, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const TTL: Duration = Duration::from_secs(5);
 
@@ -24,7 +24,7 @@ impl SingleNode {
         single.run(Duration::from_secs(30));
         let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 5000 };
         single.submit(Request::Change { key: Key::new(b"k"), change });
-        let edit = Edit::Grant { lease: LeaseId(7), ttl_s: TTL.as_secs() };
+        let edit = CollectionEdit::Grant { lease: LeaseId(7), ttl_s: TTL.as_secs() };
         single.submit(Request::Edit { collection: Key::new(b"c"), edit });
         single
     }

@@ -9,7 +9,7 @@ use ring::{NodeId, NodeKind, NodeRef, RingId, Time};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::address;
 use store::collection::{Op, Put, Txn};
-use store::{Edit, Key, LeaseId, Value};
+use store::{CollectionEdit, Key, LeaseId, Value};
 
 #[test]
 fn a_second_node_joins_an_empty_ring_and_a_pending_watch_survives() {
@@ -26,7 +26,7 @@ fn a_second_node_joins_an_empty_ring_and_a_pending_watch_survives() {
 
         let (key, value) = (Key::new(b"job"), Some(Value::int(1)));
         let put = Op::Put(Put { key, value, lease: Some(LeaseId(0)), include_previous: false });
-        h.call(2, Request::Edit { collection, edit: Edit::Txn(Txn::unconditional(put)) });
+        h.call(2, Request::Edit { collection, edit: CollectionEdit::Txn(Txn::unconditional(put)) });
         let Some(Reply::Queried(result)) = h.reply(watch) else { panic!("seed {seed}: the watch failed") };
         let data = result.expect("the query is valid").data;
         assert!(matches!(data, QueryData::Changes { revisions, .. } if revisions.len() == 1), "seed {seed}");

@@ -5,7 +5,7 @@ use dht::Config;
 use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
-use store::{Change, Condition, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const LEASE: LeaseId = LeaseId(7);
 
@@ -36,7 +36,8 @@ fn put_for(name: &str, ttl_ms: u64) -> Request {
 
 /// Grants the lease and writes a key, both with this TTL.
 fn grant_both(h: &mut Hosts, ttl_s: u64) {
-    let grant = Request::Edit { collection: collection(), edit: Edit::Grant { lease: LEASE, ttl_s } };
+    let grant =
+        Request::Edit { collection: collection(), edit: CollectionEdit::Grant { lease: LEASE, ttl_s } };
     assert!(matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok()));
     assert!(matches!(h.call(1, put_for("k", ttl_s * 1000)), Reply::Changed { .. }));
 }
@@ -89,7 +90,10 @@ fn a_leader_without_a_quorum_proposes_no_expiry() {
 fn a_lease_survives_every_short_outage_at_its_deadline() {
     for outage_ms in [300, 350, 400, 450] {
         let mut h = durable_ring(config());
-        let grant = Request::Edit { collection: collection(), edit: Edit::Grant { lease: LEASE, ttl_s: 5 } };
+        let grant = Request::Edit {
+            collection: collection(),
+            edit: CollectionEdit::Grant { lease: LEASE, ttl_s: 5 },
+        };
         assert!(matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok()));
         let [leader, a, b] = h.roles();
         for outage in 1..=3 {

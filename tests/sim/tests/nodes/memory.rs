@@ -7,7 +7,7 @@ use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::address;
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Txn};
-use store::{Change, Condition, Edit, Key, LeaseId, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const LIMIT: usize = 1 << 20;
 /// 64 values fill a node.
@@ -30,7 +30,7 @@ fn value(bytes: usize) -> Value {
 }
 
 fn edit(collection: &str, op: Op) -> Request {
-    Request::Edit { collection: key(collection), edit: Edit::Txn(Txn::unconditional(op)) }
+    Request::Edit { collection: key(collection), edit: CollectionEdit::Txn(Txn::unconditional(op)) }
 }
 
 pub(crate) fn put_in(collection: &str, name: &str, bytes: usize) -> Request {
