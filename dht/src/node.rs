@@ -11,6 +11,7 @@ mod durable;
 mod health;
 mod stalls;
 mod status;
+mod timer;
 mod zones;
 
 use crate::admin::forced_recovery::ForcedRecovery;
@@ -48,7 +49,7 @@ use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, Reque
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
 use messages::trace::Trace;
-use messages::tx::report::TxReport;
+use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
@@ -288,32 +289,39 @@ impl DhtNode {
                 ctx.reply(id, Reply::Ok);
             }
             Request::Get { key } => {
-                let (refused, at) = (limits::check(&ctx.config, &key, None), ctx.partition(&key));
-                self.begin_operation(id, refused, at, GatewayOp::Read(key));
+                let invalid = limits::check(&ctx.config, &key, None);
+                let partition = ctx.partition(&key);
+                self.begin_operation(id, invalid, partition, GatewayOp::Read(key));
             }
             Request::Change { key, change } => {
-                let (refused, at) = (limits::check(&ctx.config, &key, Some(&change)), ctx.partition(&key));
-                let refused =
-                    refused.or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
+                let invalid = limits::check(&ctx.config, &key, Some(&change))
+                    .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
+                let partition = ctx.partition(&key);
                 let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
                 self.begin_operation(
                     id,
-                    refused,
-                    at,
+                    invalid,
+                    partition,
                     GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
                 );
             }
             Request::Edit { collection, edit } => {
-                let refused = limits::check_edit(&ctx.config, &collection, Some(&edit));
-                let at = ctx.partition(&collection);
-                self.begin_operation(id, refused, at, GatewayOp::Execute(Action::Edit { collection, edit }));
+                let invalid = limits::check_edit(&ctx.config, &collection, Some(&edit));
+                let partition = ctx.partition(&collection);
+                self.begin_operation(
+                    id,
+                    invalid,
+                    partition,
+                    GatewayOp::Execute(Action::Edit { collection, edit }),
+                );
             }
             Request::Query { collection, query } => {
-                let refused = limits::check_edit(&ctx.config, &collection, None);
-                let at = ctx.partition(&collection);
-                let is_follower_read = self.replicas.get(at).is_some_and(|p| p.prefers_follower_read(&query));
+                let invalid = limits::check_edit(&ctx.config, &collection, None);
+                let partition = ctx.partition(&collection);
+                let is_follower_read =
+                    self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
                 let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
-                self.begin_operation(id, refused, at, operation(collection, query));
+                self.begin_operation(id, invalid, partition, operation(collection, query));
             }
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
@@ -393,44 +401,10 @@ impl DhtNode {
             self.eligibility.record_wakeup(now, due);
         }
         self.begin_input(now);
-        let ctx = &mut self.ctx;
-        if ctx.ring.is_some() && ctx.phase != Phase::Left {
-            ctx.members.handle_timeout(ctx.now);
-        }
-        let is_idle = self.gateway.count() == 0 && self.tx.is_idle() && self.tx_recovery.is_idle();
-        if self.joining.handle_timeout(ctx, &mut self.replicas, is_idle) {
-            self.forget_ring();
-        }
-        let ctx = &mut self.ctx;
-        self.death_proofs.handle_timeout(ctx);
-        self.greetings.handle_timeout(ctx);
-        self.wal.handle_timeout(ctx);
-        self.routing.handle_timeout(ctx, &self.replicas);
-        self.replicas.handle_timeout(ctx);
-        self.reclaim.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
-        self.gateway.handle_timeout(ctx);
-        self.snapshots.handle_timeout(ctx, &mut self.replicas);
-        self.rebalancer.handle_timeout(ctx, &mut self.replicas, &mut self.snapshots);
-        self.tx.handle_timeout(ctx, &mut self.gateway);
-        self.tx_recovery.handle_timeout(ctx, &mut self.replicas, &mut self.gateway);
-        self.inspections.handle_timeout(ctx);
-        self.listings.handle_timeout(ctx);
-        self.freshness.handle_timeout(ctx, &mut self.replicas);
-        self.stale_reads.handle_timeout(Components {
-            ctx,
-            replicas: &mut self.replicas,
-            gateway: &mut self.gateway,
-        });
-        self.recovery.handle_timeout(ctx, &mut self.replicas);
-        self.upgrade.handle_timeout(ctx);
-        if ctx.phase == Phase::Leaving || ctx.peers.is_stopping {
-            let is_idle = self.tx.is_idle() && !self.gateway.has_pending_writes();
-            self.leaving.handle_timeout(ctx, &self.replicas, is_idle);
-            self.stopping.handle_timeout(ctx, &self.replicas, is_idle);
-        }
-        if ctx.phase == Phase::Left && !self.replicas.is_empty() {
+        self.fire_timers();
+        if self.ctx.phase == Phase::Left && !self.replicas.is_empty() {
             // The other members treat this node as dead, so it must not vote any more.
-            self.replicas.clear(ctx);
+            self.replicas.clear(&mut self.ctx);
         }
         self.periodic_maintenance();
         self.drain_queues();
@@ -467,49 +441,13 @@ impl DhtNode {
         {
             return Some(ctx.now);
         }
-        if ctx.phase == Phase::Left {
-            // Operations that clients have already started still run to completion.
-            let requests =
-                [self.stopping.next_timeout(), self.upgrade.next_timeout(), self.stale_reads.next_timeout()];
-            return requests
-                .into_iter()
-                .chain([self.gateway.next_timeout(), self.tx.next_timeout()])
-                .flatten()
-                .min();
-        }
         if ctx.phase == Phase::Idle {
             return None;
         }
-        self.timers().into_iter().filter_map(|(_, at)| at).min()
-    }
-
-    /// The next timeout of each component.
-    pub(crate) fn timers(&self) -> [(&'static str, Option<Time>); 22] {
-        let ctx = &self.ctx;
-        [
-            ("members", ctx.ring.and_then(|_| ctx.members.next_timeout())),
-            ("joining", self.joining.next_timeout()),
-            ("death_proofs", self.death_proofs.next_timeout()),
-            ("routing", self.routing.next_timeout()),
-            ("replicas", self.replicas.next_timeout(ctx)),
-            ("reclaim", self.reclaim.next_timeout(ctx, &self.replicas)),
-            ("gateway", self.gateway.next_timeout()),
-            ("snapshots", self.snapshots.next_timeout()),
-            ("rebalancer", self.rebalancer.next_timeout()),
-            ("transactions", self.tx.next_timeout()),
-            ("tx_recovery", self.tx_recovery.next_timeout()),
-            ("inspections", self.inspections.next_timeout()),
-            ("listings", self.listings.next_timeout()),
-            ("stale_reads", self.stale_reads.next_timeout()),
-            ("freshness", self.freshness.next_timeout()),
-            ("forced_recovery", self.recovery.next_timeout()),
-            ("leaving", self.leaving.next_timeout(ctx)),
-            ("stopping", self.stopping.next_timeout()),
-            ("greetings", self.greetings.next_timeout()),
-            ("upgrade", self.upgrade.next_timeout()),
-            ("wal", self.wal.next_timeout(ctx)),
-            ("stalls", self.stalls.next_timeout()),
-        ]
+        if ctx.phase == Phase::Left {
+            return self.timers().filter(|(timer, _)| timer.runs_after_leaving()).map(|(_, at)| at).min();
+        }
+        self.timers().map(|(_, at)| at).min()
     }
 
     /// For tests: falsely suspects the member that `random` selects. This may cause elections, but must have
@@ -517,8 +455,8 @@ impl DhtNode {
     pub fn suspect_for_tests(&mut self, now: Time, random: u64) {
         self.begin_input(now);
         let others: Vec<NodeId> = self.ctx.members.iter().map(|m| m.info.node.id).collect();
-        let at = usize::try_from(random >> 1).unwrap_or(0) % others.len().max(1);
-        if let Some(id) = others.get(at) {
+        let i = usize::try_from(random >> 1).unwrap_or(0) % others.len().max(1);
+        if let Some(id) = others.get(i) {
             self.replicas.on_node_lost(&mut self.ctx, *id);
         }
         self.drain_queues();
@@ -573,15 +511,17 @@ impl DhtNode {
     fn begin_operation(
         &mut self,
         id: RequestId,
-        refused: Option<Failure>,
-        at: PartitionId,
+        invalid: Option<Failure>,
+        partition: PartitionId,
         operation: GatewayOp,
     ) {
-        let failure = self.admission_failure().or(refused);
+        let failure = self.admission_failure().or(invalid);
         let ctx = &mut self.ctx;
         match failure {
             Some(f) => ctx.reply(id, Reply::Failed(f)),
-            None => self.gateway.begin(ctx, Waiter::Client(id), at, operation),
+            None => {
+                self.gateway.begin(ctx, Waiter::Client(id), partition, operation);
+            }
         }
     }
 }

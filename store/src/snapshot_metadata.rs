@@ -8,8 +8,7 @@
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
 //! 2. Parts are used only if the metadata is too large, or has logged remaining times, which need feature level 2.
 
-use crate::collection::LeaseId;
-use crate::collections::CollectionMetadata;
+use crate::collection::{CollectionMetadata, LeaseId};
 use crate::command::CommandResult;
 use crate::key::Key;
 use crate::record::Index;
@@ -213,8 +212,8 @@ impl Whole {
                         .push((index, ClientSession { gateway, nonce, acked_up_to, results: Vec::new() }));
                 }
                 (ItemName::Result(index, seq), Item::Result(result)) => {
-                    let at = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-                    whole.sessions.get_mut(at)?.1.results.push((seq, result));
+                    let i = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+                    whole.sessions.get_mut(i)?.1.results.push((seq, result));
                 }
                 (ItemName::Lock(key), Item::Lock(lock)) => whole.locks.push((key, lock)),
                 (ItemName::Decision(session, seq), Item::Decision(d)) => {
@@ -240,8 +239,8 @@ impl Whole {
                     });
                 }
                 (ItemName::Lease(name, id), Item::Lease { granted, ttl_s, remaining_ms }) => {
-                    let at = whole.collections.binary_search_by(|c| c.name.cmp(&name)).ok()?;
-                    let collection = whole.collections.get_mut(at)?;
+                    let i = whole.collections.binary_search_by(|c| c.name.cmp(&name)).ok()?;
+                    let collection = whole.collections.get_mut(i)?;
                     collection.leases.push((id, granted, ttl_s));
                     collection.remaining_ms.extend(remaining_ms.map(|ms| (id, ms)));
                 }

@@ -4,20 +4,7 @@ use crate::config::Config;
 use messages::api::Failure;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
-use store::{Change, Edit, Key, REMOVED_ITEMS_MAX, Value};
-
-/// Room in a peer message for its headers, and for those of an entry or a result.
-const HEADER_BYTES: usize = 1 << 10;
-
-/// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
-pub(crate) fn payload_bytes_max(config: &Config) -> usize {
-    config.message_bytes_max.saturating_sub(config.batch_bytes_max).saturating_sub(HEADER_BYTES)
-}
-
-/// The size limit of the metadata in a snapshot chunk. The other half of a message is for the chunk's keys.
-pub(crate) fn metadata_bytes_max(config: &Config) -> usize {
-    config.message_bytes_max / 2
-}
+use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
 /// The reason to reject an action of this size, whose entry could not be replicated.
 pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option<Failure> {
@@ -25,13 +12,17 @@ pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option
 }
 
 /// The reason to reject a request on this collection, if there is one.
-pub(crate) fn check_edit(config: &Config, collection: &Key, edit: Option<&Edit>) -> Option<Failure> {
-    let txn = if let Some(Edit::Txn(txn)) = edit { Some(txn) } else { None };
+pub(crate) fn check_edit(
+    config: &Config,
+    collection: &Key,
+    edit: Option<&CollectionEdit>,
+) -> Option<Failure> {
+    let txn = if let Some(CollectionEdit::Txn(txn)) = edit { Some(txn) } else { None };
     let is_valid = txn.is_none_or(Txn::has_disjoint_writes);
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))
         .or_else(|| {
-            check_action_size(collection.as_bytes().len() + edit?.size_bytes(), payload_bytes_max(config))
+            check_action_size(collection.as_bytes().len() + edit?.size_bytes(), config.payload_bytes_max())
         })
         .or((!is_valid).then_some(Failure::KeyTwice))
 }
@@ -92,7 +83,7 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
     };
     let items = change.removed_items();
     value_too_long(config, size_bytes)
-        .or_else(|| check_action_size(key.as_bytes().len() + change.size_bytes(), payload_bytes_max(config)))
+        .or_else(|| check_action_size(key.as_bytes().len() + change.size_bytes(), config.payload_bytes_max()))
         .or((items > REMOVED_ITEMS_MAX)
             .then_some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX }))
 }

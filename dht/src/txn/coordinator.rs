@@ -18,8 +18,8 @@ use crate::gateway::{GatewayOp, OperationResult, SessionKey, limits};
 use locking::LockOrder;
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::message::{AttemptResult, Rejection};
-use messages::tx::log::TxLog;
-use messages::tx::report::TxPhase;
+use messages::tx::TxLog;
+use messages::tx_report::TxPhase;
 use ring::{PartitionId, Partitions};
 use std::collections::{BTreeMap, BTreeSet};
 use store::command::intents_bytes;
@@ -127,7 +127,7 @@ impl Coordinator {
             is_committed: false,
             is_outcome_unknown: false,
             value_bytes_max: config.value_bytes_max,
-            participant_bytes_max: limits::payload_bytes_max(config),
+            participant_bytes_max: config.payload_bytes_max(),
         }
     }
 
@@ -213,17 +213,19 @@ impl Coordinator {
     }
 
     /// Handles the result of the submitted operation with index `at`.
-    pub(super) fn on_result(&mut self, at: usize, outcome: OperationResult) -> Vec<CoordinatorOutput> {
+    pub(super) fn on_result(&mut self, op_index: usize, outcome: OperationResult) -> Vec<CoordinatorOutput> {
         self.waiting = self.waiting.saturating_sub(1);
         match self.stage {
             CoordinatorStage::Reading | CoordinatorStage::Validating | CoordinatorStage::ReadingLocked => {
-                self.on_read_result(at, outcome)
+                self.on_read_result(op_index, outcome)
             }
-            CoordinatorStage::Locking | CoordinatorStage::WritingIntents => self.on_lock_result(at, outcome),
+            CoordinatorStage::Locking | CoordinatorStage::WritingIntents => {
+                self.on_lock_result(op_index, outcome)
+            }
             CoordinatorStage::Installing => return self.on_installed(outcome),
             CoordinatorStage::Deciding => return self.on_decided(outcome),
             CoordinatorStage::Resolving => return self.on_resolved(&outcome),
-            CoordinatorStage::Unlocking => return self.on_unlock_result(at, &outcome),
+            CoordinatorStage::Unlocking => return self.on_unlock_result(op_index, &outcome),
             CoordinatorStage::AllocatingId | CoordinatorStage::Done => return Vec::new(),
         }
         if self.waiting > 0 {
@@ -245,8 +247,8 @@ impl Coordinator {
         }
     }
 
-    fn on_read_result(&mut self, at: usize, outcome: OperationResult) {
-        let Some(key) = self.keys.get(at) else { return };
+    fn on_read_result(&mut self, op_index: usize, outcome: OperationResult) {
+        let Some(key) = self.keys.get(op_index) else { return };
         let OperationResult::Answered(AttemptResult::Read { version, value }) = outcome else {
             self.failure = self.failure.take().or(Some(failure(&outcome)));
             return;

@@ -4,15 +4,18 @@
 //! 1. A batch is first written and later synced, so that a process can die between the two.
 //! 2. A volume without an injected fault is never refused as damaged or outdated.
 
-use crate::mutation::Lazy;
+mod lazy;
+
 use core::time::Duration;
 use dht::{Replay, RestoreError};
+use lazy::Lazy;
+use memory_disk::{Loss, MemoryDisk};
 use messages::storage::WriteBatch;
 use ring::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use storage::{DataDir, Loss, MemoryDisk, Wal};
+use storage::{DataDir, Wal};
 
 /// The path of the data directory on every volume.
 pub const DATA_DIR: &str = "/data";

@@ -5,18 +5,19 @@
 //! 2. Two core nodes whose link is broken both have intact links to a third, and no route needs two relays.
 //! 3. A ring with a node of an earlier release gets only faults that need no newer protocol.
 
-use crate::cluster::{Cluster, Outage, host};
+use crate::cluster::{Cluster, Outage};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
+use crate::network::host;
 use crate::process::{Process, ProcessKind, Release};
 use crate::rng::SimRng;
 use crate::settings::Settings;
 use crate::volume::VolumeId;
 use core::time::Duration;
+use memory_disk::Loss;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use storage::Loss;
 
 /// After this many crashes, a doubling restart delay exceeds the longest uptime in a crash loop by far.
 const CRASHES_AS_LEADER_MAX: u32 = 8;
