@@ -43,6 +43,8 @@ use windows::Windows;
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 /// The upper bound of the backoff.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// After this many redirects an operation asks the next member instead. Outdated hints can form a cycle.
+const REDIRECTS_MAX: usize = 4;
 /// Larger operations get a longer attempt timeout, because an early retry would only slow the transfer.
 const LARGE_BYTES: usize = 256 << 10;
 /// The minimum throughput assumed for large operations.
@@ -69,6 +71,10 @@ struct PendingOperation {
     backoff: Duration,
     /// Whether it last had to wait because its partition was overloaded.
     is_overloaded: bool,
+    /// How often a node has named another as the leader.
+    redirects: usize,
+    /// Whether the next attempt ignores the cached leader.
+    distrusts_hints: bool,
     began: Time,
     timeout: Duration,
     wake_at: Time,
@@ -194,6 +200,8 @@ impl Gateway {
             target: None,
             backoff: BACKOFF_MIN,
             is_overloaded: false,
+            redirects: 0,
+            distrusts_hints: false,
             began: ctx.now,
             timeout,
             wake_at: ctx.now,
@@ -328,15 +336,18 @@ impl Gateway {
             return Some(node);
         }
         let (partition, last) = (o.partition, o.target);
-        if let Some(leader) = self.sessions.leader(partition).filter(|l| ctx.is_live(l.id)) {
+        let turn = core::mem::take(&mut o.distrusts_hints).then_some(o.redirects / REDIRECTS_MAX);
+        if let Some(leader) = self.sessions.leader(partition).filter(|l| turn.is_none() && ctx.is_live(l.id))
+        {
             return Some(leader);
         }
         let targets = ctx.nodes_to_ask(partition, last.is_some());
         let live: Vec<NodeRef> = targets.iter().copied().filter(|n| ctx.has_joined(n.id)).collect();
-        let from = match last {
+        let from = match (turn, last) {
+            (Some(turn), _) => turn,
             // Round robin, starting with the preferred leader.
-            Some(l) => live.iter().position(|n| n.id == l.id).map_or(0, |i| i + 1),
-            None => partition.index(),
+            (None, Some(l)) => live.iter().position(|n| n.id == l.id).map_or(0, |i| i + 1),
+            (None, None) => partition.index(),
         };
         live.get(from % live.len().max(1)).copied()
     }
@@ -375,9 +386,12 @@ impl Gateway {
                 match rejection {
                     Rejection::NotLeader(hint) => {
                         let hint = hint.filter(|h| h.id != from.id && ctx.has_joined(h.id));
+                        o.redirects += usize::from(hint.is_some());
+                        o.distrusts_hints = hint.is_some() && o.redirects.is_multiple_of(REDIRECTS_MAX);
+                        let is_followed = hint.is_some() && !o.distrusts_hints;
                         let is_new = hint != self.sessions.leader(partition);
                         self.sessions.set_leader(partition, hint);
-                        if is_new && hint.is_some() {
+                        if is_new && is_followed {
                             self.send_attempt(ctx, op_id)
                         } else {
                             self.back_off(ctx, op_id)
