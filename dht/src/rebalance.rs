@@ -204,7 +204,7 @@ impl Rebalancer {
         let own_rank = ctx.leader_rank(ctx.me.id);
         let successor = present.iter().filter(|n| is_in(&targets, n)).map(|n| (ctx.leader_rank(n.id), n.id));
         if let Some((_, next)) =
-            successor.min_by_key(|s| s.0).filter(|s| s.0 < own_rank && own_rank > LeaderRank::Doubtful)
+            successor.min_by_key(|s| s.0).filter(|s| s.0 < own_rank && own_rank > LeaderRank::Degraded)
         {
             self.transfer_leadership(ctx, replicas, id, next);
         }

@@ -13,8 +13,9 @@ pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeaderRank {
     Fit,
-    /// It is degraded, or has just restarted.
-    Doubtful,
+    Degraded,
+    /// It has just restarted, and may crash again. That interrupts a partition more than a slow leader does.
+    Restarted,
     DiskFull,
     /// It is stopping, or its disk is too slow.
     Unwilling,
@@ -63,8 +64,10 @@ impl Context {
             LeaderRank::Unwilling
         } else if !self.is_healthy(id) {
             LeaderRank::DiskFull
-        } else if !self.is_eligible_leader(id) || self.restarts.is_delayed(id) {
-            LeaderRank::Doubtful
+        } else if self.restarts.is_delayed(id) {
+            LeaderRank::Restarted
+        } else if !self.is_eligible_leader(id) {
+            LeaderRank::Degraded
         } else {
             LeaderRank::Fit
         }

@@ -1,6 +1,6 @@
 //! Nodes that keep running with a stalled or full disk, or that keep crashing.
 
-use crate::support::{config, ring, write_keys};
+use crate::support::{assert_has_all, config, ring, write_keys};
 use core::time::Duration;
 use dht::Config;
 use messages::api::Impairment;
@@ -132,4 +132,52 @@ fn a_gateway_knows_that_an_absent_member_has_not_been_replaced() {
     h.advance_ms(3 * u64::try_from(config().replace_after.as_millis()).expect("it is short"));
     assert!(!h.status(1).is_fully_replicated);
     assert!(!h.status(4).is_fully_replicated);
+}
+
+/// Advances time while a host runs for only a tenth of it.
+fn advance_throttled(h: &mut Hosts, host: u16, millis: u64) {
+    let node = h.at(host);
+    for _ in 0..millis / 100 {
+        h.cluster.pause(node);
+        h.advance_ms(90);
+        h.cluster.resume(node).expect("no invariant is violated");
+        h.advance_ms(10);
+    }
+}
+
+#[test]
+fn a_slow_leader_does_not_hand_over_to_nodes_that_keep_crashing() {
+    let mut h = ring(Hosts::with(1, config()), 3);
+    let [preferred, slow, other] = h.roles();
+    advance_throttled(&mut h, slow, 20_000);
+    for host in [preferred, other].repeat(4) {
+        h.cut_power(host);
+        advance_throttled(&mut h, slow, 1000);
+        h.restart(&[host]);
+        advance_throttled(&mut h, slow, 3000);
+    }
+    h.cut_power(other);
+    advance_throttled(&mut h, slow, 500);
+    h.restart(&[other]);
+    advance_throttled(&mut h, slow, 3000);
+    h.cut_power(preferred);
+    advance_throttled(&mut h, slow, 1000);
+    h.restart(&[preferred]);
+    advance_throttled(&mut h, slow, 5000);
+    assert!(!h.status(other).degraded.is_empty(), "the slow node counts as degraded");
+    assert!(!h.leads(preferred));
+}
+
+#[test]
+fn the_outdated_hints_of_a_node_without_files_lead_no_request_in_a_circle() {
+    for seed in 1..=4 {
+        let config = Config { partitions: 64, replace_after: Duration::from_secs(600), ..durable_config() };
+        let mut h = ring(Hosts::with(seed, config), 3);
+        let keys = write_keys(&mut h, 2, "key", 200);
+        h.cluster.lose_files(1);
+        // The new nodes displace the leaders that the sick node remembers.
+        (4..=8).for_each(|host| _ = h.start_durable(host, &[2]));
+        h.advance_ms(20_000);
+        (2..=8).for_each(|host| assert_has_all(&mut h, host, &keys));
+    }
 }
