@@ -97,9 +97,9 @@ pub(super) enum Command {
     Dissolve(dissolve::Dissolve),
     #[command(about = "Copy all data from another ring or from etcd while both are online")]
     Copy(copy::Copy),
-    /// Write keys to a file, as JSON Lines or CSV
+    #[command(about = "Write keys to a file, as JSON Lines or CSV")]
     Export(export::Export),
-    /// Write the keys of a JSON Lines, CSV or Consul file to the ring
+    #[command(about = "Write the keys of a JSON Lines, CSV or Consul file to the ring")]
     Import(import::Import),
     /// Benchmark a running ring
     Bench(bench::Bench),

@@ -93,7 +93,9 @@ fn page() -> String {
 #[test]
 fn long_descriptions_reach_the_help() {
     let root = Cli::command();
-    for name in ["remove", "backup", "restore", "raise-revision", "salvage", "dissolve", "copy"] {
+    for name in
+        ["remove", "backup", "restore", "raise-revision", "salvage", "dissolve", "copy", "export", "import"]
+    {
         assert!(root.find_subcommand(name).is_some_and(|c| c.get_long_about().is_some()), "{name}");
     }
 }

@@ -23,12 +23,16 @@ pub(crate) struct Members {}
 
 /// Show which nodes hold each range of partitions.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode ring\n  kvnode ring -o json")]
+#[command(
+    after_help = "A piece is a range of adjacent partitions whose replica in one slot is on the same node.\n\nExamples:\n  kvnode ring\n  kvnode ring -o json"
+)]
 pub(crate) struct Ring {}
 
 /// Show the replicas of a key.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode locate greeting\n  kvnode locate greeting -o json")]
+#[command(
+    after_help = "The replica marked 'home' is the preferred leader.\n\nExamples:\n  kvnode locate greeting\n  kvnode locate greeting -o json"
+)]
 pub(crate) struct Locate {
     /// The key, which need not exist
     key: String,
