@@ -24,9 +24,10 @@ pub(crate) const CASES: &[&str] = &[
     "copy_command::collections_leases_and_ttls_are_copied",
     "copy_from_etcd::the_source_has_tls_and_users",
     "monitoring::alert_rules_fire_when_they_should",
+    "manual::the_examples_run_as_written",
     // Deployments.
     "containers::compose_makes_a_durable_ring_with_tls",
-    "debian::a_secured_node_is_restarted_and_guarded",
+    "manual::the_production_guide_runs_as_written",
     "kubernetes::the_manifest_fits_its_schemas_and_a_node",
     "archive::it_is_reproducible_and_runs",
 ];
