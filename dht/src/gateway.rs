@@ -112,6 +112,8 @@ pub(crate) struct Gateway {
     bytes: usize,
     generation: u32,
     sessions: GatewaySessions,
+    /// The value of `Members::deaths_refuted` when the sessions were last doubted.
+    deaths_refuted: u64,
     acks: Acks,
     windows: Windows,
     /// The timeouts of sent attempts, in ascending order.
@@ -245,8 +247,7 @@ impl Gateway {
 
     /// Starts to open a session, unless it is open or opening.
     pub(crate) fn open_session(&mut self, ctx: &mut Context, session: SessionKey) {
-        if self.sessions.get(session).begin_opening() {
-            let nonce = ctx.next_id();
+        if let Some(nonce) = self.sessions.get(session).begin_opening(|| ctx.next_id()) {
             self.begin(ctx, Waiter::Session(session), session.partition, GatewayOp::OpenSession(nonce));
         }
     }
@@ -556,6 +557,15 @@ impl Gateway {
                 continue;
             };
             self.complete(ctx, op_id, result);
+        }
+    }
+
+    /// Leaders close the sessions of a node that they consider dead for long. A write in a closed session has an unknown
+    /// outcome if one of its attempts gets no reply, so after each refuted death the sessions are checked before their use.
+    pub(crate) fn doubt_sessions_after_death(&mut self, ctx: &Context) {
+        let refuted = ctx.members.deaths_refuted();
+        if core::mem::replace(&mut self.deaths_refuted, refuted) != refuted {
+            self.sessions.doubt_all();
         }
     }
 

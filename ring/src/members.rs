@@ -97,6 +97,7 @@ pub struct Members {
     relay_candidates: Vec<NodeId>,
     /// When a digest was last sent to a node that is not in the table.
     unknown_digest_sent_at: Option<Time>,
+    deaths_refuted: u64,
     schedule: ProbeSchedule,
     rng: ChaCha8Rng,
     outputs: VecDeque<MembersOutput>,
@@ -111,6 +112,7 @@ impl Members {
             table: MemberTable::new(),
             updates: UpdateQueue::default(),
             has_data: false,
+            deaths_refuted: 0,
             probe: 0,
             relays: BTreeMap::new(),
             probing: BTreeSet::new(),
@@ -121,6 +123,11 @@ impl Members {
             rng: ChaCha8Rng::seed_from_u64(seed),
             outputs: VecDeque::new(),
         }
+    }
+
+    /// How often this node has learnt that it was considered dead.
+    pub fn deaths_refuted(&self) -> u64 {
+        self.deaths_refuted
     }
 
     /// This node's own entry.
@@ -319,6 +326,7 @@ impl Members {
         if (incarnation, state) <= (self.me.incarnation, self.me.state) {
             return;
         }
+        self.deaths_refuted += u64::from(state == MemberState::Dead);
         self.me.incarnation = incarnation.saturating_add(1);
         self.updates.push(self.me.node.id, false);
     }

@@ -21,6 +21,11 @@ pub(super) struct GatewaySession {
     /// Sequence numbers without a final result, in ascending order, each with the id of its operation.
     in_flight: VecDeque<(u64, u64)>,
     is_opening: bool,
+    /// The nonce with which the open session was opened.
+    nonce: u64,
+    /// Whether the partition may have closed the open session. It is then opened again before the next write, with the same
+    /// nonce, which finds it if it still exists.
+    is_doubted: bool,
     /// The nonce and the id of the operation that is opening the session.
     pub(super) opened_by: Option<(u64, u64)>,
     /// Operations that wait for the session to open.
@@ -30,7 +35,7 @@ pub(super) struct GatewaySession {
 impl GatewaySession {
     /// Assigns the next sequence number, if the session is open.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
-        let index = self.index?;
+        let index = self.index.filter(|_| !self.is_doubted)?;
         let acked_up_to = self.acked_up_to(index);
         self.last += 1;
         self.in_flight.push_back((self.last, operation));
@@ -82,7 +87,7 @@ impl GatewaySession {
     /// The partition has closed the session, so the next write needs a new one.
     pub(super) fn on_closed(&mut self, index: Index) {
         if self.index == Some(index) {
-            (self.index, self.last) = (None, 0);
+            (self.index, self.last, self.is_doubted) = (None, 0, false);
             self.in_flight.clear();
         }
     }
@@ -93,15 +98,27 @@ impl GatewaySession {
         }
     }
 
-    /// Marks the session as opening. Returns false if it is already open or opening.
-    pub(super) fn begin_opening(&mut self) -> bool {
-        self.index.is_none() && !core::mem::replace(&mut self.is_opening, true)
+    /// Marks the session as opening, and returns the nonce for that. `None` if it is already usable or opening.
+    pub(super) fn begin_opening(&mut self, new_nonce: impl FnOnce() -> u64) -> Option<u64> {
+        let is_usable = self.index.is_some() && !self.is_doubted;
+        if is_usable || core::mem::replace(&mut self.is_opening, true) {
+            return None;
+        }
+        if self.index.is_none() {
+            self.nonce = new_nonce();
+        }
+        Some(self.nonce)
     }
 
     /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
     pub(super) fn on_opened(&mut self, index: Option<Index>) -> Vec<u64> {
         (self.is_opening, self.opened_by) = (false, None);
-        self.index = index;
+        self.is_doubted &= index.is_none();
+        // A lagging local replica may report an earlier session with this nonce, which is closed.
+        if index > self.index {
+            (self.index, self.last) = (index, 0);
+            self.in_flight.clear();
+        }
         core::mem::take(&mut self.waiting)
     }
 }
@@ -120,6 +137,13 @@ impl GatewaySessions {
             self.sessions.resize_with(i + 1, || None);
         }
         self.sessions.get_mut(i).expect("the vector was just resized").get_or_insert_default()
+    }
+
+    /// Doubts the open sessions for ordinary writes.
+    pub(super) fn doubt_all(&mut self) {
+        for session in self.sessions.iter_mut().step_by(2).flatten() {
+            session.is_doubted = session.index.is_some();
+        }
     }
 
     pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeRef> {

@@ -418,6 +418,7 @@ impl DhtNode {
         if core::mem::replace(&mut self.gone, gone) < gone || is_sweep_due {
             self.replicas.close_all_dead_sessions(ctx);
         }
+        self.gateway.doubt_sessions_after_death(ctx);
         self.greetings.maintain(ctx);
         removal::maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx);

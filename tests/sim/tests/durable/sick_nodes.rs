@@ -181,3 +181,20 @@ fn the_outdated_hints_of_a_node_without_files_lead_no_request_in_a_circle() {
         (2..=8).for_each(|host| assert_has_all(&mut h, host, &keys));
     }
 }
+
+#[test]
+fn a_write_succeeds_although_its_session_was_closed_and_its_first_attempt_is_lost() {
+    let mut h = ring(Hosts::with(1, config()), 3);
+    h.start_gateway(4, &[1]);
+    h.write(4, "before");
+    h.isolate(4);
+    h.advance_ms(45_000);
+    h.heal();
+    h.advance_ms(10_000);
+    assert!(h.has(4, "before"));
+    let [leader, ..] = h.roles();
+    h.cut_power(leader);
+    let id = h.put(4, "after");
+    let reply = h.reply(id);
+    assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+}
