@@ -73,11 +73,15 @@ impl Context {
         }
     }
 
-    /// Whether the other members keep leadership away from this memory-only node. It knows of its restarts only from
-    /// its predecessors in the member table.
+    /// Whether the other members keep leadership away from this node. A memory-only node knows of its restarts from its
+    /// predecessors in the member table. A durable one does not know when the earlier ones were, and counts only the last.
     pub(crate) fn has_just_restarted(&self) -> bool {
-        let predecessors = || self.members.iter().filter(|m| m.info.node.addr == self.me.addr).count();
-        !self.me.id.is_durable() && self.uptime() < delay_after(predecessors(), self.config.restart_delay)
+        let restarts = if self.me.id.is_durable() {
+            usize::from(self.boots.current().boot > 0)
+        } else {
+            self.members.iter().filter(|m| m.info.node.addr == self.me.addr).count()
+        };
+        self.uptime() < delay_after(restarts, self.config.restart_delay)
     }
 
     /// The part of this node's memory limit that is available for data.

@@ -23,16 +23,18 @@ impl Replicas {
     /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
         let Some(p) = self.all.get(id).filter(|p| !p.is_stopped) else { return self.end_election(id) };
+        // A node that may crash again lets the others go first, unless all of them may have restarted with it.
+        let goes_last = ctx.has_just_restarted() && !self.recovering.contains(&id);
         let at = if !p.log.is_member(&ctx.process) {
             // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.snapshot_timeout
-        } else if wait == ElectionDelay::None || wait == ElectionDelay::RandomUnlessFirst && is_first(ctx, p)
+        } else if wait == ElectionDelay::None
+            || wait == ElectionDelay::RandomUnlessFirst && is_first(ctx, p) && !goes_last
         {
             ctx.now
         } else {
             let max = self.election_wait(ctx, id);
-            // A node that may crash again lets the others go first.
-            let least = if ctx.has_just_restarted() { max * 3 / 2 } else { max / 3 };
+            let least = if goes_last { max * 3 / 2 } else { max / 3 };
             ctx.now + least + ctx.random_wait(max)
         };
         self.set_election(id, at);
@@ -218,7 +220,7 @@ fn is_first(ctx: &Context, p: &Partition) -> bool {
     let nodes = &p.log.members().nodes;
     let preferred = p.id.index() % nodes.len().max(1);
     let first = nodes.iter().cycle().skip(preferred).take(nodes.len()).min_by_key(|n| ctx.leader_rank(n.id));
-    first.is_some_and(|n| n.id == ctx.me.id) && !ctx.has_just_restarted()
+    first.is_some_and(|n| n.id == ctx.me.id)
 }
 
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.
