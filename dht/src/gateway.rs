@@ -561,10 +561,11 @@ impl Gateway {
     }
 
     /// Leaders close the sessions of a node that they consider dead for long. A write in a closed session has an unknown
-    /// outcome if one of its attempts gets no reply, so after each refuted death the sessions are checked before their use.
-    pub(crate) fn doubt_sessions_after_death(&mut self, ctx: &Context) {
+    /// outcome if one of its attempts gets no reply, so the sessions are checked before their next use: after this node has
+    /// refuted its death, and after a member has returned from a long absence, since this node may have been the absent one.
+    pub(crate) fn doubt_sessions_after_outage(&mut self, ctx: &Context, has_member_returned: bool) {
         let refuted = ctx.members.deaths_refuted();
-        if core::mem::replace(&mut self.deaths_refuted, refuted) != refuted {
+        if core::mem::replace(&mut self.deaths_refuted, refuted) != refuted || has_member_returned {
             self.sessions.doubt_all();
         }
     }

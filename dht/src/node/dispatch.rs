@@ -410,6 +410,7 @@ impl DhtNode {
         self.next_load_report = ctx.now + LOAD_REPORT_INTERVAL;
         self.death_proofs.probe_replaced(ctx);
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
+        self.gateway.doubt_sessions_after_outage(ctx, gone < self.gone);
         // A session may be opened after its gateway has restarted, by an entry that was still undecided.
         let is_sweep_due = ctx.has_durable && ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
         if is_sweep_due {
@@ -418,7 +419,6 @@ impl DhtNode {
         if core::mem::replace(&mut self.gone, gone) < gone || is_sweep_due {
             self.replicas.close_all_dead_sessions(ctx);
         }
-        self.gateway.doubt_sessions_after_death(ctx);
         self.greetings.maintain(ctx);
         removal::maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx);
