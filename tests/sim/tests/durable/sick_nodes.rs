@@ -134,14 +134,14 @@ fn a_gateway_knows_that_an_absent_member_has_not_been_replaced() {
     assert!(!h.status(4).is_fully_replicated);
 }
 
-/// Advances time while a host runs for only a tenth of it.
+/// Advances time while a host runs for only a twentieth of it. The period differs from those of its timers.
 fn advance_throttled(h: &mut Hosts, host: u16, millis: u64) {
     let node = h.at(host);
-    for _ in 0..millis / 100 {
+    for _ in 0..millis / 137 {
         h.cluster.pause(node);
-        h.advance_ms(90);
+        h.advance_ms(130);
         h.cluster.resume(node).expect("no invariant is violated");
-        h.advance_ms(10);
+        h.advance_ms(7);
     }
 }
 
@@ -149,23 +149,16 @@ fn advance_throttled(h: &mut Hosts, host: u16, millis: u64) {
 fn a_slow_leader_does_not_hand_over_to_nodes_that_keep_crashing() {
     let mut h = ring(Hosts::with(1, config()), 3);
     let [preferred, slow, other] = h.roles();
-    advance_throttled(&mut h, slow, 20_000);
-    for host in [preferred, other].repeat(4) {
+    for host in [preferred, other].repeat(7) {
         h.cut_power(host);
-        advance_throttled(&mut h, slow, 1000);
+        h.advance_ms(1000);
         h.restart(&[host]);
-        advance_throttled(&mut h, slow, 3000);
+        h.advance_ms(1500);
     }
-    h.cut_power(other);
-    advance_throttled(&mut h, slow, 500);
-    h.restart(&[other]);
-    advance_throttled(&mut h, slow, 3000);
-    h.cut_power(preferred);
-    advance_throttled(&mut h, slow, 1000);
-    h.restart(&[preferred]);
-    advance_throttled(&mut h, slow, 5000);
+    assert!(h.leads(slow));
+    advance_throttled(&mut h, slow, 30_000);
     assert!(!h.status(other).degraded.is_empty(), "the slow node counts as degraded");
-    assert!(!h.leads(preferred));
+    assert!(h.leads(slow));
 }
 
 #[test]
