@@ -116,9 +116,13 @@ impl DhtNode {
 
     /// Sets whether the disk is nearly full. The node is then impaired, and votes while its reserve lasts.
     pub fn set_disk_full(&mut self, is_full: bool) {
-        let has_changed = core::mem::replace(&mut self.ctx.is_disk_full, is_full) != is_full;
         let ctx = &mut self.ctx;
-        if has_changed && ctx.has_member_without_health() {
+        if core::mem::replace(&mut ctx.is_disk_full, is_full) == is_full {
+            return;
+        }
+        // The other leaders go on using this node's reserve until they know.
+        self.next_load_report = ctx.now;
+        if ctx.has_member_without_health() {
             ctx.peers.revision += 1;
         }
     }

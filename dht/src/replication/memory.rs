@@ -5,11 +5,12 @@
 
 use super::Replicas;
 use crate::context::Context;
+use crate::context::fitness::LeaderRank;
 use crate::partition::{Partition, ReplicaUsage};
 use core::cmp::Reverse;
 use messages::message::Rejection;
-use ring::PartitionId;
 use ring::members::Impairment;
+use ring::{NodeRef, PartitionId};
 use store::{Action, CollectionEdit, Command, Key};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
@@ -77,11 +78,17 @@ impl Replicas {
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
         let is_member_full = lacks_disk_space(ctx, p)
             || p.log.members().nodes.iter().any(|n| ctx.members.get(n.id).is_some_and(is_full));
-        let fits = !is_member_full && size + self.reclaimable_bytes() < headroom;
+        // The reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition over
+        // or has learnt that the other disks are full too.
+        let leads_better = |n: &NodeRef| ctx.leader_rank(n.id) < LeaderRank::DiskFull;
+        let saves_reserve = ctx.is_disk_full && p.log.members().nodes.iter().any(leads_better);
+        let fits = !is_member_full && !saves_reserve && size + self.reclaimable_bytes() < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None
         } else if is_member_full || size >= headroom {
             Some(Rejection::Full)
+        } else if saves_reserve {
+            Some(Rejection::Busy)
         } else {
             self.deferred_bytes = self.deferred_bytes.max(size);
             Some(Rejection::Busy)

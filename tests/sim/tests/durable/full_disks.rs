@@ -1,6 +1,7 @@
-//! Disks that another program fills to the last byte.
+//! Disks that fill up, and that another program fills to the last byte.
 
 use crate::support::{ALL, config, ring, segments, write_keys};
+use messages::{Failure, Reply};
 use sim::hosts::Hosts;
 
 const SEGMENT_BYTES: u64 = 16 << 10;
@@ -29,6 +30,29 @@ fn a_ring_restarts_and_serves_reads_wherever_the_log_stood_when_the_disks_were_f
         h.advance_ms(3000);
         assert!(h.are_disks_idle(), "after {overwrites} overwrites, a batch waits for space");
         assert!(h.has(2, &keys[59]));
+    }
+}
+
+#[test]
+fn a_leader_keeps_its_reserve_while_it_does_not_know_that_the_other_disks_are_full() {
+    let mut h = ring(Hosts::with(1, config()), 3);
+    let [leader, ..] = h.roles();
+    ALL.into_iter().for_each(|volume| h.cluster.set_nearly_full(volume, true));
+    let id = h.put(leader, "key");
+    assert_eq!(h.reply(id), Some(Reply::Failed(Failure::Full)));
+    assert!(h.has(leader, "first"));
+}
+
+#[test]
+fn a_leader_learns_at_once_that_the_disks_of_its_followers_are_full() {
+    for delay_ms in [0, 250, 500, 750] {
+        let mut h = ring(Hosts::with(1, config()), 3);
+        let [leader, followers @ ..] = h.roles();
+        h.advance_ms(delay_ms);
+        followers.into_iter().for_each(|volume| h.cluster.set_nearly_full(volume, true));
+        h.advance_ms(300);
+        let id = h.put(leader, "key");
+        assert_eq!(h.reply(id), Some(Reply::Failed(Failure::Full)), "after {delay_ms} ms");
     }
 }
 
