@@ -19,6 +19,8 @@ pub(crate) struct PeerReport {
     pub(crate) version: String,
     pub(crate) feature_level_max: u32,
     pub(crate) avoids_leading: bool,
+    /// Whether this boot of the member began before this node's last shutdown.
+    pub(crate) has_kept_running: bool,
 }
 
 /// The state of the greetings with one member.

@@ -187,6 +187,10 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     }
     ctx.members.handle_gossip(ctx.now, from, Gossip::Table { members: vec![info], has_data: false });
     let peer = ctx.peers.states.entry(from.id).or_default();
+    let has_kept_running = match &peer.report {
+        Some(known) => known.has_kept_running && known.boot == mark.boot,
+        None => peer.mark.is_some_and(|stored| stored.boot == mark.boot),
+    };
     let report = PeerReport {
         boot: mark.boot,
         token: mark.token,
@@ -194,6 +198,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
         version,
         feature_level_max,
         avoids_leading,
+        has_kept_running,
     };
     let before = peer.report.replace(report);
     if from.id.is_durable() && peer.mark.is_none_or(|m| (m.boot, m.batch) < (mark.boot, mark.batch)) {

@@ -134,11 +134,7 @@ impl Replicas {
         } else if ctx.journal.is_none() {
             return true;
         }
-        let wait = match (self.recovering.contains(&id), is_first(ctx, p)) {
-            (false, _) => Duration::ZERO,
-            (true, true) => ctx.config.election_wait_max,
-            (true, false) => (ctx.config.election_wait_max + ctx.sync_latency()) * 3,
-        };
+        let wait = if self.recovering.contains(&id) { wait_after_restart(ctx, p) } else { Duration::ZERO };
         let is_greeted = |n: &&NodeRef| {
             let verified_at = ctx.peers.verified_at(n.id);
             n.id == ctx.me.id
@@ -213,6 +209,21 @@ impl Replicas {
 /// Whether the members that this node does not suspect are a quorum.
 fn reaches_quorum(ctx: &Context, p: &Partition) -> bool {
     p.log.has_quorum(&ctx.process, |id| ctx.is_unsuspected(id))
+}
+
+/// How long a restarted replica waits for a leader to contact it. A member that has kept running knows a leader or elects
+/// one, and that leader may be slow or behind a broken link.
+fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
+    let has_kept_running =
+        |n: &NodeRef| ctx.can_vote(n.id) && ctx.peers.report(n.id).is_some_and(|r| r.has_kept_running);
+    let election = (ctx.config.election_wait_max + ctx.sync_latency()) * 3;
+    if p.log.members().nodes.iter().any(has_kept_running) {
+        election + ctx.config.restart_delay
+    } else if is_first(ctx, p) {
+        ctx.config.election_wait_max
+    } else {
+        election
+    }
 }
 
 /// Whether this node is the first of the members that would lead best, counting from the preferred leader.

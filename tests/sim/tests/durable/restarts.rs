@@ -113,6 +113,22 @@ fn a_follower_restarted_in_an_idle_ring_causes_no_election() {
 }
 
 #[test]
+fn a_restarted_follower_waits_for_a_leader_whose_messages_are_late() {
+    let mut h = ring(hosts(), 3);
+    let [a, b, c] = h.roles();
+    let ballot = h.log(a).promised();
+    for host in [b, c] {
+        h.cut_power(host);
+        h.mute(&[a], &[host], "Accept");
+        h.restart(&[host]);
+        h.advance_ms(1500);
+        h.heal();
+        h.advance_ms(3000);
+        assert_eq!((h.log(host).promised(), h.log(host).leader().map(|l| l.id)), (ballot, Some(h.at(a))));
+    }
+}
+
+#[test]
 fn a_restarted_node_reports_its_replicas_as_recovering_until_they_have_caught_up() {
     let mut h = ring(hosts(), 3);
     let [a, b, c] = h.roles();
