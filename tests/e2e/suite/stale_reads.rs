@@ -63,6 +63,30 @@ fn wait_replicated(node: &Node, keys: &[String]) -> Res<()> {
     })
 }
 
+/// The value of `kvnode_stale_reads_total` for one source.
+fn stale_reads(node: &Node, source: &str) -> Res<u64> {
+    let (_, metrics) = harness::http::get(node.client_addr(), "/metrics")?;
+    let name = format!("kvnode_stale_reads_total{{source=\"{source}\"}} ");
+    let count = metrics.lines().find_map(|line| line.strip_prefix(&name));
+    count.and_then(|count| count.parse().ok()).ok_or_else(|| format!("there is no {name}"))
+}
+
+/// Checks the reads of what was never written.
+fn expect_not_found(node: &Node) -> Res<()> {
+    expect_error(node, &["get", "other", "--stale"], "KV-KEY-001")?;
+    expect_error(node, &["services", "web", "--stale"], "KV-COL-007")
+}
+
+/// Waits until the node's own replicas answer those reads. In a new ring, they do once they have seen a leader.
+fn wait_not_found_locally(node: &Node) -> Res<()> {
+    let elsewhere = || -> Res<u64> { Ok(stale_reads(node, "remote")? + stale_reads(node, "leader")?) };
+    until("the local replicas answer", SETTLED_WITHIN, || {
+        let before = elsewhere()?;
+        expect_not_found(node)?;
+        ensure(elsewhere()? == before, || "another node has answered".to_owned())
+    })
+}
+
 /// Checks every kind of read at a node that has a replica of everything, and returns the age of a plain key.
 fn expect_answers(node: &Node) -> Res<Option<u64>> {
     expect_serializable(node)?;
@@ -70,8 +94,7 @@ fn expect_answers(node: &Node) -> Res<Option<u64>> {
     ensure(plain["value"] == "v" && plain["stale"] == true, || plain.to_string())?;
     let listed = json(node, &["ls", "--collection", "etcd", "--stale"])?;
     ensure(listed["items"][0]["key"] == "k" && listed["stale"] == true, || listed.to_string())?;
-    expect_error(node, &["get", "other", "--stale"], "KV-KEY-001")?;
-    expect_error(node, &["services", "web", "--stale"], "KV-COL-007")?;
+    expect_not_found(node)?;
     Ok(plain["age_milliseconds"].as_u64())
 }
 
@@ -93,6 +116,7 @@ pub(crate) fn two_of_three_down() -> Res<()> {
     cli::put(&others[0].endpoint(), "k", "v")?;
     etcdctl(&others[0], &["put", "k", "v"])?;
     wait_replicated(survivor, &["k".to_owned()])?;
+    wait_not_found_locally(survivor)?;
     expect_serializable(survivor)?;
 
     // Unlike a killed process, a stopped one closes no connection.
@@ -108,12 +132,11 @@ pub(crate) fn two_of_three_down() -> Res<()> {
     json(survivor, &["get", "k", "--max-age", "1h"])?;
     let endpoints = format!("{},{}", others[0].endpoint(), survivor.endpoint());
     timed("past a hanging endpoint", || cli::json(&["get", "k", "--stale", "--endpoint", &endpoints]))?;
-    let (_, metrics) = harness::http::get(survivor.client_addr(), "/metrics")?;
-    let is_counted = |source: &str| {
-        let name = format!("kvnode_stale_reads_total{{source=\"{source}\"}} ");
-        metrics.lines().any(|line| line.strip_prefix(&name).is_some_and(|count| count != "0"))
-    };
-    ensure(is_counted("local") && is_counted("none"), || metrics.clone())?;
+    for source in ["local", "none"] {
+        ensure(stale_reads(survivor, source)? > 0, || {
+            format!("no read with the source {source} is counted")
+        })?;
+    }
 
     drop(nodes);
     let alone = start(2)?;
