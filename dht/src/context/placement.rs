@@ -113,7 +113,10 @@ impl Context {
 
     /// Updates the placement and the list of degraded members from the member table.
     pub(crate) fn refresh_placement(&mut self) {
-        let degraded = find_degraded(self.members.live_infos());
+        // Absent members count for the median, or each restart of a crashing one could move leadership between the others.
+        let absent: Vec<&MemberInfo> = self.members.absent().map(|m| &m.info).collect();
+        let mut degraded = find_degraded(self.members.live_infos().chain(absent.iter().copied()));
+        degraded.retain(|(node, _)| absent.iter().all(|m| m.node.id != node.id));
         let impaired: Vec<_> =
             self.members.live_infos().filter_map(|m| Some((m.node.id, m.impairment()?))).collect();
         let mut has_changed = degraded != self.degraded || impaired != self.impaired;

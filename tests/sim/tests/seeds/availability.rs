@@ -43,6 +43,13 @@ fn a_healthy_core_serves_beside_lasting_faults() {
     );
 }
 
+/// The median of the scheduling delays changed with each crash, and with it whether a healthy leader counted as slow.
+#[test]
+fn a_crash_loop_does_not_move_leadership_between_the_other_members() {
+    let run = Settings::draw(372, Profile::All, Scenario::Load, 4, 400).with_storage(Storage::Upgrade);
+    assert_pass_and_reach([run.with_liveness(4)].into_iter(), &["lasting CrashLoop"]);
+}
+
 #[test]
 fn bursts_within_the_limits_neither_wedge_nor_stall_a_ring() {
     let runs = crate::sample(1..25).zip([Storage::Memory, Storage::Durable].into_iter().cycle());
