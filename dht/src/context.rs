@@ -77,6 +77,8 @@ pub(crate) struct Context {
     pub(crate) is_disk_gone: bool,
     /// Whether only the WAL's preallocated space is left, which elections and deletes need.
     pub(crate) is_space_exhausted: bool,
+    /// How many more bytes of snapshots this node accepts while that is so.
+    pub(crate) exhausted_snapshot_bytes: usize,
     pub(crate) restarts: Restarts,
     /// The members that were impaired when the placement was last refreshed.
     impaired: Vec<(NodeId, Impairment)>,
@@ -133,6 +135,7 @@ impl Context {
             is_disk_full: false,
             is_disk_gone: false,
             is_space_exhausted: false,
+            exhausted_snapshot_bytes: 0,
             restarts: Restarts::default(),
             impaired: Vec::new(),
             has_durable: me.id.kind() != NodeKind::Memory,

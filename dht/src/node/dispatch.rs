@@ -278,7 +278,7 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match notice {
             PartitionNotice::NeedsSnapshot(partition, from) => {
-                self.snapshots.request_snapshot(ctx, partition, from)
+                self.snapshots.request_snapshot(ctx, &self.replicas, partition, from)
             }
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);

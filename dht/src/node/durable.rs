@@ -14,6 +14,9 @@ use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
 use std::net::SocketAddr;
 
+/// Snapshots may use this share of the WAL's slack on an exhausted disk, which is at most a quarter of a segment.
+const EXHAUSTED_SNAPSHOT_DIVISOR: usize = 16;
+
 impl DhtNode {
     /// Creates a durable node from its WAL, which is empty at the first start. `me` has a durable id. The other
     /// arguments are those of [`DhtNode::new`]. A node that was a member is one again at once.
@@ -132,10 +135,12 @@ impl DhtNode {
         self.ctx.is_disk_gone = true;
     }
 
-    /// Sets whether only the WAL's preallocated space is left. Checkpoints and incoming snapshots then pause, because they could use it up
-    /// before they free anything, and elections and deletes need it.
+    /// Sets whether only the WAL's preallocated space is left. Checkpoints then pause, because they could use it up
+    /// before they free anything, and elections and deletes need it. Snapshots for lagging members get a small share.
     pub fn set_space_exhausted(&mut self, is_exhausted: bool) {
-        self.ctx.is_space_exhausted = is_exhausted;
+        if !core::mem::replace(&mut self.ctx.is_space_exhausted, is_exhausted) {
+            self.ctx.exhausted_snapshot_bytes = self.ctx.config.wal_slack_bytes / EXHAUSTED_SNAPSHOT_DIVISOR;
+        }
     }
 
     /// Whether this node lists `node` as a durable member that is declared dead.

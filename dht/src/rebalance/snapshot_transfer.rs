@@ -31,6 +31,9 @@ const RETRANSMIT_AFTER: Duration = Duration::from_millis(300);
 /// A replica counts as refused until its leader has not offered it for this long.
 const REFUSED_FOR: Duration = Duration::from_secs(4);
 
+/// What a chunk takes in the WAL apart from its data.
+const CHUNK_OVERHEAD_BYTES: usize = 512;
+
 #[derive(Debug)]
 struct OutgoingTransfer {
     id: u64,
@@ -232,7 +235,10 @@ impl SnapshotTransfers {
         {
             return send_ack(ctx, from, ack(*chunks, Some(*index)));
         }
-        if ctx.is_disk_stalled() || ctx.is_space_exhausted || ctx.is_batch_full(chunk.size_bytes()) {
+        if ctx.is_disk_stalled()
+            || ctx.is_batch_full(chunk.size_bytes())
+            || ctx.is_space_exhausted && !(is_member(ctx, replicas, id) && take_last_space(ctx, &chunk))
+        {
             return;
         }
         let timeout = ctx.config.snapshot_timeout;
@@ -341,9 +347,17 @@ impl SnapshotTransfers {
     }
 
     /// Requests a snapshot from a node that has truncated entries which the local replica needs.
-    pub(crate) fn request_snapshot(&mut self, ctx: &mut Context, id: PartitionId, from: NodeRef) {
+    pub(crate) fn request_snapshot(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        id: PartitionId,
+        from: NodeRef,
+    ) {
+        let may_fit = !ctx.is_space_exhausted
+            || replicas.get(id).is_some_and(|p| p.records.bytes() < ctx.exhausted_snapshot_bytes);
         let is_new = self.requested.get(&id).is_none_or(|t| ctx.now.since(*t) >= RETRANSMIT_AFTER);
-        if is_new && !self.incoming.contains_key(&id) && !ctx.is_space_exhausted {
+        if is_new && !self.incoming.contains_key(&id) && may_fit {
             self.requested.insert(id, ctx.now);
             self.next_check.get_or_insert(ctx.now + RETRANSMIT_AFTER);
             ctx.send(from, Message::SnapshotRequest { partition: id });
@@ -417,4 +431,11 @@ fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {
         Some(journal) => ctx.send_after_sync(journal.last_batch(), to, ack),
         None => ctx.send(to, ack),
     }
+}
+
+/// Whether a chunk fits into the part of an exhausted disk that snapshots may use. One that does not ends all requests.
+fn take_last_space(ctx: &mut Context, chunk: &SnapshotChunk) -> bool {
+    let left = ctx.exhausted_snapshot_bytes.checked_sub(chunk.size_bytes() + CHUNK_OVERHEAD_BYTES);
+    ctx.exhausted_snapshot_bytes = left.unwrap_or(0);
+    left.is_some()
 }

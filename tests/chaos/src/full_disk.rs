@@ -21,6 +21,9 @@ const FULL: &str = "KV-OP-004";
 /// The client retries a refused write until this deadline.
 const DEADLINE: Duration = Duration::from_secs(1);
 const FILL_TIMEOUT: Duration = Duration::from_secs(60);
+/// A follower that is killed before it has stored the latest decisions may need more snapshots than a disk without
+/// space takes. It then waits for space, and the ring is not fully replicated.
+const DECISIONS_STORED_AFTER: Duration = Duration::from_millis(1500);
 
 /// Writes large values, and remembers what the ring must hold.
 struct Filler {
@@ -116,6 +119,7 @@ impl Campaign {
         self.fleet.images().try_for_each(DiskImage::add_ballast)?;
         self.wait_until_reported()?;
         self.runtime.block_on(filler.fill())?;
+        std::thread::sleep(DECISIONS_STORED_AFTER);
         self.verify_across(Outage::Kill, filler)?;
         self.log_event("its files are deleted".to_owned());
         self.fleet.images().try_for_each(DiskImage::remove_ballast)?;

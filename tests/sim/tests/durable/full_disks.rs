@@ -1,6 +1,6 @@
 //! Disks that fill up, and that another program fills to the last byte.
 
-use crate::support::{ALL, config, ring, segments, write_keys};
+use crate::support::{ALL, config, ring, segments, stats, write_keys};
 use messages::{Failure, Reply};
 use sim::hosts::Hosts;
 
@@ -23,7 +23,7 @@ fn a_ring_restarts_and_serves_reads_wherever_the_log_stood_when_the_disks_were_f
         let keys = write_keys(&mut h, 1, &prefix, 60);
         (0..overwrites).for_each(|_| h.write(1, &keys[0]));
         fill_disks(&mut h);
-        // A member that restarts behind the leader's last checkpoint needs a snapshot, for which there is no space.
+        // A member that restarts behind the leader's last checkpoint needs a snapshot, and this one would not fit.
         h.advance_ms(1000);
         h.cut_all_power();
         h.restart(&ALL);
@@ -54,6 +54,33 @@ fn a_leader_learns_at_once_that_the_disks_of_its_followers_are_full() {
         let id = h.put(leader, "key");
         assert_eq!(h.reply(id), Some(Reply::Failed(Failure::Full)), "after {delay_ms} ms");
     }
+}
+
+#[test]
+fn a_member_without_space_still_catches_up_by_a_small_snapshot() {
+    let config = dht::Config { log_bytes_max: 1 << 10, wal_slack_bytes: 128 << 10, ..config() };
+    let mut h = ring(Hosts::with_segment_bytes(1, config, 32 << 10), 3);
+    let [leader, lagging, _] = h.roles();
+    h.cut_power(lagging);
+    (0..100).for_each(|_| h.write(leader, "key"));
+    fill_disks(&mut h);
+    h.restart(&[lagging]);
+    h.advance_ms(3000);
+    assert_eq!(h.status(lagging).durability.partitions_recovering, 0);
+    assert_eq!(stats(&mut h, lagging).totals.snapshots_installed, 1);
+}
+
+#[test]
+fn an_idle_follower_without_space_stores_the_last_decision() {
+    let mut h = ring(Hosts::with_segment_bytes(1, config(), SEGMENT_BYTES), 3);
+    let [leader, follower, _] = h.roles();
+    let disk = h.volume(follower).disk();
+    disk.set_capacity(Some(disk.used_bytes()));
+    h.write(leader, "last");
+    h.advance_ms(2500);
+    h.cut_all_power();
+    h.restart(&[follower]);
+    assert!(h.has_applied(follower, "last"));
 }
 
 #[test]
