@@ -77,7 +77,7 @@ pub(crate) struct Context {
     pub(crate) is_disk_gone: bool,
     /// Whether only the WAL's preallocated space is left, which elections and deletes need.
     pub(crate) is_space_exhausted: bool,
-    /// How many more bytes of snapshots this node accepts while that is so.
+    /// The remaining budget for incoming snapshots while `is_space_exhausted` holds.
     pub(crate) exhausted_snapshot_bytes: usize,
     pub(crate) restarts: Restarts,
     /// The members that were impaired when the placement was last refreshed.

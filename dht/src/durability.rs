@@ -69,7 +69,7 @@ impl WalWriter {
         let saves_space = ctx.is_space_exhausted && !journal.next.has_barrier;
         if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
             journal.has_node_changed = false;
-            // Decisions would have gone with it. Without them, a restart could cost a snapshot for each.
+            // Still write the decided indexes. A replica that restarts without them may need a snapshot.
             journal.is_urgent |= !journal.dirty.is_empty();
             self.node_inputs = (ctx.placement_version, ctx.members.has_data());
         }

@@ -14,7 +14,7 @@ use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
 use std::net::SocketAddr;
 
-/// Snapshots may use this share of the WAL's slack on an exhausted disk, which is at most a quarter of a segment.
+/// On an exhausted disk, snapshots may use `wal_slack_bytes` divided by this. That is at most a quarter of a segment.
 const EXHAUSTED_SNAPSHOT_DIVISOR: usize = 16;
 
 impl DhtNode {

@@ -31,8 +31,8 @@ const RETRANSMIT_AFTER: Duration = Duration::from_millis(300);
 /// A replica counts as refused until its leader has not offered it for this long.
 const REFUSED_FOR: Duration = Duration::from_secs(4);
 
-/// What a chunk takes in the WAL apart from its data.
-const CHUNK_OVERHEAD_BYTES: usize = 512;
+/// An allowance for what a received chunk adds to the WAL apart from its data: its record, a checkpoint and padding.
+const WAL_ALLOWANCE_BYTES: usize = 512;
 
 #[derive(Debug)]
 struct OutgoingTransfer {
@@ -237,7 +237,7 @@ impl SnapshotTransfers {
         }
         if ctx.is_disk_stalled()
             || ctx.is_batch_full(chunk.size_bytes())
-            || ctx.is_space_exhausted && !(is_member(ctx, replicas, id) && take_last_space(ctx, &chunk))
+            || ctx.is_space_exhausted && !(is_member(ctx, replicas, id) && charge_exhausted_disk(ctx, &chunk))
         {
             return;
         }
@@ -433,9 +433,10 @@ fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {
     }
 }
 
-/// Whether a chunk fits into the part of an exhausted disk that snapshots may use. One that does not ends all requests.
-fn take_last_space(ctx: &mut Context, chunk: &SnapshotChunk) -> bool {
-    let left = ctx.exhausted_snapshot_bytes.checked_sub(chunk.size_bytes() + CHUNK_OVERHEAD_BYTES);
+/// Charges a chunk to the budget for snapshots on an exhausted disk, and returns whether it fits. If it does not, the
+/// budget drops to zero, so that this node stops asking for a snapshot that it would refuse again.
+fn charge_exhausted_disk(ctx: &mut Context, chunk: &SnapshotChunk) -> bool {
+    let left = ctx.exhausted_snapshot_bytes.checked_sub(chunk.size_bytes() + WAL_ALLOWANCE_BYTES);
     ctx.exhausted_snapshot_bytes = left.unwrap_or(0);
     left.is_some()
 }
