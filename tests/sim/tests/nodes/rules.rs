@@ -167,6 +167,24 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
+/// Like `a_read_at_a_former_leader`, but the old leader is reconnected before the read. The others answer its
+/// leadership check, and only their promise counts tell it that they follow another node.
+fn a_read_at_a_reconnected_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
+    let mut s = Schedule::begin(hosts, 3)?;
+    let former = s.next_leader(0)?;
+    let cuts = s.isolate(former);
+    s.hosts.cluster.jump_clock(s.hosts.at(former), Duration::from_secs(5), false)?;
+    let next = s.next_leader(former)?;
+    s.write(next, "k")?;
+    for kind in ["Accept", "Decided", "Prepare"] {
+        s.hosts.mute(&s.others(&[former]), &[former], kind);
+    }
+    s.join(cuts);
+    assert_eq!(s.at(former, |p| p.log.is_serving()), Some(true));
+    s.submit(former, "k", ClientAction::Get)?;
+    order::check(&s.seen)
+}
+
 /// An isolated leader has its own entries at the index where its successor commits a write. The successor is
 /// then isolated, and the old leader is re-elected. This needs five nodes: with three, every remaining voter
 /// would know that the write is chosen.
@@ -293,6 +311,11 @@ fn one_partition() -> Config {
 #[test]
 fn reads_are_confirmed() {
     is_noticed!("reads-confirmed", one_partition(), a_read_at_a_former_leader);
+}
+
+#[test]
+fn a_leadership_check_reveals_a_promise_to_another_node() {
+    is_noticed!("promise-counts-grow", one_partition(), a_read_at_a_reconnected_leader);
 }
 
 #[test]

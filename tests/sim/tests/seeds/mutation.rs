@@ -20,9 +20,10 @@ const QUICK: [&str; 10] = [
     "lease-ttl-kept",
 ];
 /// Mutations that need rare interleavings. `tests/nodes/rules.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 7] = [
+const RARE: [&str; 8] = [
     "highest-ballot",
     "reads-confirmed",
+    "promise-counts-grow",
     "attempt-once",
     "learners-caught-up",
     "unknown-outcome-kept",
