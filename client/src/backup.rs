@@ -1,5 +1,6 @@
 //! Backup and restore. `kvnode backup` and `kvnode restore` add files, verification and retries to these calls.
 
+use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::pool::Node;
 use crate::{Client, Error};
@@ -80,6 +81,6 @@ impl Client {
         A: Future<Output = Result<Response<T>, Status>>,
     {
         let call = |c| call(BackupsClient::new(c), request.clone());
-        Ok(self.run(None, true, call).await?.0.into_inner())
+        Ok(self.run_as(None, Effect::Idempotent, call).await?.0.into_inner())
     }
 }

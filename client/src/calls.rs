@@ -188,7 +188,9 @@ impl Client {
 
     /// Lists the keys in the local replicas of the node at the first endpoint. Never fails over.
     pub async fn held(&self, request: v1::HeldRequest) -> Result<v1::HeldResponse, Error> {
-        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.held(request).await).await
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.held(request).await)
+            .await
+            .map_err(Error::of_read)
     }
 
     /// Runs forced recovery on the node at the first endpoint: whatever has lost its quorum is rebuilt from the

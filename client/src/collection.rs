@@ -12,6 +12,7 @@ pub use lock::{Leadership, Lock};
 pub use range::{Item, Page, Range, Span};
 pub use watch::{Event, Revision, Watch};
 
+use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::hedge::Retry;
@@ -171,8 +172,12 @@ impl Collection {
             }
         };
         let (answer, node) = match stale {
-            Some(_) => self.client.hedge(stale::HEDGE_DELAY, Retry::UntilResponse, &self.name, call).await?,
-            None => self.run(true, call).await?,
+            Some(_) => {
+                self.client
+                    .hedge(stale::HEDGE_DELAY, Retry::UntilResponse, &self.name, Effect::Read, call)
+                    .await?
+            }
+            None => self.run_as(Effect::Read, call).await?,
         };
         let answer = answer.into_inner();
         let staleness = answer.stale;
@@ -239,9 +244,17 @@ impl Collection {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<T, Status>>,
     {
-        match self.hedge_delay.filter(|_| is_idempotent) {
-            Some(delay) => self.client.run_hedged(delay, &self.name, call).await,
-            None => self.client.run(Some(&self.name), is_idempotent, call).await,
+        self.run_as(if is_idempotent { Effect::Idempotent } else { Effect::Write }, call).await
+    }
+
+    async fn run_as<T, F, A>(&self, effect: Effect, call: F) -> Result<(T, Arc<Node>), Error>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<T, Status>>,
+    {
+        match self.hedge_delay.filter(|_| effect != Effect::Write) {
+            Some(delay) => self.client.run_hedged(delay, &self.name, effect, call).await,
+            None => self.client.run_as(Some(&self.name), effect, call).await,
         }
     }
 

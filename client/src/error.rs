@@ -74,7 +74,8 @@ pub enum Error {
     /// Not applied, and a retry would fail too: the request is malformed, too large or not implemented.
     #[error("{0}")]
     Rejected(Box<Detail>),
-    /// Not applied: until the deadline, every endpoint had no quorum or was not ready, overloaded or full.
+    /// Not applied: until the deadline, every endpoint had no quorum or was not ready, overloaded or full, or a read got
+    /// no response.
     #[error("{0}")]
     Unavailable(Box<Detail>),
     /// Not applied: no endpoint was reachable.
@@ -133,13 +134,34 @@ impl Error {
         self.detail().and_then(|d| errors::lookup(&d.code)).is_some_and(errors::Code::is_tls)
     }
 
+    /// Whether a node has answered that there is no quorum.
+    pub(crate) fn is_no_quorum(&self) -> bool {
+        self.detail().is_some_and(|d| d.is_any_of(&[errors::NO_QUORUM]))
+    }
+
+    /// The error for a call that changes nothing, and so has no unknown outcome when its response is missing.
+    pub(crate) fn of_read(self) -> Error {
+        let unanswered = [errors::OUTCOME_UNKNOWN, errors::CONNECTION_LOST, errors::NODE_LOST];
+        let Error::Unknown(mut detail) = self else { return self };
+        if !detail.is_any_of(&unanswered) {
+            return Error::Unknown(detail);
+        }
+        detail.metadata.retain(|name, _| !matches!(name.as_str(), "code" | "fix" | "outcome"));
+        Error::Unavailable(Box::new(Detail {
+            code: errors::NO_RESPONSE.code.into(),
+            message: "the read got no response".into(),
+            fix: errors::UNAVAILABLE_FIX.into(),
+            ..*detail
+        }))
+    }
+
     /// The deadline passed without a response on an established connection.
     pub(crate) fn timed_out(endpoint: &str, waited: core::time::Duration) -> Error {
         Error::Unknown(Box::new(Detail {
             code: errors::OUTCOME_UNKNOWN.code.into(),
             message: "the request timed out; the operation may or may not have been applied".into(),
-            cause: format!("{endpoint} did not answer within {waited:?}"),
-            fix: "read the key before retrying; consider a longer deadline".into(),
+            cause: format!("{endpoint} did not answer within {}", errors::duration_text(waited)),
+            fix: "read the key before retrying; 'kvnode status' names missing nodes".into(),
             metadata: BTreeMap::new(),
             status: Code::DeadlineExceeded,
             endpoint: endpoint.to_owned(),

@@ -5,6 +5,7 @@
 //!
 //! Source: Dean and Barroso, "The Tail at Scale".
 
+use crate::attempts::{Effect, Failures};
 use crate::channel::Channel;
 use crate::error::{Error, FailedAttempt};
 use crate::pool::Node;
@@ -31,13 +32,14 @@ impl Client {
         &self,
         delay: Duration,
         key: &str,
+        effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
     where
         F: Fn(Channel) -> A,
         A: Future<Output = Result<T, Status>>,
     {
-        self.hedge(delay, Retry::UntilDeadline, key, call).await
+        self.hedge(delay, Retry::UntilDeadline, key, effect, call).await
     }
 
     /// Like [`Client::run_hedged`], with a choice of when to give up.
@@ -46,6 +48,7 @@ impl Client {
         delay: Duration,
         retry: Retry,
         key: &str,
+        effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
     where
@@ -61,7 +64,7 @@ impl Client {
         let mut busy: Vec<(Arc<Node>, Instant)> = Vec::new();
         let mut attempts = FuturesUnordered::new();
         let (mut next_start, mut backoff) = (begin, BACKOFF_MIN);
-        let mut error = Error::CannotConnect { tried: Vec::new() };
+        let mut failures = Failures::new(effect);
         let mut is_final = false;
         loop {
             if next_start <= Instant::now()
@@ -72,14 +75,16 @@ impl Client {
                 (next_start, untried) = (Instant::now() + delay, untried.saturating_sub(1));
             }
             if busy.is_empty() && (idle.is_empty() || next_start >= deadline) {
-                return Err(error);
+                return Err(failures.into_error());
             }
             let (node, result) = tokio::select! {
                 biased;
                 Some(done) = attempts.next() => done,
                 () = sleep_until(deadline) => {
-                    let silent = busy.first().map(|(node, _)| Error::timed_out(&node.address, begin.elapsed()));
-                    return Err(silent.filter(|_| !is_final).unwrap_or(error));
+                    if let Some((silent, _)) = busy.first().filter(|_| !is_final) {
+                        failures.record(Error::timed_out(&silent.address, begin.elapsed()));
+                    }
+                    return Err(failures.into_error());
                 }
                 () = sleep_until(next_start), if !idle.is_empty() => continue,
             };
@@ -104,8 +109,11 @@ impl Client {
             if failed.is_safe_to_retry && !failed.error.is_tls_failure() && !is_final {
                 idle.push_back(node);
             }
+            if is_final && !failed.is_connection {
+                failures = Failures::new(effect);
+            }
             if !is_final || !failed.is_connection {
-                error = failed.error;
+                failures.record(failed.error);
             }
             next_start = Instant::now();
             if untried == 0 {

@@ -20,6 +20,7 @@
 //! # }
 //! ```
 
+mod attempts;
 mod backup;
 mod batch;
 mod calls;
@@ -50,6 +51,7 @@ pub use store::{Condition, Data, Value};
 pub use tls::Files;
 pub use transaction::Transaction;
 
+use attempts::{Effect, Failures};
 use error::FailedAttempt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::HeaderValue;
@@ -303,14 +305,33 @@ impl Client {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<T, Status>>,
     {
-        let is_brief = key.is_some() && is_read;
-        let attempt_max = if is_brief { self.attempt_timeout() } else { self.0.config.deadline };
-        self.run_within(attempt_max, key, is_read, call).await
+        let effect = if is_read { Effect::Read } else { Effect::Write };
+        self.run_within(self.attempt_max(key, effect), key, effect, call).await
     }
 
-    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node.
+    /// Like [`Client::run`], for a call with any effect.
+    async fn run_as<T, F, A>(
+        &self,
+        key: Option<&str>,
+        effect: Effect,
+        call: F,
+    ) -> Result<(T, Arc<Node>), Error>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<T, Status>>,
+    {
+        self.run_within(self.attempt_max(key, effect), key, effect, call).await
+    }
+
+    fn attempt_max(&self, key: Option<&str>, effect: Effect) -> Duration {
+        let is_brief = key.is_some() && effect != Effect::Write;
+        if is_brief { self.attempt_timeout() } else { self.0.config.deadline }
+    }
+
+    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node. It is a
+    /// little more than half of the deadline, because by default a node reports a missing quorum after exactly half.
     pub(crate) fn attempt_timeout(&self) -> Duration {
-        self.0.config.deadline / 2
+        self.0.config.deadline / 20 * 11
     }
 
     /// Like [`Client::run`], but abandons an attempt after `attempt_max`.
@@ -318,7 +339,7 @@ impl Client {
         &self,
         attempt_max: Duration,
         key: Option<&str>,
-        is_read: bool,
+        effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
     where
@@ -330,26 +351,38 @@ impl Client {
         let deadline = begin + self.0.config.deadline;
         let mut pause = BACKOFF_MIN;
         let mut attempt = 0;
+        let is_repeatable = effect != Effect::Write;
+        let mut failures = Failures::new(effect);
+        // How long a node took to answer that there is no quorum.
+        let mut refusal_took: Option<Duration> = None;
         loop {
             let Some(node) = self.pick(key, attempt) else {
                 return Err(Error::CannotConnect { tried: Vec::new() });
             };
             let channel = match node.channel().await {
-                Ok(channel) if !is_read && self.0.configured.len() > 1 => {
+                // Another refusal would come too late, and "not applied" would become "outcome unknown".
+                Ok(channel)
+                    if effect != Effect::Read
+                        && refusal_took.is_some_and(|took| Instant::now() + took >= deadline) =>
+                {
+                    node.confirm_again(channel).await
+                }
+                Ok(channel) if !is_repeatable && self.0.configured.len() > 1 => {
                     node.confirm(channel, attempt + 1 >= self.0.configured.len()).await
                 }
                 channel => channel,
             };
+            let sent = Instant::now();
             let failed = match channel {
                 Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
                 Ok(channel) => {
-                    let until = deadline.min(Instant::now() + attempt_max);
+                    let until = deadline.min(sent + attempt_max);
                     match tokio::time::timeout_at(until, call(channel)).await {
                         Ok(Ok(answer)) => return Ok((answer, node)),
-                        Ok(Err(status)) => node.failed(&status, is_read),
+                        Ok(Err(status)) => node.failed(&status, is_repeatable),
                         Err(_) => FailedAttempt {
                             error: Error::timed_out(&node.address, begin.elapsed()),
-                            is_safe_to_retry: is_read,
+                            is_safe_to_retry: is_repeatable,
                             is_connection: true,
                         },
                     }
@@ -367,8 +400,15 @@ impl Client {
             let wait = if is_untried { Duration::ZERO } else { jittered(pause) };
             // Waiting cannot fix a certificate error, but an untried node may accept the connection.
             let is_permanent = !is_untried && failed.error.is_tls_failure();
-            if !failed.is_safe_to_retry || is_permanent || Instant::now() + wait >= deadline {
+            if !failed.is_safe_to_retry || is_permanent {
                 return Err(failed.error);
+            }
+            if failed.error.is_no_quorum() {
+                refusal_took = Some(sent.elapsed());
+            }
+            failures.record(failed.error);
+            if Instant::now() + wait >= deadline {
+                return Err(failures.into_error());
             }
             if !is_untried {
                 tokio::time::sleep(wait).await;

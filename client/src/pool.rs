@@ -161,6 +161,12 @@ impl Node {
         Err(Error::CannotConnect { tried: vec![(self.address.clone(), why)] })
     }
 
+    /// Like [`Node::confirm`], but an earlier check does not count, and a node that is not ready never passes.
+    pub(crate) async fn confirm_again(&self, channel: Channel) -> Result<Channel, Error> {
+        self.is_confirmed.store(false, Ordering::Relaxed);
+        self.confirm(channel, false).await
+    }
+
     fn ready(&self) -> Option<Channel> {
         let channels = self.channels.lock();
         let i = self.next.fetch_add(1, Ordering::Relaxed);

@@ -3,6 +3,7 @@
 //! `kvnode.v1` shows such keys with U+FFFD, so they are reachable only through etcd's API, in the collection that the node serves
 //! there (`--etcd-collection`).
 
+use crate::attempts::Effect;
 use crate::error::Error;
 use crate::{Channel, Client};
 use proto::etcd::etcdserverpb as etcd;
@@ -13,16 +14,16 @@ use proto::v1::collections_client::CollectionsClient;
 use std::time::Duration;
 use tonic::Status;
 
-/// Defines a method that sends one request, and retries it only if it is `idempotent`.
+/// Defines a method that sends one request, and retries it as its [`Effect`] allows.
 macro_rules! unary {
-    ($(#[$doc:meta])* $name:ident, $service:ident::$method:ident, $request:ty => $response:ty, idempotent: $idempotent:expr) => {
+    ($(#[$doc:meta])* $name:ident, $service:ident::$method:ident, $request:ty => $response:ty, $effect:ident) => {
         $(#[$doc])*
         pub async fn $name(&self, request: $request) -> Result<$response, Error> {
             let call = |channel| {
                 let request = <$request>::clone(&request);
                 async move { $service::new(channel).max_decoding_message_size(usize::MAX).$method(request).await }
             };
-            Ok(self.run(None, $idempotent, call).await?.0.into_inner())
+            Ok(self.run_as(None, Effect::$effect, call).await?.0.into_inner())
         }
     };
 }
@@ -36,35 +37,35 @@ impl Client {
         attempt_max: Duration,
         call: impl Fn(Channel) -> A,
     ) -> Result<T, Error> {
-        Ok(self.run_within(attempt_max, None, true, call).await?.0)
+        Ok(self.run_within(attempt_max, None, Effect::Idempotent, call).await?.0)
     }
 
     unary! {
         /// Lists the leases of a collection, or describes one.
-        leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, idempotent: true
+        leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, Read
     }
     unary! {
         /// Grants a lease that is not renewed automatically. [`Error::Conflict`] if its id is taken.
-        grant_lease, CollectionsClient::grant, v1::GrantRequest => v1::GrantResponse, idempotent: false
+        grant_lease, CollectionsClient::grant, v1::GrantRequest => v1::GrantResponse, Write
     }
     unary! {
         /// Renews a lease once.
-        renew_lease, CollectionsClient::renew, v1::RenewRequest => v1::RenewResponse, idempotent: true
+        renew_lease, CollectionsClient::renew, v1::RenewRequest => v1::RenewResponse, Idempotent
     }
     unary! {
         /// Revokes a lease, which deletes its keys.
-        revoke_lease, CollectionsClient::revoke, v1::RevokeRequest => v1::RevokeResponse, idempotent: true
+        revoke_lease, CollectionsClient::revoke, v1::RevokeRequest => v1::RevokeResponse, Idempotent
     }
     unary! {
         /// etcd's `KV.Range`.
-        etcd_range, KvClient::range, etcd::RangeRequest => etcd::RangeResponse, idempotent: true
+        etcd_range, KvClient::range, etcd::RangeRequest => etcd::RangeResponse, Read
     }
     unary! {
         /// etcd's `KV.Txn`.
-        etcd_txn, KvClient::txn, etcd::TxnRequest => etcd::TxnResponse, idempotent: false
+        etcd_txn, KvClient::txn, etcd::TxnRequest => etcd::TxnResponse, Write
     }
     unary! {
         /// etcd's `Lease.LeaseLeases`.
-        etcd_leases, LeaseClient::lease_leases, etcd::LeaseLeasesRequest => etcd::LeaseLeasesResponse, idempotent: true
+        etcd_leases, LeaseClient::lease_leases, etcd::LeaseLeasesRequest => etcd::LeaseLeasesResponse, Read
     }
 }

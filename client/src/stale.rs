@@ -1,5 +1,6 @@
 //! Stale reads, which any reachable replica answers without a quorum.
 
+use crate::attempts::Effect;
 use crate::calls::kv;
 use crate::hedge::Retry;
 use crate::{Client, Entry, Error};
@@ -57,7 +58,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).get(request).await }
         };
-        match self.hedge(HEDGE_DELAY, Retry::UntilResponse, key, call).await {
+        match self.hedge(HEDGE_DELAY, Retry::UntilResponse, key, Effect::Read, call).await {
             Ok((answer, node)) => {
                 let v1::GetResponse { value, version, stale } = answer.into_inner();
                 let value = value_from_wire(value);

@@ -1,5 +1,6 @@
 //! Optimistic transactions, written as closures and retried on conflict.
 
+use crate::attempts::Effect;
 use crate::batch::{Answer, Operation, decode_results};
 use crate::channel::Channel;
 use crate::error::{Detail, Error};
@@ -99,7 +100,7 @@ impl Transaction {
             async move { service(c).execute(request).await }
         };
         let (answer, node) =
-            self.0.client.run_within(self.0.client.attempt_timeout(), None, true, call).await?;
+            self.0.client.run_within(self.0.client.attempt_timeout(), None, Effect::Read, call).await?;
         let answer = answer.into_inner();
         *log = answer.log;
         decode_results(answer.results, operations.len(), &node.address)
@@ -129,11 +130,15 @@ impl Transaction {
                 let request = request.clone();
                 async move { service(c).execute(request).await }
             };
-            let failed =
-                match self.0.client.run_within(self.0.client.attempt_timeout(), None, false, call).await {
-                    Ok((answer, node)) => return committed(&answer.into_inner(), &node.address),
-                    Err(e) => e,
-                };
+            let failed = match self
+                .0
+                .client
+                .run_within(self.0.client.attempt_timeout(), None, Effect::Write, call)
+                .await
+            {
+                Ok((answer, node)) => return committed(&answer.into_inner(), &node.address),
+                Err(e) => e,
+            };
             match (&failed, &unknown_outcome) {
                 (Error::Unknown(_), None) => unknown_outcome = Some(failed),
                 // A failed retry says nothing about the outcome of the first attempt.

@@ -196,6 +196,8 @@ catalogue! {
     MEMORY_FULL = "KV-OP-004", ResourceExhausted, 507, Timeout, NotDone;
     /// The replicas that a stale read reached are older than its limit, and no quorum responded.
     TOO_STALE = "KV-OP-005", Unavailable, 503, Timeout, NotDone;
+    /// A read got no response: it timed out, or its connection was lost.
+    NO_RESPONSE = "KV-OP-006", Unavailable, 503, Timeout, NotDone;
     /// The node is not in a ring.
     NODE_NOT_READY = "KV-NODE-001", Unavailable, 503, Timeout, NotDone;
     /// The node stopped before it accepted the request.
@@ -342,6 +344,10 @@ catalogue! {
     INTERNAL = "KV-INT-001", Internal, 500, Internal, Unknown;
 }
 
+/// The fix for a request that too few nodes have answered. The command line replaces it if it can tell which are missing.
+pub const UNAVAILABLE_FIX: &str =
+    "retry, or use another node; 'kvnode status' names missing nodes, and reads with --stale need no quorum";
+
 /// The entry with this stable code.
 pub fn lookup(code: &str) -> Option<&'static Code> {
     CATALOGUE.iter().find(|c| c.code == code).copied()
@@ -421,14 +427,36 @@ pub fn duration_text(d: Duration) -> String {
     }
 }
 
-/// Formats a size for display: "64KiB", "16MiB", "1000B".
+/// Units of size, each with its power of two.
+const SIZE_UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+
+/// Formats a size exactly, as a limit needs it: "64KiB", "16MiB", "1000B".
 pub fn size_text(bytes: u64) -> String {
-    for (unit, shift) in [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)] {
+    for (unit, shift) in SIZE_UNITS {
         if bytes > 0 && bytes.is_multiple_of(1 << shift) {
             return format!("{}{unit}", bytes >> shift);
         }
     }
     format!("{bytes}B")
+}
+
+/// Formats a measured size with at most one decimal: "425B", "32MiB", "16.5GiB".
+pub fn rounded_size_text(bytes: u64) -> String {
+    for (unit, shift) in SIZE_UNITS {
+        let tenths = (u128::from(bytes) * 10 + (1 << (shift - 1))) >> shift;
+        match (tenths / 10, tenths % 10) {
+            _ if bytes < 1024 => break,
+            (0, _) => {}
+            (whole, 0) => return format!("{whole}{unit}"),
+            (whole, tenth) => return format!("{whole}.{tenth}{unit}"),
+        }
+    }
+    format!("{bytes}B")
+}
+
+/// Formats a number of things whose plural ends in "s": "1 key", "2 keys".
+pub fn count_text<N: fmt::Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
 /// Formats text for a message: on one line, truncated to 80 characters.
@@ -496,5 +524,9 @@ mod tests {
         assert_eq!(duration_text(Duration::from_millis(10_000)), "10s");
         assert_eq!(size_text(16 << 20), "16MiB");
         assert_eq!(size_text(1000), "1000B");
+        let sizes = [0, 1023, 1024, 1536, (1 << 20) - 1, 17_691_475_550, u64::MAX];
+        let texts = ["0B", "1023B", "1KiB", "1.5KiB", "1MiB", "16.5GiB", "16777216TiB"];
+        assert_eq!(sizes.map(rounded_size_text), texts);
+        assert_eq!([0, 1, 2].map(|n| count_text(n, "key")), ["0 keys", "1 key", "2 keys"]);
     }
 }

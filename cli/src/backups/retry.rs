@@ -7,10 +7,11 @@ use std::time::Duration;
 const ATTEMPTS_MAX: u32 = 5;
 /// The pause grows by this with each attempt. A ring needs about a second to notice a lost node.
 const PAUSE: Duration = Duration::from_millis(500);
-const TRANSIENT: [&Code; 11] = [
+const TRANSIENT: [&Code; 12] = [
     errors::BACKUP_NO_CUT,
     errors::BACKUP_INTERRUPTED,
     errors::NO_QUORUM,
+    errors::NO_RESPONSE,
     errors::OUTCOME_UNKNOWN,
     errors::NODE_BUSY,
     errors::NODE_NOT_READY,

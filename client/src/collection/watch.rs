@@ -7,6 +7,7 @@
 
 use super::range::{Item, Span};
 use super::{Collection, CollectionsClient};
+use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::{Detail, Error, failed};
 use crate::pool::Node;
@@ -121,7 +122,7 @@ impl Watch {
                 Ok((first.revision, ring, messages))
             }
         };
-        let opened = client.run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), name, call).await;
+        let opened = client.run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), name, Effect::Read, call).await;
         let ((revision, ring, messages), node) = opened.map_err(|e| match e.detail() {
             // The ring accepted this position before.
             Some(refusal) if refusal.code == errors::REVISION_FUTURE.code && self.reached > 0 => {
