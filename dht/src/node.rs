@@ -336,7 +336,7 @@ impl DhtNode {
                 let stats = Box::new(self.stats());
                 self.ctx.reply(id, Reply::Stats(stats));
             }
-            Request::ListCollections => self.listings.begin(ctx, &self.replicas, id),
+            Request::ListCollections => self.list_collections(id),
             Request::Inspect { key } => self.inspections.begin(ctx, &self.replicas, id, &key),
             Request::Members => {
                 let members = self.member_views();

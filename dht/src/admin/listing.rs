@@ -71,8 +71,10 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionLis
 }
 
 impl Listings {
-    pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId) {
+    /// Starts a listing. Unless all partitions have a quorum, a collection may be known only to members that are down.
+    pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId, has_quorums: bool) {
         let mut listed = local_listing(ctx, replicas);
+        listed.is_complete &= has_quorums;
         let me = ctx.me.id;
         let mut others: Vec<NodeRef> =
             ctx.members.live_infos().map(|m| m.node).filter(|n| n.id != me).collect();

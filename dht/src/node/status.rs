@@ -7,7 +7,7 @@ use crate::partition::{Partition, recovery_epoch};
 use core::time::Duration;
 use messages::api::{
     DurabilityStatus, KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts,
-    ScannedKey,
+    RequestId, ScannedKey,
 };
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
@@ -102,6 +102,11 @@ impl DhtNode {
         s.tolerated = s.tolerated.saturating_sub(stopped.min(1));
         s.under_replicated = s.under_replicated.max(short).max(stopped);
         s
+    }
+
+    pub(super) fn list_collections(&mut self, id: RequestId) {
+        let has_quorums = fault_tolerance(&self.ctx, self.all_members()).without_quorum == 0;
+        self.listings.begin(&mut self.ctx, &self.replicas, id, has_quorums);
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
