@@ -28,6 +28,28 @@ pub struct Credentials {
     /// The subjects of `roots`, for error messages.
     trusted: Arc<[String]>,
     own: Option<(Arc<CertifiedKey>, Certificate)>,
+    expiry: Expiry,
+}
+
+/// When the certificates on which a process depends expire, in Unix seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expiry {
+    /// The first of its own certificate and the intermediate ones that it presents.
+    pub own_s: Option<i64>,
+    /// The trusted CA that issued them. If that CA was renewed under its name, the last of its certificates counts.
+    pub authority_s: Option<i64>,
+}
+
+impl Expiry {
+    fn of(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Expiry {
+        let chain: Vec<Certificate> = chain.iter().filter_map(|der| Certificate::read(der).ok()).collect();
+        let authorities = authorities.iter().filter_map(|der| Certificate::read(der).ok());
+        let issuers = authorities.filter(|ca| chain.iter().any(|c| c.issuer == ca.subject));
+        Expiry {
+            own_s: chain.iter().map(|c| c.not_after).min(),
+            authority_s: issuers.map(|ca| ca.not_after).max(),
+        }
+    }
 }
 
 #[allow(deprecated, reason = "building the other crypto provider needs more than a C compiler")]
@@ -53,11 +75,17 @@ impl Credentials {
         own: Option<(Arc<CertifiedKey>, Certificate)>,
     ) -> Result<Credentials, Error> {
         let trusted = authorities.iter().filter_map(|a| Some(Certificate::read(a).ok()?.subject)).collect();
+        let expiry = Expiry::of(own.as_ref().map_or(&[], |(key, _)| &key.cert), &authorities);
         let mut roots = RootCertStore::empty();
         for authority in authorities {
             roots.add(authority).map_err(|e| Error::Malformed(e.to_string()))?;
         }
-        Ok(Credentials { roots: Arc::new(roots), trusted, own })
+        Ok(Credentials { roots: Arc::new(roots), trusted, own, expiry })
+    }
+
+    /// When this process's certificate and its CA expire.
+    pub fn expiry(&self) -> Expiry {
+        self.expiry
     }
 
     /// The certificate that this process presents.

@@ -15,7 +15,7 @@ mod node;
 mod stream;
 
 pub use certificate::{Certificate, now};
-pub use credentials::Credentials;
+pub use credentials::{Credentials, Expiry};
 pub use error::Error;
 pub use explain::explain;
 pub use files::{Contents, Files};

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tls::{Certificate, ClientConfig, Contents, Credentials, MaybeTlsStream, ServerConfig};
+use tls::{Certificate, ClientConfig, Contents, Credentials, Expiry, MaybeTlsStream, ServerConfig};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -38,6 +38,7 @@ struct Configs {
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
     own: Option<Certificate>,
+    expiry: Expiry,
 }
 
 impl Configs {
@@ -48,6 +49,7 @@ impl Configs {
             for_nodes: credentials.for_nodes()?,
             to_nodes: credentials.to_node(&[])?,
             own: credentials.own().cloned(),
+            expiry: credentials.expiry(),
         })
     }
 }
@@ -137,6 +139,11 @@ impl NodeTls {
 
     fn current(&self) -> Arc<Configs> {
         Arc::clone(&self.current.read())
+    }
+
+    /// When the certificates that are in use expire.
+    pub fn expiry(&self) -> Expiry {
+        self.current().expiry
     }
 
     /// Whether plaintext connections are accepted too.
