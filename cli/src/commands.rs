@@ -16,12 +16,14 @@ mod export;
 mod healthcheck;
 mod import;
 mod kv;
+mod leave;
 mod lock;
 mod patch;
 mod remove;
 mod restore;
 mod salvage;
 mod services;
+mod status;
 mod txn;
 mod upgrade;
 mod user;
@@ -70,7 +72,7 @@ pub(super) enum Command {
     /// Run several operations as one atomic transaction
     Txn(txn::Txn),
     /// Show node and ring status; exit 8 if something needs attention
-    Status(cluster::Status),
+    Status(status::Status),
     /// List the members of the ring
     Members(cluster::Members),
     /// Show which nodes hold each range of partitions
@@ -78,7 +80,7 @@ pub(super) enum Command {
     /// Show the replicas of a key
     Locate(cluster::Locate),
     /// Make a node hand over its data and leave the ring
-    Leave(cluster::Leave),
+    Leave(leave::Leave),
     #[command(about = "Retire a node that is down for good")]
     Remove(remove::Remove),
     /// Show or finish a rolling upgrade

@@ -3,6 +3,7 @@
 //! `arguments` parses the command line, and `commands` has a module for each command or group of commands. `usage_error`
 //! explains a command line that is not valid. The other modules are what commands share, and import no command.
 
+mod addressed;
 mod arguments;
 mod backups;
 mod bulk;
@@ -17,6 +18,7 @@ mod local_node;
 #[doc(hidden)]
 pub mod operation;
 mod options;
+mod outage;
 mod output;
 mod process;
 #[cfg(test)]
@@ -83,6 +85,8 @@ fn run(
     }
     let mut target = options.target;
     target.files = options.server.files(env);
+    target.prints_json = format == Format::Json;
     let target = target.with_local_settings()?;
-    command.run(Invocation { target: &target, env, format, commit, definition: Cli::command })
+    let invocation = Invocation { target: &target, env, format, commit, definition: Cli::command };
+    command.run(invocation).map_err(|report| outage::explain(report, &target))
 }

@@ -55,6 +55,9 @@ pub(super) struct ClientOptions {
     /// The CA certificate, client certificate and key.
     #[arg(skip)]
     pub(super) files: tls::Files,
+    /// Whether the output is JSON, so that stderr may have nothing but an error.
+    #[arg(skip)]
+    pub(super) prints_json: bool,
 }
 
 /// Parses a client address with an optional scheme and port. An empty address counts as unset.

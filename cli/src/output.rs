@@ -33,7 +33,9 @@ pub(super) struct Output {
     pub(super) json: Json,
     /// The header, followed by the rows.
     pub(super) table: Vec<Vec<String>>,
-    /// Messages for stderr.
+    /// Messages for stderr, before the result.
+    pub(super) warnings: Vec<String>,
+    /// Messages for stderr, after the result.
     pub(super) notes: Vec<String>,
     pub(super) exit: Exit,
     /// Whether the command changed state, and so has succeeded even if its output cannot be printed.
@@ -59,6 +61,7 @@ impl Output {
             plain: plain.into_bytes(),
             json,
             table,
+            warnings: Vec::new(),
             notes: Vec::new(),
             exit: Exit::Done,
             has_changed: false,
@@ -70,6 +73,9 @@ impl Output {
     pub(super) fn print(&self, format: Format) -> io::Result<Exit> {
         if self.is_silent {
             return Ok(self.exit);
+        }
+        if format != Format::Json {
+            self.warnings.iter().for_each(|warning| print_stderr(format!("warning: {warning}")));
         }
         let mut out = io::stdout().lock();
         match format {

@@ -1,5 +1,6 @@
 //! Node and ring status as text and JSON, shared by the command line and the dashboard.
 
+use crate::health::{self, Outage, Severity, durability_summary, health_summary, notes};
 use proto::v1;
 use serde_json::{Value as Json, json};
 
@@ -65,83 +66,24 @@ pub fn version_text(m: &v1::Member) -> &str {
     }
 }
 
-/// Nodes for a sentence: "n-… at 10.2.1.3:14195, n-… at …".
+/// A zone for a table: `-` if there is none.
+pub fn zone_text(zone: &str) -> String {
+    if zone.is_empty() { "-" } else { zone }.to_owned()
+}
+
+/// A node for a sentence: "n-… at 10.2.1.3:14195".
+pub fn node_text(n: &v1::Node) -> String {
+    format!("{} at {}", n.id, n.overlay_address)
+}
+
+/// Nodes for a sentence, separated by commas.
 pub fn node_list(nodes: &[v1::Node]) -> String {
-    nodes.iter().map(|n| format!("{} at {}", n.id, n.overlay_address)).collect::<Vec<_>>().join(", ")
+    nodes.iter().map(node_text).collect::<Vec<_>>().join(", ")
 }
 
 /// Nodes as a JSON array.
 pub fn nodes(nodes: &[v1::Node]) -> Json {
     nodes.iter().map(|n| json!({ "node": n.id, "overlay_address": n.overlay_address })).collect()
-}
-
-/// What the ring survives, in one sentence; `None` if the node is in no ring or too old to say.
-pub fn durability_summary(s: &v1::StatusResponse) -> Option<String> {
-    let d = s.durability.as_ref().filter(|_| !s.ring.is_empty())?;
-    let durable = plural(d.members_durable, "durable node");
-    let impaired = s.availability.iter().flat_map(|a| &a.impaired);
-    let gone = impaired.filter(|m| m.impairment() == v1::Impairment::DiskGone).count();
-    Some(if d.survives_restart {
-        format!("{durable}: the data survives a restart of all nodes")
-    } else if gone > 0 {
-        format!("{durable}, {gone} of them without its files: a restart of all nodes can lose data")
-    } else if d.members_durable == 0 && d.absent.is_empty() {
-        "memory only: the data does not survive a restart of all nodes".to_owned()
-    } else {
-        let (volatile, all) = (d.partitions_volatile, d.partitions);
-        format!("{durable}: a restart of all nodes can lose writes in {volatile} of {all} partitions")
-    })
-}
-
-fn plural(n: impl Into<u64>, what: &str) -> String {
-    let n = n.into();
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
-}
-
-/// What a node holds: "3 keys", or "1 key and 2 leases".
-pub fn contents(keys: u64, leases: u64) -> String {
-    match leases {
-        0 => plural(keys, "key"),
-        _ => format!("{} and {}", plural(keys, "key"), plural(leases, "lease")),
-    }
-}
-
-/// The ring's health in one sentence.
-pub fn health_summary(s: &v1::StatusResponse) -> String {
-    format!(
-        "{}, {}, can lose {}",
-        plural(s.members_alive, "node"),
-        plural(s.replication_factor, "replica"),
-        plural(s.tolerated_failures, "node"),
-    )
-}
-
-/// Informational notes that need no action, one sentence each.
-pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
-    let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
-    let who = || plural(s.members_lost, "member");
-    let replaced =
-        is_replaced.then(|| format!("{} lost in the last hour; all replicas have been replaced", who()));
-    let unfinished =
-        s.durability.as_ref().filter(|d| !s.ring.is_empty() && d.feature_level < d.feature_level_max);
-    let upgrade = unfinished.map(|d| {
-        format!(
-            "an upgrade is unfinished: the ring is at feature level {} of {}; see 'kvnode upgrade status'",
-            d.feature_level, d.feature_level_max
-        )
-    });
-    let unzoned = s.zones.as_ref().filter(|z| z.count > 0 && z.members_without_zone > 0).map(|z| {
-        let (count, verb) =
-            (z.members_without_zone, if z.members_without_zone == 1 { "has" } else { "have" });
-        format!(
-            "{} {verb} no --zone, so it is unknown whether the ring can lose a zone",
-            plural(count, "node")
-        )
-    });
-    let zones = s.zones.as_ref().and_then(|z| {
-        Some(format!("the ring can lose {} of {}", z.tolerated_failures?, plural(z.count, "zone")))
-    });
-    zones.into_iter().chain(replaced).chain(upgrade).chain(unzoned).collect()
 }
 
 fn durability(s: &v1::StatusResponse) -> Option<Json> {
@@ -186,10 +128,22 @@ fn zones(z: &v1::Zones) -> Json {
     })
 }
 
+fn outage(o: &Outage) -> Json {
+    json!({
+        "summary": o.summary, "partitions": o.partitions, "partitions_without_quorum": o.partitions_without_quorum,
+        "missing": nodes(&o.missing), "advice": o.advice,
+    })
+}
+
 /// The status of the node and its ring.
 pub fn status(s: &v1::StatusResponse) -> Json {
+    let report = health::report(s);
+    let severity = report.first().map_or(Severity::Good, |line| line.severity);
+    let report: Json =
+        report.iter().map(|line| json!({ "severity": line.severity.name(), "text": line.text })).collect();
     json!({
-        "sentence": health_summary(s),
+        "sentence": health_summary(s), "severity": severity.name(), "report": report,
+        "outage": health::outage(s).as_ref().map(outage),
         "node": id_of(s.node.as_ref()), "address": address_of(s.node.as_ref()), "phase": phase_name(s.phase),
         "ring": s.ring, "version": s.version, "uptime_seconds": s.uptime_seconds,
         "members_alive": s.members_alive, "members_lost": s.members_lost,
@@ -239,28 +193,4 @@ pub fn location(key: &str, l: &v1::LocateResponse) -> Json {
     };
     let replicas: Vec<Json> = l.replicas.iter().map(one).collect();
     json!({ "key": key, "home_slot": l.home_slot, "replicas": replicas })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn zone_tolerance_is_claimed_only_if_every_zone_is_known() {
-        let status = |count, members_without_zone, tolerated_failures| v1::StatusResponse {
-            members_alive: 9,
-            replication_factor: 3,
-            tolerated_failures: 1,
-            zones: Some(v1::Zones { zone: String::new(), count, members_without_zone, tolerated_failures }),
-            ..v1::StatusResponse::default()
-        };
-        assert_eq!(health_summary(&status(3, 0, Some(1))), "9 nodes, 3 replicas, can lose 1 node");
-        assert_eq!(notes(&status(3, 0, Some(1))), ["the ring can lose 1 of 3 zones"]);
-        assert_eq!(notes(&status(1, 0, Some(0))), ["the ring can lose 0 of 1 zone"]);
-        assert_eq!(
-            notes(&status(3, 1, None)),
-            ["1 node has no --zone, so it is unknown whether the ring can lose a zone"]
-        );
-        assert!(notes(&status(0, 9, None)).is_empty());
-    }
 }

@@ -95,6 +95,8 @@ struct NodeProcess {
     dns_failures: Arc<Mutex<Vec<String>>>,
     /// What the join addresses last answered.
     denied: Option<String>,
+    /// Where `status` and `/readyz` read what the node waits for.
+    join_obstacle: watch::Sender<Option<String>>,
     /// Set once the core has stopped and the process is to start over.
     restart: Option<Restart>,
     virtual_nodes: Arc<VirtualNodes>,
@@ -147,13 +149,7 @@ impl NodeProcess {
         let shutdown = CancellationToken::new();
         let (joined, joined_seen) = watch::channel(false);
         let dns_failures = Arc::new(Mutex::new(Vec::new()));
-        let virtual_nodes = VirtualNodes::new(VirtualNodeSpec {
-            kind: if dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
-            overlay: node.addr,
-            client: sockets.client_addr,
-            core: dht::Config { process: Some(node.id), ..settings.core.clone() },
-            peers: settings.peers.clone(),
-        });
+        let virtual_nodes = virtual_nodes(&settings, node, sockets.client_addr);
         let mut info = server_info(&settings, &sockets, &peers);
         (info.virtual_nodes, info.disk) = (Some(Arc::clone(&virtual_nodes)), disk);
         let mut repairing = JoinSet::new();
@@ -163,6 +159,7 @@ impl NodeProcess {
             repairing.spawn(repair.run(handle.clone(), settings.core.dead_after, waiting_for));
         }
         let (drain, recent, journal) = (info.drain.clone(), Arc::clone(&info.recent), info.journal.clone());
+        let join_obstacle = info.join_obstacle.clone();
         let Sockets {
             overlay, clients: client_listener, clients_bound, client_addr, etcd, dns, erlang, ..
         } = sockets;
@@ -214,6 +211,7 @@ impl NodeProcess {
             joined,
             dns_failures,
             denied: None,
+            join_obstacle,
             restart: None,
             virtual_nodes,
             running,
@@ -234,6 +232,7 @@ impl NodeProcess {
             if let Some(restart) = self.restart.take() {
                 return self.start_over(restart).await;
             }
+            self.publish_join_obstacle();
             // A restored node announces its ring only after its first sync, however long that takes.
             let is_joined = *self.joined.borrow() || self.mode == StartMode::Restored;
             tokio::select! {
@@ -263,6 +262,15 @@ impl NodeProcess {
                 Some(_) = self.clients.join_next() => return Err(RunError::internal("the client listener stopped")),
             }
         }
+    }
+
+    fn publish_join_obstacle(&self) {
+        let hosts = &self.settings.join;
+        let silent = || {
+            let fix = "start those nodes, or correct --join";
+            (!hosts.is_empty()).then(|| format!("no ring has answered at {} yet ({fix})", host_names(hosts)))
+        };
+        self.join_obstacle.send_replace(self.denied.clone().or_else(silent));
     }
 
     fn join_timeout(&self, waited: Duration) -> RunError {
@@ -304,6 +312,16 @@ fn start_request(
     };
     let (hosts, replication_factor) = (settings.join.clone(), settings.replication_factor);
     StartRequest { hosts, mode, replication_factor, own: (sockets.bound, sockets.addr) }
+}
+
+fn virtual_nodes(settings: &RunSettings, first: NodeRef, client: SocketAddr) -> Arc<VirtualNodes> {
+    VirtualNodes::new(VirtualNodeSpec {
+        kind: if settings.data_dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
+        overlay: first.addr,
+        client,
+        core: dht::Config { process: Some(first.id), ..settings.core.clone() },
+        peers: settings.peers.clone(),
+    })
 }
 
 fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) -> ServerInfo {

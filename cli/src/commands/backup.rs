@@ -8,6 +8,7 @@ use crate::backups::retry::Retry;
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
+use crate::outage;
 use crate::output::{Format, Output, print, print_stderr};
 use crate::process::block_on;
 use backup::{Reader, Summary};
@@ -110,6 +111,8 @@ async fn to_file(
         loop {
             match save(&client, destination, format).await {
                 Ok(saved) => return Ok(saved),
+                // The client has already retried until its deadline.
+                Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
                 Err(report) => retry.after(report).await?,
             }
         }

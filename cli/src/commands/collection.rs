@@ -2,6 +2,7 @@
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
+use crate::outage;
 use crate::output::{Format, Output, cannot_print, print_stderr, rows};
 use crate::stale::StaleFlags;
 use clap::Args;
@@ -144,12 +145,21 @@ async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
     let table = rows(&["COLLECTION", "KEYS", "LEASES", "REVISION"], all.iter().map(row).collect());
     let mut output = Output::new(plain, json, table);
     if !is_complete {
+        output.warnings.extend(outage::warning(kv).await);
+        if all.is_empty() && !output.warnings.is_empty() {
+            let (message, cause) =
+                ("no quorum: the collections cannot be listed", "their members do not respond");
+            return Err(Diagnostic::new(errors::NO_QUORUM, message, cause, errors::UNAVAILABLE_FIX));
+        }
         output.notes.push("there may be more: some members did not return a complete list".to_owned());
     } else if all.is_empty() {
         output.notes.push("no collections; 'kvnode put KEY VALUE --collection NAME' creates one".to_owned());
     }
     Ok(output)
 }
+
+/// The errors that end a watch because its ring has not served it for a whole timeout.
+const UNANSWERED: [&errors::Code; 2] = [errors::NO_QUORUM, errors::NO_RESPONSE];
 
 /// Stream the changes to a collection.
 #[derive(Debug, Args)]
@@ -228,17 +238,17 @@ impl Watch {
                     }
                     left -= 1;
                 }
-                Err(e @ (client::Error::Unavailable(_) | client::Error::CannotConnect { .. })) => {
-                    print_stderr(format!("no node answers; retrying: {e}"));
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                Err(e @ client::Error::Unknown(_)) => {
+                Err(e) if e.detail().is_some_and(|d| UNANSWERED.iter().any(|entry| entry.code == d.code)) => {
                     let fix = format!("check 'kvnode status', then resume with --from {}", watch.position());
                     return Err(Diagnostic {
-                        message: "the watch has ended: no node answers".into(),
+                        message: "the watch has ended, because no node serves it".into(),
                         fix,
                         ..diagnose(e)
                     });
+                }
+                Err(e @ (client::Error::Unavailable(_) | client::Error::CannotConnect { .. })) => {
+                    print_stderr(format!("no node answers; retrying: {e}"));
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(e) => return Err(diagnose(e)),
             }

@@ -1,10 +1,11 @@
 //! `dissolve`: resolves a split brain in which both rings have data.
 
+use crate::addressed::Addressed;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, rows};
 use clap::Args;
-use errors::{Diagnostic, Exit};
+use errors::{Diagnostic, Exit, count_text};
 use serde_json::json;
 
 /// Resolve a split brain: discard this ring's data and join the other ring.
@@ -29,7 +30,8 @@ pub(crate) struct Dissolve {
 impl Dissolve {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let ring = self.ring.as_deref().filter(|_| self.yes);
-        let r = target.connect().await?.dissolve(ring).await.map_err(diagnose)?;
+        let node = Addressed::first(target).await?;
+        let r = node.client.dissolve(ring).await.map_err(diagnose)?;
         if let Some(named) = self.ring.filter(|n| !r.executed && *n != r.ring) {
             return Err(Diagnostic::new(
                 errors::DISSOLVE_REFUSED,
@@ -46,16 +48,23 @@ impl Dissolve {
             ("other_ring", r.other_ring.clone()),
             ("other_address", r.other_address.clone()),
         ];
-        let what = format!("about {} keys of ring {} on {} members", r.keys, r.ring, r.members);
+        let what = format!(
+            "the data of ring {}, about {} on {},",
+            r.ring,
+            count_text(r.keys, "key"),
+            count_text(r.members, "member")
+        );
         let summary = if r.executed {
             format!(
-                "{what} were discarded; the members join ring {} through {}",
+                "{what} was discarded; the members join ring {} through {}",
                 r.other_ring, r.other_address
             )
         } else {
             format!(
-                "{what} would be discarded to join ring {} at {}; this was a dry run. To proceed: kvnode dissolve {} --yes",
-                r.other_ring, r.other_address, r.ring
+                "{what} would be discarded to join ring {} at {}; this was a dry run. To proceed: {}",
+                r.other_ring,
+                r.other_address,
+                node.command(target, &format!("dissolve {} --yes", r.ring))
             )
         };
         let table =

@@ -67,7 +67,9 @@ impl Healthcheck {
                 (true, format!("{endpoint} is not checked further: {}\n", explain_tls_error(e)))
             }
             Ok(Err(e)) => (false, format!("cannot probe {endpoint}: {}\n", explain_tls_error(e))),
-            Err(_) => (false, format!("{endpoint} did not answer within {:?}\n", timeout)),
+            Err(_) => {
+                (false, format!("{endpoint} did not answer within {}\n", errors::duration_text(timeout)))
+            }
         };
         let (is_ready, text) = answer;
         let is_waiting = !is_ready

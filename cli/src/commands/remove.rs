@@ -1,11 +1,13 @@
 //! `remove`: retires a node that is down for good.
 
+use crate::addressed::Addressed;
 use crate::client_error::diagnose_new_call;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use clap::Args;
 use errors::Diagnostic;
+use formats::health;
 use formats::status::{self, address_of, id_of};
 use serde_json::json;
 
@@ -15,7 +17,7 @@ use serde_json::json;
     long_about = "Retire a node that is down for good.\n\nA ring waits for a durable node that is down, because it can \
     return with its data. If its machine or disk is lost, this command tells the ring so. The node can never rejoin with its \
     data directory. Make sure that it is off: a node that is only cut off may hold the newest copy of some keys. To take out \
-    a running node, use 'kvnode leave'.\n\nIf the members that this node cannot reach are a quorum, they may still be \
+    a running node, use 'kvnode leave NODE'.\n\nIf the members that this node cannot reach are a quorum, they may still be \
     serving, and the removal is only pending: contact with the member cancels it. It becomes final once enough other \
     members are back, or by 'kvnode salvage --yes' at the same node.",
     after_help = "Examples:\n  kvnode remove n-5c1f0e8a7b3d2946\n  kvnode remove 10.2.1.5 --yes"
@@ -30,30 +32,33 @@ pub(crate) struct Remove {
 
 impl Remove {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let client = target.connect().await?;
-        let mut r = client.remove_member(&self.node, self.yes).await.map_err(diagnose_new_call)?;
+        let mut node = Addressed::first(target).await?;
+        let mut r = node.client.remove_member(&self.node, self.yes).await.map_err(diagnose_new_call)?;
         if !r.executed && !r.already_gone {
             let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
             confirm(&format!(
                 "{id} at {address} must be off for good: once removed, it can never return with its data."
             ))?;
-            // The connection may have been closed while the prompt waited.
-            r = target.connect().await?.remove_member(&id, true).await.map_err(diagnose_new_call)?;
+            node = node.again(target).await?;
+            r = node.client.remove_member(&id, true).await.map_err(diagnose_new_call)?;
         }
         let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
         let mut lines = vec![match r.executed {
             true if r.pending => format!(
                 "the removal of {id} at {address} is pending, because the unreachable members may still be serving as a quorum. \
-                 Contact cancels it. If they are lost for good, remove each, then at this node: kvnode salvage --yes"
+                 Contact cancels it. If they are lost for good, remove each at this node, then see what would be lost: {}",
+                node.command(target, "salvage")
             ),
             true => format!("{id} at {address} was removed"),
             false => format!("{id} has already left or been removed"),
         }];
         // The removal has succeeded even if the status cannot be read.
-        let after = client.status().await.ok();
+        let after = node.client.status().await.ok();
         if let Some(s) = &after {
-            lines.push(status::health_summary(s));
-            lines.extend(status::durability_summary(s));
+            lines.push(health::health_summary(s));
+            lines.extend(
+                health::outage(s).map(|outage| outage.summary).or_else(|| health::durability_summary(s)),
+            );
             lines.extend(s.findings.iter().map(|f| format!("finding: {f}")));
         }
         let json = json!({

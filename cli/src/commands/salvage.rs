@@ -1,10 +1,11 @@
 //! `salvage`: forced recovery after a permanent loss of quorum.
 
+use crate::addressed::Addressed;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, rows};
 use clap::Args;
-use errors::{Diagnostic, Exit};
+use errors::{Diagnostic, Exit, count_text};
 use formats::status;
 use serde_json::json;
 
@@ -27,7 +28,8 @@ pub(crate) struct Salvage {
 
 impl Salvage {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let r = target.connect().await?.salvage(self.yes).await.map_err(diagnose)?;
+        let node = Addressed::first(target).await?;
+        let r = node.client.salvage(self.yes).await.map_err(diagnose)?;
         let share = f64::from(r.share_millionths) / 10_000.0;
         let fields = [
             ("executed", r.executed.to_string()),
@@ -40,18 +42,23 @@ impl Salvage {
             ("keys_found", r.keys.to_string()),
             ("lineage", r.lineage.to_string()),
         ];
+        let (partitions, name) = (count_text(r.intervals, "partition"), node.name());
+        let lost = format!("no quorum in {partitions}, {share:.2} % of the key space, as {name} sees it");
+        let command = node.command(target, "salvage --yes");
         let summary = match (r.intervals, r.executed) {
             (0, _) => "every partition has a quorum: nothing to salvage".to_owned(),
-            (n, false) if !r.absent.is_empty() => format!(
-                "{n} partitions, {share:.2} % of the key space, have no quorum, but these durable members could return: {}. \
-                 Start them. If their disks are lost for good: at this node, kvnode remove ID for each, then kvnode salvage --yes",
-                status::node_list(&r.absent)
+            (_, false) if !r.absent.is_empty() => format!(
+                "{lost}, but these durable members could return: {}. Start them. If their disks are lost for good, run \
+                 '{}' for each, then '{command}'",
+                status::node_list(&r.absent),
+                node.command(target, "remove ID")
             ),
-            (n, false) => format!(
-                "{n} partitions, {share:.2} % of the key space, have no quorum; this was a dry run. If the lost nodes will \
-                 never return: kvnode salvage --yes"
+            (_, false) => format!(
+                "{lost}; this was a dry run. If the lost nodes will never return, give up the writes that only they have: {command}"
             ),
-            (n, true) => format!("{n} partitions were recovered, with {} surviving keys", r.keys),
+            (_, true) => {
+                format!("{name} has recovered {partitions}, with {}", count_text(r.keys, "surviving key"))
+            }
         };
         let table =
             rows(&["FACT", "VALUE"], fields.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());
@@ -65,6 +72,7 @@ impl Salvage {
             "intervals_failed": r.intervals_failed,
             "keys": r.keys,
             "lineage": r.lineage,
+            "node": node.id(),
             "absent": status::nodes(&r.absent),
         });
         let text = format!("{summary}\n{}", columns(&table));

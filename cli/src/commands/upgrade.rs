@@ -1,7 +1,9 @@
 //! `upgrade status` and `upgrade finish`.
 
 use crate::client_error::{diagnose, diagnose_new_call};
+use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
+use crate::outage;
 use crate::output::{Output, columns, rows};
 use clap::{Args, Subcommand};
 use errors::{Diagnostic, Exit};
@@ -26,10 +28,14 @@ enum UpgradeCommand {
     #[command(
         long_about = "Enable the new release's features; this ends the option to roll back.\n\nRun it once every node \
         has the new release. It raises the ring's feature level, after which nodes of the older release are refused. It does \
-        nothing while a node is old or does not respond, and is safe to repeat.",
+        nothing while a node is old or does not respond, and is safe to repeat. On a terminal, it asks for confirmation.",
         after_help = "Examples:\n  kvnode upgrade finish\n  kvnode upgrade finish --endpoint 10.2.1.3:8000"
     )]
-    Finish,
+    Finish {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 /// The members that prevent the upgrade, as a sentence that is empty if there are none.
@@ -39,11 +45,28 @@ fn obstacles(r: &FinishUpgradeResponse) -> String {
     groups.map(|(what, nodes)| format!("{what}: {}", node_list(nodes))).collect::<Vec<_>>().join("; ")
 }
 
+/// Asks before the step that ends the option to roll back, if it is due.
+async fn confirm_finish(target: &ClientOptions) -> Result<(), Diagnostic> {
+    let client = target.connect().await?;
+    let r = client.finish_upgrade(false).await.map_err(diagnose_new_call)?;
+    if r.feature_level >= r.feature_level_max || !obstacles(&r).is_empty() {
+        return Ok(());
+    }
+    let ring = client.status().await.map_err(diagnose)?.ring;
+    confirm(&format!(
+        "Ring {ring} will move to feature level {}. After that, no node can be rolled back.",
+        r.feature_level_max
+    ))
+}
+
 impl Upgrade {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        if self.what == (UpgradeCommand::Finish { yes: false }) && has_terminal() {
+            confirm_finish(target).await?;
+        }
         let client = target.connect().await?;
         let members = client.members().await.map_err(diagnose)?;
-        let execute = self.what == UpgradeCommand::Finish;
+        let execute = self.what != UpgradeCommand::Status;
         let r = client.finish_upgrade(execute).await.map_err(diagnose_new_call)?;
         let (level, level_max, obstacles) = (r.feature_level, r.feature_level_max, obstacles(&r));
         let is_finished = level >= level_max;
@@ -86,6 +109,7 @@ impl Upgrade {
         });
         let plain = if execute { summary } else { format!("{summary}\n{}", columns(&table)) };
         let exit = if is_finished { Exit::Done } else { Exit::Findings };
-        Ok(Output { exit, has_changed: r.executed, ..Output::new(plain, json, table) })
+        let warnings = Vec::from_iter(outage::warning(&client).await);
+        Ok(Output { exit, warnings, has_changed: r.executed, ..Output::new(plain, json, table) })
     }
 }

@@ -103,7 +103,8 @@ impl NodeProcess {
         Ok(())
     }
 
-    fn on_joined(&self, ring: RingId, is_creator: bool) {
+    fn on_joined(&mut self, ring: RingId, is_creator: bool) {
+        self.denied = None;
         self.joined.send_replace(true);
         let (hosts, leave_timeout) = (self.settings.join.len(), self.settings.leave_timeout);
         tracing::debug!(hosts, ?leave_timeout, "number of join hosts and leave timeout");

@@ -207,6 +207,24 @@ fn renewed_certificates_are_used_without_a_restart() {
 }
 
 #[test]
+fn the_expiry_metric_follows_a_renewed_certificate() {
+    let ip = address();
+    let folder = Folder::of_ring("expiry", &[ip]);
+    issue(&folder, ip, "node", [-1, 3]);
+    let node = folder.spawn(ip, ip, Some("required"), &[]);
+    let days_left = |certificate: &str| {
+        let page = curl(&folder, &[&format!("https://{}/metrics", node.endpoint())]).1;
+        let name = format!("kvnode_certificate_expiry_timestamp_seconds{{certificate=\"{certificate}\"}} ");
+        let expiry_s: i64 = page.lines().find_map(|line| line.strip_prefix(&name))?.parse().ok()?;
+        Some((expiry_s - tls::now() + 43_200) / 86_400)
+    };
+    launch::wait("it is reported", || days_left("node") == Some(3));
+    assert!(days_left("ca") > Some(365));
+    issue(&folder, ip, "node", [-1, 90]);
+    launch::wait("the new one is reported", || days_left("node") == Some(90));
+}
+
+#[test]
 fn common_certificate_mistakes_are_reported_with_names_and_dates() {
     let [ip, refused_ip, unnamed_ip, plain_ip] = addresses();
     let folder = Folder::of_ring("mistakes", &[ip]);

@@ -863,7 +863,8 @@ pub struct StatusResponse {
     /// Seconds since the process started.
     #[prost(uint64, tag = "16")]
     pub uptime_seconds: u64,
-    /// Problems that need an operator's attention, one sentence each.
+    /// Problems that need an operator's attention, one sentence each, with the
+    /// worst first.
     #[prost(string, repeated, tag = "17")]
     pub findings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The recovery epoch: the number of forced recoveries that this node knows of.
@@ -884,6 +885,9 @@ pub struct StatusResponse {
     /// The ring's lasting faults. Unset if the node is too old to say.
     #[prost(message, optional, tag = "23")]
     pub availability: ::core::option::Option<Availability>,
+    /// The severity of each of `findings`. Empty if the node is too old to say.
+    #[prost(enumeration = "Severity", repeated, tag = "24")]
+    pub severities: ::prost::alloc::vec::Vec<i32>,
 }
 /// The lasting faults of a ring, as one node sees them.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -915,6 +919,9 @@ pub struct Availability {
     /// Partitions that have a quorum, and that the responding node cannot serve.
     #[prost(uint32, tag = "8")]
     pub partitions_unserved: u32,
+    /// While partitions have no quorum: the members that do not respond.
+    #[prost(message, repeated, tag = "9")]
+    pub missing: ::prost::alloc::vec::Vec<Node>,
 }
 /// A running member that cannot store what it is sent.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1204,6 +1211,12 @@ pub struct Piece {
     /// Whether the owner is alive.
     #[prost(bool, tag = "5")]
     pub live: bool,
+    /// The number of the range's first partition. Unset if the node is too old to say.
+    #[prost(uint32, optional, tag = "6")]
+    pub first_partition: ::core::option::Option<u32>,
+    /// The number of its last partition. Unset if the node is too old to say.
+    #[prost(uint32, optional, tag = "7")]
+    pub last_partition: ::core::option::Option<u32>,
 }
 /// The request for Leaders.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1666,6 +1679,39 @@ impl NodeKind {
             "NODE_KIND_MEMORY" => Some(Self::Memory),
             "NODE_KIND_DURABLE" => Some(Self::Durable),
             "NODE_KIND_GATEWAY" => Some(Self::Gateway),
+            _ => None,
+        }
+    }
+}
+/// How urgently a finding needs attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    /// Never sent.
+    Unspecified = 0,
+    /// The ring serves, but needs attention.
+    Warning = 1,
+    /// Requests fail, or data is at risk.
+    Critical = 2,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SEVERITY_UNSPECIFIED",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Critical => "SEVERITY_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_CRITICAL" => Some(Self::Critical),
             _ => None,
         }
     }

@@ -40,7 +40,7 @@ use serde_json::{Value as Json, json};
 use service::Api;
 use service::readiness::Readiness;
 use std::sync::Arc;
-use telemetry::metrics::{self, CoreState};
+use telemetry::metrics;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -150,7 +150,11 @@ impl Dashboard {
                 Ok(()) => self.events(),
                 Err(report) => Dashboard::error_response("/events", &report),
             },
-            "/metrics" => respond(200, "text/plain; version=0.0.4; charset=utf-8", self.metrics().await),
+            "/metrics" => respond(
+                200,
+                "text/plain; version=0.0.4; charset=utf-8",
+                self.api.metrics(&self.readiness).await,
+            ),
             path => match assets::find(path) {
                 Some(a) => respond(200, a.content_type, a.text),
                 None => respond(404, "text/plain; charset=utf-8", "no such dashboard file\n"),
@@ -188,32 +192,6 @@ impl Dashboard {
             Ok(Reply::Stats(i)) => Some(*i),
             _ => None,
         }
-    }
-
-    async fn metrics(&self) -> String {
-        let info = self.api.info();
-        let is_ready = self.readiness.checks().await.iter().all(|c| c.is_ok);
-        let core_state = async {
-            let status = self.readiness.status().await?;
-            let stats = self.stats().await?;
-            let Ok(Reply::Members(members)) = self.api.handle().request(CoreRequest::Members).await else {
-                return None;
-            };
-            Some(CoreState { status, stats, members })
-        };
-        let core_state = core_state.await;
-        let waiting = info.queued_messages();
-        let uptime = info.started.elapsed();
-        metrics::scrape(
-            info.version,
-            uptime,
-            is_ready,
-            waiting,
-            core_state.as_ref(),
-            &info.traffic,
-            info.disk.as_deref(),
-        )
-        .render()
     }
 
     /// The frequently changing state: status, members, internals, readiness and rates.

@@ -1,10 +1,15 @@
 //! What `status` reports about lasting faults, and whether the other members have room for a leaving node's replicas.
 
 use crate::convert::{node, to_u32};
-use errors::{Diagnostic, size_text};
+use errors::{Diagnostic, rounded_size_text};
+use formats::health::Line;
 use messages::api::{Impairment, MemberView, NodeStatus, Phase};
+use messages::{Reply, Request};
 use proto::v1;
-use ring::{NodeRef, PartitionId};
+use ring::members::MemberState;
+use ring::{NodeKind, NodeRef, PartitionId};
+use runtime::handle::NodeHandle;
+use std::collections::BTreeSet;
 
 const ROOM_FIX: &str = "add a node, raise --max-memory, free disk space or delete keys";
 /// A finding names at most this many links or partitions.
@@ -24,7 +29,40 @@ pub(crate) fn own_impairment(s: &NodeStatus) -> Option<Impairment> {
     s.availability.impaired.iter().find(|(member, _)| member.id == s.node.id).map(|(_, why)| *why)
 }
 
-pub(crate) fn to_proto(s: &NodeStatus) -> v1::Availability {
+/// Whether a member can take over data.
+pub(crate) fn can_take_data(m: &MemberView) -> bool {
+    m.info.state == MemberState::Alive && !m.is_suspected && m.info.node.id.kind() != NodeKind::Gateway
+}
+
+fn is_responding(member: &MemberView) -> bool {
+    matches!(member.info.state, MemberState::Alive | MemberState::Leaving) && !member.is_suspected
+}
+
+/// Whether a member counts towards a quorum.
+pub(crate) fn can_vote(s: &NodeStatus, member: &MemberView) -> bool {
+    is_responding(member) && !s.availability.impaired.contains(&(member.info.node, Impairment::DiskGone))
+}
+
+/// The members that do not respond, by address, while partitions have no quorum.
+pub(crate) async fn missing_members(handle: &NodeHandle, s: &NodeStatus) -> Vec<NodeRef> {
+    if s.partitions_without_quorum == 0 || s.ring.is_none() {
+        return Vec::new();
+    }
+    let (Ok(Reply::Members(members)), Ok(Reply::Ring(partitions))) =
+        (handle.request(Request::Members).await, handle.request(Request::Ring).await)
+    else {
+        return Vec::new();
+    };
+    // The member table forgets a dead memory-only node, but its partitions do not.
+    let holders = partitions.iter().flat_map(|p| &p.members).filter(|(_, is_live)| !is_live).map(|(n, _)| *n);
+    let is_taken = |dead: NodeRef| members.iter().any(|m| is_responding(m) && m.info.node.addr == dead.addr);
+    let lost = members.iter().filter(|m| !is_responding(m) && m.info.state != MemberState::Left);
+    let lost = lost.map(|m| m.info.node).filter(|n| n.id.is_durable() || !is_taken(*n));
+    let missing: BTreeSet<_> = holders.chain(lost).map(|n| (n.addr, n.id)).collect();
+    missing.into_iter().map(|(addr, id)| NodeRef { id, addr }).collect()
+}
+
+pub(crate) fn to_proto(s: &NodeStatus, missing: &[NodeRef]) -> v1::Availability {
     let a = &s.availability;
     let impaired = |(member, why): &(NodeRef, Impairment)| v1::ImpairedMember {
         node: Some(node(*member)),
@@ -48,11 +86,12 @@ pub(crate) fn to_proto(s: &NodeStatus) -> v1::Availability {
         partitions_under_replicated: to_u32(a.partitions_under_replicated),
         partitions_without_quorum: to_u32(s.partitions_without_quorum),
         partitions_unserved: to_u32(a.partitions_unserved),
+        missing: missing.iter().copied().map(node).collect(),
     }
 }
 
 /// The first few items, separated by commas; `None` if there are none.
-fn named<T>(items: &[T], name: impl Fn(&T) -> String) -> Option<String> {
+pub(crate) fn named<T>(items: &[T], name: impl Fn(&T) -> String) -> Option<String> {
     let mut names: Vec<String> = items.iter().take(NAMED_MAX).map(name).collect();
     names.extend((items.len() > NAMED_MAX).then(|| format!("and {} more", items.len() - NAMED_MAX)));
     (!names.is_empty()).then(|| names.join(", "))
@@ -75,7 +114,7 @@ fn impaired_finding(&(NodeRef { id, addr }, why): &(NodeRef, Impairment)) -> Str
 }
 
 /// The lasting faults, one sentence each.
-pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
+pub(crate) fn findings(s: &NodeStatus) -> Vec<Line> {
     let a = &s.availability;
     let stuck = named(&a.stuck, |(partition, leader)| format!("{partition} (led by {})", leader.addr)).map(|named| {
         format!("partitions with pending entries decide nothing: {named}; read the leader's log, and restart it if this lasts")
@@ -94,21 +133,22 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
     });
     let refused =
         refusals(&a.replicas_refused).map(|named| format!("replicas do not fit: {named}; {ROOM_FIX}"));
-    let impaired = a.impaired.iter().map(impaired_finding);
-    [stuck, unserved, stopped, relayed, refused].into_iter().flatten().chain(impaired).collect()
+    let critical =
+        [stuck, unserved, stopped].into_iter().flatten().chain(a.impaired.iter().map(impaired_finding));
+    critical.map(Line::critical).chain([relayed, refused].into_iter().flatten().map(Line::warning)).collect()
 }
 
 fn refusals(refused: &[(NodeRef, usize)]) -> Option<String> {
     named(refused, |(member, count)| format!("{} has no room for {count}", member.addr))
 }
 
-fn no_room(cause: String) -> Diagnostic {
+fn no_room(own: &NodeStatus, cause: String) -> Diagnostic {
     let message = "the node did not leave: its replicas do not fit on the other members";
     Diagnostic::new(
         errors::LEAVE_REFUSED,
         message,
         cause,
-        format!("{ROOM_FIX}; then run 'kvnode leave' again"),
+        format!("{ROOM_FIX}; then run 'kvnode leave {}' again", own.node.id),
     )
 }
 
@@ -117,7 +157,7 @@ pub(crate) fn refused_handover(own: &NodeStatus) -> Option<Diagnostic> {
     let mut refused = own.availability.replicas_refused.clone();
     refused.retain(|(member, _)| member.id != own.node.id);
     let cause = refusals(&refused).unwrap_or_else(|| "they have no room for them".to_owned());
-    (own.phase == Phase::Member).then(|| no_room(cause))
+    (own.phase == Phase::Member).then(|| no_room(own, cause))
 }
 
 /// Why a handover to the `others` need not be tried: together they have less free memory than this node has data.
@@ -129,10 +169,13 @@ pub(crate) fn hopeless_handover(own: &NodeStatus, others: &[&MemberView]) -> Opt
     let free = |m: &&MemberView| Some(m.info.profile.as_ref()?.memory_bytes_max.saturating_sub(m.info.bytes));
     let free_bytes = others.iter().map(free).try_fold(0, |sum: u64, free| Some(sum.saturating_add(free?)))?;
     (free_bytes < own.bytes).then(|| {
-        no_room(format!(
-            "it holds {}, and they have {} of memory free",
-            size_text(own.bytes),
-            size_text(free_bytes)
-        ))
+        no_room(
+            own,
+            format!(
+                "it holds {}, and they have {} of memory free",
+                rounded_size_text(own.bytes),
+                rounded_size_text(free_bytes)
+            ),
+        )
     })
 }

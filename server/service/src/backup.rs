@@ -70,9 +70,9 @@ fn backup_error(error: &BackupError) -> ApiError {
         ),
         BackupError::Failed(Failure::Unavailable { .. }) => (
             errors::NO_QUORUM,
-            "a partition has no quorum",
+            "no quorum in a partition of the ring",
             "too few of its replicas responded in time".to_owned(),
-            "retry; 'kvnode status' shows which nodes are missing",
+            errors::UNAVAILABLE_FIX,
         ),
         BackupError::Failed(Failure::Unknown { .. }) => (
             errors::OUTCOME_UNKNOWN,

@@ -1,26 +1,23 @@
 //! The administrative calls: status, members, placement, forced recovery and leaving.
 
 use super::Api;
-use super::error::{closed, failure, phase_text, unexpected};
+use super::error::{closed, failure, unexpected};
+use crate::availability::{self, can_take_data};
 use crate::convert::{kind, node, to_u32};
 use crate::slot_ranges::{self, SlotRange};
-use crate::{availability, durability};
+use crate::{durability, findings};
 use auth::{Caller, Permission};
 use errors::Diagnostic;
-use formats::status::{contents, node_list};
-use messages::api::{Degradation, MemberView, NodeStatus, Phase, ZoneStatus};
+use formats::health::{Severity, contents};
+use formats::status::node_list;
+use messages::api::{MemberView, NodeStatus, Phase, ZoneStatus};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
-use ring::NodeKind;
 use ring::members::MemberState;
 use ring::{NodeRef, Position, RingId, Zone};
-use runtime::peer::{PACKETS_FIX, PeerError};
 use store::Key;
-
-const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
-const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
 
 fn phase(p: Phase) -> v1::Phase {
     match p {
@@ -43,9 +40,12 @@ fn internal_error(what: &str, reply: &Reply) -> Diagnostic {
     )
 }
 
-/// Whether a member can take over data.
-fn can_take_data(m: &MemberView) -> bool {
-    m.info.state == MemberState::Alive && !m.is_suspected && m.info.node.id.kind() != NodeKind::Gateway
+fn severity(severity: Severity) -> v1::Severity {
+    match severity {
+        Severity::Good => v1::Severity::Unspecified,
+        Severity::Warning => v1::Severity::Warning,
+        Severity::Critical => v1::Severity::Critical,
+    }
 }
 
 fn last_member_error(own: &NodeStatus) -> Diagnostic {
@@ -73,86 +73,6 @@ fn salvage_blocked(absent: &[NodeRef]) -> Diagnostic {
         ),
         "start them; if their disks are lost for good, run 'kvnode remove ID' for each, then salvage again, all at this node",
     )
-}
-
-/// Problems that an operator should look at, one sentence each.
-fn findings(s: &NodeStatus) -> Vec<String> {
-    let mut out = Vec::new();
-    if s.phase != Phase::Member {
-        out.push(format!("the node is {}", phase_text(s.phase)));
-    }
-    // A dead member stays in the table for a while, but is no problem once its replicas are replaced.
-    if s.members_suspected > 0 || s.members_lost > 0 && !s.is_fully_replicated {
-        let verb = if s.members_lost == 1 { "does" } else { "do" };
-        // Suspected members are counted both as alive and as lost.
-        let all = s.members_lost + s.members_alive - s.members_suspected;
-        out.push(format!("{} of {all} members {verb} not respond: 'kvnode members' shows which; check their processes and the network", s.members_lost));
-    }
-    if s.phase == Phase::Member && !s.is_fully_replicated {
-        out.push(format!(
-            "some keys have fewer than {} replicas, in {} of {} partitions: bring the missing members back, or add nodes to replace them",
-            s.replication_factor, s.availability.partitions_under_replicated, s.partitions
-        ));
-    }
-    if s.phase == Phase::Member && s.partitions_without_quorum > 0 {
-        out.push(format!(
-            "{} of {} partitions have no quorum: their keys cannot be read or written; bring their members back, or see \
-             'kvnode salvage --help'",
-            s.partitions_without_quorum, s.partitions
-        ));
-    }
-    out.extend(availability::findings(s));
-    for (n, why) in &s.degraded {
-        out.push(match why {
-            Degradation::Slow => format!(
-                "{} is much slower than the other members and leads no partitions: give it more CPU",
-                n.addr
-            ),
-            Degradation::SmallPackets(size) => format!(
-                "only packets up to {size} bytes reach {}, so it leads no partitions: {PACKETS_FIX}",
-                n.addr
-            ),
-        });
-    }
-    if let Some(ring) = s.foreign_ring {
-        out.push(format!("split brain: another ring, {ring}, answers at an address of this ring: the log names it; see 'kvnode dissolve --help'"));
-    }
-    if s.bytes > s.bytes_max {
-        out.push(format!(
-            "memory is full: {} of {} bytes; writes are refused: {MEMORY_FIX}",
-            s.bytes, s.bytes_max
-        ));
-    } else if s.writes_refused > 0 {
-        let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
-        let (lack, fix) = match s.durability.members_durable {
-            0 => ("memory", MEMORY_FIX),
-            _ => ("memory or disk space", MEMORY_OR_DISK_FIX),
-        };
-        out.push(format!(
-            "{} {writes} refused for lack of {lack} in the last minute: {fix}",
-            s.writes_refused
-        ));
-    }
-    out.extend(durability::findings(s));
-    out
-}
-
-/// Names the other members that are out of memory or disk space: writes to their partitions are refused at every node.
-fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
-    let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && can_take_data(m));
-    // An impaired member has a finding of its own. Older releases do not say which of the two a durable member lacks.
-    let full = full.filter(|m| m.info.impairment().is_none());
-    let (what, fix) = match full.clone().any(|m| m.info.node.id.is_durable()) {
-        true => ("memory or disk", MEMORY_OR_DISK_FIX),
-        false => ("memory", MEMORY_FIX),
-    };
-    let addresses: Vec<String> = full.map(|m| m.info.node.addr.to_string()).collect();
-    let first = addresses.first()?;
-    let others = match addresses.len() - 1 {
-        0 => String::new(),
-        n => format!(" and {n} more"),
-    };
-    Some(format!("{what} is full at {first}{others}, so writes are refused: {fix}"))
 }
 
 fn member(m: &MemberView, me: NodeRef) -> v1::Member {
@@ -204,6 +124,8 @@ fn piece(p: &SlotRange) -> v1::Piece {
         last_offset: format!("{:032x}", p.extent.hi),
         owner: p.owner.map(node),
         live: p.is_live,
+        first_partition: Some(p.partitions.start().0),
+        last_partition: Some(p.partitions.end().0),
     }
 }
 
@@ -254,20 +176,13 @@ impl Api {
     /// The status of this node and its ring.
     pub async fn status(&self) -> Result<v1::StatusResponse, ApiError> {
         let s = self.node_status().await?;
-        let mut findings = findings(&s);
         let reply = self.call_core(Request::Members).await?;
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
-        findings.extend(full_members(&members, s.node));
-        findings.extend(self.info.access.finding());
-        findings.extend(self.info.setting_findings.iter().cloned());
-        if s.degraded.is_empty() {
-            // If the MTU problem affects all members equally, none is degraded, so the transport reports it.
-            let problems = self.info.peers.iter().flat_map(|p| p.problems());
-            let mtu_problems = problems.filter(|p| matches!(p, PeerError::Packets { .. }));
-            findings.extend(mtu_problems.map(|p| format!("{p}: {PACKETS_FIX}")));
-        }
+        let findings = findings::all(&s, &members, &self.info);
+        let missing = availability::missing_members(&self.handle, &s).await;
         Ok(v1::StatusResponse {
-            findings,
+            severities: findings.iter().map(|line| i32::from(severity(line.severity))).collect(),
+            findings: findings.into_iter().map(|line| line.text).collect(),
             node: Some(node(s.node)),
             phase: i32::from(phase(s.phase)),
             ring: s.ring.map(|r| r.to_string()).unwrap_or_default(),
@@ -289,7 +204,7 @@ impl Api {
             access: self.info.access.exposure(self.info.client_bound).sentence,
             durability: Some(durability::to_proto(&s, self.info.disk.as_deref())),
             zones: Some(zones(&s.zones)),
-            availability: Some(availability::to_proto(&s)),
+            availability: Some(availability::to_proto(&s, &missing)),
         })
     }
 
@@ -442,81 +357,5 @@ impl Api {
             other_ring: other.to_string(),
             other_address: at.to_string(),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ring::NodeId;
-    use std::net::SocketAddr;
-
-    fn status(lost: usize, suspected: usize, is_fully_replicated: bool) -> NodeStatus {
-        NodeStatus {
-            node: NodeRef { id: NodeId(1), addr: SocketAddr::from(([127, 0, 0, 1], 14195)) },
-            phase: Phase::Member,
-            ring: None,
-            replication_factor: 3,
-            members_alive: 4,
-            members_lost: lost,
-            members_suspected: suspected,
-            degraded: Vec::new(),
-            partitions: 1,
-            partitions_without_quorum: 0,
-            partitions_awaited: 0,
-            tolerated_failures: 1,
-            is_fully_replicated,
-            keys: 0,
-            leases: 0,
-            writes_refused: 0,
-            bytes: 0,
-            bytes_max: 1,
-            replicas: 1,
-            operations_open: 0,
-            foreign_ring: None,
-            recovery_epoch: 0,
-            durability: Default::default(),
-            zones: Default::default(),
-            availability: Default::default(),
-        }
-    }
-
-    #[test]
-    fn an_absent_member_stays_a_finding_after_its_replicas_are_replaced() {
-        let mut s = status(1, 0, true);
-        s.durability.absent.push(s.node);
-        assert!(matches!(&findings(&s)[..], [f] if f.contains(&format!("'kvnode remove {}'", s.node.id))));
-    }
-
-    #[test]
-    fn a_node_without_a_quorum_is_not_told_to_remove_the_others() {
-        let mut s = status(1, 0, true);
-        s.durability.absent.push(s.node);
-        s.partitions_without_quorum = 1;
-        let findings = findings(&s).join("\n");
-        assert!(findings.contains("cut off") && !findings.contains("kvnode remove"), "{findings}");
-    }
-
-    #[test]
-    fn volatile_partitions_are_a_finding_only_in_a_ring_with_durable_members() {
-        let mut s = status(0, 0, true);
-        (s.ring, s.durability.partitions_volatile) = (Some(RingId(1)), 1);
-        assert!(findings(&s).is_empty());
-        s.durability.members_durable = 1;
-        assert!(matches!(&findings(&s)[..], [f] if f.starts_with("1 of 1 partitions")));
-    }
-
-    #[test]
-    fn a_lost_member_is_a_finding_until_its_replicas_are_replaced() {
-        let problems = |s| {
-            findings(&s).iter().filter_map(|f| Some(f.split_once(": ")?.0.to_owned())).collect::<Vec<_>>()
-        };
-        assert_eq!(problems(status(1, 1, true)), ["1 of 4 members does not respond"]);
-        let mut lost = status(1, 0, false);
-        lost.availability.partitions_under_replicated = 1;
-        let of_loss =
-            ["1 of 5 members does not respond", "some keys have fewer than 3 replicas, in 1 of 1 partitions"];
-        assert_eq!(problems(lost), of_loss);
-        assert!(findings(&status(1, 0, true)).is_empty());
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::availability::own_impairment;
 use crate::convert::{kind, node, to_u32};
-use errors::Diagnostic;
+use errors::{Diagnostic, count_text};
+use formats::health::Line;
 use messages::api::{Impairment, MemberView, NodeStatus};
 use messages::storage::FEATURE_LEVEL_MAX;
 use proto::v1;
@@ -65,13 +66,20 @@ pub(crate) fn leave_refusal(own: &NodeStatus, members: &[MemberView]) -> Option<
     Some(Diagnostic::new(
         errors::LEAVE_REFUSED,
         "the node did not leave: the data would not survive a restart of all nodes",
-        format!("{durable} durable and {memory} memory-only nodes would remain to hold the replicas"),
-        "start another node with --data-dir first; to give up durability, run 'kvnode leave --force'",
+        format!(
+            "{} and {} would remain to hold the replicas",
+            count_text(durable, "durable node"),
+            count_text(memory, "memory-only node")
+        ),
+        format!(
+            "start another node with --data-dir first; to give up durability, run 'kvnode leave {} --force'",
+            own.node.id
+        ),
     ))
 }
 
 /// Problems with durable members and this node's replicas, one sentence each.
-pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
+pub(crate) fn findings(s: &NodeStatus) -> Vec<Line> {
     let d = &s.durability;
     let absent = d.absent.iter().map(|n| {
         let fix = match s.partitions_without_quorum {
@@ -90,8 +98,10 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
     let mut out: Vec<String> = absent.chain(pending).collect();
     if s.ring.is_some() && has_durable_members(s) && d.partitions_volatile > 0 {
         out.push(format!(
-            "{} of {} partitions have a quorum of memory-only members: run at least {} nodes with --data-dir",
-            d.partitions_volatile, s.partitions, s.replication_factor
+            "{} of {} partitions have a quorum of memory-only members: run at least {} with --data-dir",
+            d.partitions_volatile,
+            s.partitions,
+            count_text(s.replication_factor, "node")
         ));
     }
     if d.partitions_damaged > 0 {
@@ -104,7 +114,7 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<String> {
         let behind = d.partitions_recovering - d.partitions_damaged;
         out.push(format!("replicas on this node that have not caught up since its restart: {behind}"));
     }
-    out
+    out.into_iter().map(Line::warning).collect()
 }
 
 #[cfg(test)]

@@ -51,12 +51,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "retry, or use another node; 'curl http://NODE:8000/readyz?verbose' shows what it is waiting for"
                 .into(),
         ),
-        Failure::Unavailable { waited } => r(
-            errors::NO_QUORUM,
-            format!("no quorum for key \"{}\"; nothing was applied", key_text(key)),
-            format!("too few replicas responded within {}", duration_text(*waited)),
-            "retry; 'kvnode status' and 'kvnode locate KEY' show which nodes are missing".into(),
-        ),
+        Failure::Unavailable { waited } => no_quorum("key", key, *waited),
         Failure::TooStale { age, age_max } => r(
             errors::TOO_STALE,
             format!("no replica of key \"{}\" is recent enough, and there is no quorum", key_text(key)),
@@ -135,12 +130,26 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::ValueTooLong { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         Failure::Unknown { waited } => r(
             errors::OUTCOME_UNKNOWN,
-            format!("the outcome of the operation on key \"{}\" is unknown", key_text(key)),
+            match key {
+                "" => "the outcome of the operation is unknown".into(),
+                _ => format!("the outcome of the operation on key \"{}\" is unknown", key_text(key)),
+            },
             format!("no node confirmed or rejected it within {}", duration_text(*waited)),
             "read the key before you retry; 'kvnode status' shows missing nodes".into(),
         ),
     };
     report.with("key", key_text(key)).into()
+}
+
+/// The error for an operation on the key or collection `name`, which may be empty, whose partition has no quorum.
+fn no_quorum(kind: &str, name: &str, waited: Duration) -> Diagnostic {
+    let subject = if name.is_empty() { String::new() } else { format!(" for {kind} \"{}\"", key_text(name)) };
+    Diagnostic::new(
+        errors::NO_QUORUM,
+        format!("no quorum{subject}; nothing was applied"),
+        format!("too few replicas responded within {}", duration_text(waited)),
+        errors::UNAVAILABLE_FIX,
+    )
 }
 
 fn size_of(bytes: usize) -> String {
@@ -361,6 +370,9 @@ pub fn collection_error(collection: &Key, source: CollectionError) -> ApiError {
     let name = || String::from_utf8_lossy(collection.as_bytes()).into_owned();
     match source {
         CollectionError::Store(f) => store_diagnostic(f).with("collection", name()).into(),
+        CollectionError::Failure(Failure::Unavailable { waited }) => {
+            no_quorum("collection", &name(), waited).with("key", key_text(&name())).into()
+        }
         CollectionError::Failure(f) => failure(&f, &name()),
         CollectionError::Closed(c) => closed(c),
         CollectionError::ResponseTooLarge => {

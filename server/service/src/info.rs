@@ -1,9 +1,11 @@
 //! The settings and shared state of the process, as the client protocols see them.
 
 use crate::drain::Drain;
+use crate::error::phase_text;
 use crate::virtual_nodes::VirtualNodes;
 use auth::AccessControl;
 use config::EffectiveSetting;
+use messages::api::Phase;
 use runtime::memory_budget::MemoryBudget;
 use runtime::node_tls::NodeTls;
 use runtime::peer::Peers;
@@ -61,6 +63,8 @@ pub struct ServerInfo {
     pub disk: Option<Arc<DiskStats>>,
     /// Why the node has not yet replaced its damaged or outdated data directory, if it has one.
     pub repair: Option<watch::Receiver<String>>,
+    /// What keeps the node from joining or creating a ring, and what to do about it.
+    pub join_obstacle: watch::Sender<Option<String>>,
     /// Recent cluster events.
     pub journal: Journal,
     /// Metric samples of the last hour.
@@ -111,6 +115,7 @@ impl ServerInfo {
             peers: None,
             disk: None,
             repair: None,
+            join_obstacle: watch::Sender::default(),
             journal: Journal::default(),
             history: MetricsHistory::default(),
             is_tracing: false,
@@ -123,6 +128,16 @@ impl ServerInfo {
             access: Arc::default(),
             shutdown: CancellationToken::new(),
             drain: Drain::default(),
+        }
+    }
+
+    /// Describes a phase in a sentence. For a node that is in no ring yet, it says what the node waits for.
+    pub(crate) fn phase_sentence(&self, phase: Phase) -> String {
+        match (phase, &*self.join_obstacle.borrow()) {
+            (Phase::Joining | Phase::Probation, Some(obstacle)) => {
+                format!("the node is {}: {obstacle}", phase_text(phase))
+            }
+            _ => format!("the node is {}", phase_text(phase)),
         }
     }
 

@@ -9,10 +9,10 @@
 //! 4. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 
-use crate::availability::own_impairment;
-use crate::error::phase_text;
+use crate::availability::{missing_members, named, own_impairment};
 use crate::info::ServerInfo;
 use crate::probe_key;
+use errors::count_text;
 use messages::api::{AvailabilityStatus, NodeStatus, Phase};
 use messages::{Reply, Request};
 use runtime::event_loop::PROBE_KEY;
@@ -43,6 +43,13 @@ pub struct Check {
     pub reason: String,
 }
 
+impl Check {
+    /// Whether the node serves the partitions that have a quorum, even if it is not ready for another reason.
+    pub(crate) fn is_serving(checks: &[Check]) -> bool {
+        ["quorum", "serving"].iter().all(|name| checks.iter().any(|check| check.name == *name && check.is_ok))
+    }
+}
+
 /// Whether lasting faults can explain why the node still lacks this many replicas.
 fn cannot_get(status: &NodeStatus, replicas: usize) -> bool {
     let refused =
@@ -62,9 +69,13 @@ fn serving_check(status: &NodeStatus) -> Check {
                 status.partitions
             ),
         ),
-        unserved => {
-            (false, format!("{unserved} partitions have a quorum, but are stuck or have no leader here"))
-        }
+        unserved => (
+            false,
+            format!(
+                "the node cannot serve {} with a quorum: they are stuck or have no leader here",
+                count_text(unserved, "partition")
+            ),
+        ),
     };
     Check { name: "serving", is_ok, reason }
 }
@@ -124,7 +135,16 @@ impl Readiness {
 
     /// Every condition with its reason; ready if all hold.
     pub async fn checks(&self) -> Vec<Check> {
-        self.checks_of(self.status().await.as_ref())
+        let status = self.status().await;
+        let mut checks = self.checks_of(status.as_ref());
+        let Some(status) = status else { return checks };
+        let missing = missing_members(&self.handle, &status).await;
+        if let Some(serving) = checks.iter_mut().find(|check| check.name == "serving")
+            && let Some(names) = named(&missing, |member| member.addr.to_string())
+        {
+            serving.reason.push_str(&format!("; missing: {names}; 'kvnode status' says what to do"));
+        }
+        checks
     }
 
     fn checks_of(&self, status: Option<&NodeStatus>) -> Vec<Check> {
@@ -136,7 +156,7 @@ impl Readiness {
             if s.phase == Phase::Member && self.info.drain.has_started() { Phase::Leaving } else { s.phase };
         let joined = match (phase, s.ring) {
             (Phase::Member, Some(ring)) => format!("member of ring {ring}"),
-            _ => format!("the node is {}", phase_text(phase)),
+            _ => self.info.phase_sentence(phase),
         };
         let members = format!("{} alive, {} lost", s.members_alive, s.members_lost);
         if s.phase != Phase::Member {
@@ -147,6 +167,9 @@ impl Readiness {
         let has_replicas = self.has_replicas.load(Ordering::Relaxed);
         let filled = match has_replicas {
             true => "the node has received its replicas".to_owned(),
+            false if s.partitions_awaited == 0 => {
+                "the node waits for no replicas while it is not a member".to_owned()
+            }
             false => {
                 format!("waiting for replicas of {} of {} partitions", s.partitions_awaited, s.partitions)
             }

@@ -23,7 +23,10 @@ fn still_live(member: NodeRef) -> Diagnostic {
             "{} at {} is still in contact with the ring, or was a few seconds ago",
             member.id, member.addr
         ),
-        "take a running node out with 'kvnode leave'; otherwise wait until 'kvnode members' shows it as absent",
+        format!(
+            "if it is running, take it out with 'kvnode leave {}'; otherwise wait until 'kvnode members' shows it as absent",
+            member.id
+        ),
     )
 }
 

@@ -1,14 +1,17 @@
 //! The ring as clients see it: the owners of each replica slot. Adjacent partitions with the same owner are
 //! merged into one range, which the API calls a piece.
 
+use core::ops::RangeInclusive;
 use messages::api::PartitionView;
-use ring::{Extent, NodeRef, Slot};
+use ring::{Extent, NodeRef, PartitionId, Slot};
 
 /// A range of partitions in one replica slot, and the node that holds their replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRange {
     /// The replica slot.
     pub slot: Slot,
+    /// The partitions.
+    pub partitions: RangeInclusive<PartitionId>,
     /// The offsets within the slot.
     pub extent: Extent,
     /// The node that holds these replicas, if any.
@@ -32,8 +35,15 @@ pub fn merge(partitions: &[PartitionView]) -> Vec<SlotRange> {
                         && last.extent.is_followed_by(&p.extent) =>
                 {
                     last.extent.hi = p.extent.hi;
+                    last.partitions = *last.partitions.start()..=p.partition;
                 }
-                _ => out.push(SlotRange { slot, extent: p.extent, owner, is_live }),
+                _ => out.push(SlotRange {
+                    slot,
+                    partitions: p.partition..=p.partition,
+                    extent: p.extent,
+                    owner,
+                    is_live,
+                }),
             }
         }
     }
@@ -56,6 +66,7 @@ mod tests {
         };
         let pieces = merge(&[view(0, &[1, 2]), view(1, &[1, 3]), view(2, &[1, 3])]);
         let short: Vec<_> = pieces.iter().map(|p| (p.slot, p.extent.lo, p.extent.hi, p.owner)).collect();
+        assert_eq!(pieces[2].partitions, PartitionId(1)..=PartitionId(2));
         let expected = [(0, 0, 29, 1), (1, 0, 9, 2), (1, 10, 29, 3)];
         assert_eq!(short, expected.map(|(s, lo, hi, n)| (s, lo, hi, Some(node(n)))));
     }

@@ -78,7 +78,9 @@ impl Journal {
             }
             Event::PartitionRecovered { partition, keys, .. } => (
                 "bad",
-                format!("forced recovery of partition {partition} without a quorum; {keys} keys survived"),
+                format!(
+                    "forced recovery of partition {partition} without a quorum; keys that survived: {keys}"
+                ),
             ),
             Event::Retired => ("bad", "this node was removed from the ring".to_owned()),
             Event::MemberRetired(id) => ("note", format!("{id} was removed from the ring")),

@@ -12,6 +12,6 @@ mod traffic;
 pub use exposition::Exposition;
 pub use registry::{METRICS, Metric, MetricKind, find};
 pub use scrape::resident_bytes;
-pub use scrape::{CoreState, scrape};
+pub use scrape::{CoreState, ProcessState, scrape};
 pub use traffic::outcome;
 pub use traffic::{IntervalStats, LookupOutcome, OperationKind, OutcomeKind, Traffic};

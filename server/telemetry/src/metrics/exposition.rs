@@ -12,7 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 
-/// Samples by metric, written in the order of [`METRICS`]. A deprecated alias repeats the samples of its metric.
+/// Samples by metric, written in the order of [`METRICS`]. An alias repeats the samples of its metric.
 #[derive(Debug, Default)]
 pub struct Exposition {
     samples: BTreeMap<&'static str, Vec<Sample>>,
@@ -173,7 +173,7 @@ mod tests {
             ("kvnode_handovers_total", "kvnode_snapshots_sent_total"),
             ("kvnode_handover_keys_total", "kvnode_snapshot_keys_sent_total"),
         ];
-        assert_eq!(METRICS.iter().filter(|m| m.alias_of.is_some()).count(), renamed.len());
+        assert_eq!(METRICS.iter().filter(|m| m.help.starts_with("Deprecated")).count(), renamed.len());
         for ((old, new), value) in renamed.into_iter().zip(1..) {
             let (alias, metric) = (find(old).unwrap(), find(new).unwrap());
             assert_eq!((alias.kind, alias.labels), (metric.kind, metric.labels), "{old}");

@@ -25,7 +25,7 @@ impl MetricKind {
 /// The definition of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
-    /// The name, including the `kvnode_` prefix.
+    /// The name, including the prefix `kvnode_` or `etcd_`.
     pub name: &'static str,
     /// The Prometheus type.
     pub kind: MetricKind,
@@ -33,7 +33,7 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// The `# HELP` text.
     pub help: &'static str,
-    /// For a deprecated name: the metric whose samples it repeats.
+    /// For a deprecated name, or one of etcd's: the metric whose samples it repeats.
     pub alias_of: Option<&'static str>,
 }
 
@@ -50,6 +50,13 @@ const fn metric(
 macro_rules! alias {
     ($kind:expr, $name:literal, $labels:expr, $of:literal) => {
         Metric { alias_of: Some($of), ..metric($kind, $name, $labels, concat!("Deprecated alias of ", $of)) }
+    };
+}
+
+/// etcd's name for a metric, which etcd's standard alerts use.
+macro_rules! etcd_name {
+    ($kind:expr, $name:literal, $of:literal) => {
+        Metric { alias_of: Some($of), ..metric($kind, $name, &[], concat!("The same as ", $of)) }
     };
 }
 
@@ -216,6 +223,12 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Unix time of the last backup that a client reported to this node as stored; 0 if there was none since it started",
     ),
+    metric(
+        Gauge,
+        "kvnode_certificate_expiry_timestamp_seconds",
+        &["certificate"],
+        "Unix time at which a certificate in use expires: node, or the ca that issued it; 0 without TLS",
+    ),
     metric(Gauge, "kvnode_operations_in_flight", &[], "Client operations in flight on this node"),
     metric(
         Gauge,
@@ -301,6 +314,21 @@ pub const METRICS: &[Metric] = &[
         &["node"],
         "Smoothed round-trip time of pings to a member, 0 to itself",
     ),
+    metric(
+        Gauge,
+        "etcd_server_has_leader",
+        &[],
+        "1 if the collection of etcd's API has a quorum, and this node serves it",
+    ),
+    metric(
+        Counter,
+        "etcd_server_proposals_failed_total",
+        &[],
+        "Writes and transactions of any API that ended as not_done or unknown",
+    ),
+    etcd_name!(Histogram, "etcd_disk_wal_fsync_duration_seconds", "kvnode_disk_sync_duration_seconds"),
+    etcd_name!(Gauge, "etcd_mvcc_db_total_size_in_bytes", "kvnode_memory_bytes"),
+    etcd_name!(Gauge, "etcd_server_quota_backend_bytes", "kvnode_memory_limit_bytes"),
     alias!(Gauge, "kvnode_intervals", &[], "kvnode_partitions"),
     alias!(Gauge, "kvnode_intervals_under_replicated", &[], "kvnode_partitions_under_replicated"),
     alias!(Gauge, "kvnode_intervals_without_quorum", &[], "kvnode_partitions_without_quorum"),
@@ -328,7 +356,7 @@ mod tests {
     #[test]
     fn names_are_unique_and_carry_the_prefix_and_the_suffix_of_their_kind() {
         for (i, m) in METRICS.iter().enumerate() {
-            assert!(m.name.starts_with("kvnode_"), "{}", m.name);
+            assert!(m.name.starts_with("kvnode_") || m.name.starts_with("etcd_"), "{}", m.name);
             assert!(METRICS.iter().skip(i + 1).all(|o| o.name != m.name), "{} is there twice", m.name);
             assert_eq!(m.kind == Counter, m.name.ends_with("_total"), "{}", m.name);
         }
@@ -351,7 +379,8 @@ mod tests {
     #[test]
     fn the_documentation_lists_every_metric_and_no_other() {
         let text = include_str!("../../../../docs/reference/metrics.md");
-        let rows: Vec<&str> = text.lines().filter(|l| l.starts_with("| `kvnode_")).collect();
+        let rows: Vec<&str> =
+            text.lines().filter(|l| l.starts_with("| `kvnode_") || l.starts_with("| `etcd_")).collect();
         let expected: Vec<String> = METRICS
             .iter()
             .map(|m| {

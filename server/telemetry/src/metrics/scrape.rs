@@ -22,25 +22,48 @@ pub struct CoreState {
     pub stats: NodeStats,
     /// The members as this node sees them.
     pub members: Vec<MemberView>,
+    /// Whether the node serves the collection of etcd's API.
+    pub has_etcd_leader: bool,
+}
+
+/// What a scrape reports without the event loop.
+#[derive(Debug)]
+pub struct ProcessState {
+    /// The program's version.
+    pub version: &'static str,
+    /// The time since the process started.
+    pub uptime: Duration,
+    /// Whether the node is ready.
+    pub is_ready: bool,
+    /// Messages that are queued for peers.
+    pub messages_waiting: usize,
+    /// When the node's certificate expires, in Unix seconds.
+    pub certificate_expiry_s: Option<i64>,
+    /// When the CA that issued it expires, in Unix seconds.
+    pub authority_expiry_s: Option<i64>,
 }
 
 /// Collects all samples. `core_state` is `None` if the event loop does not respond.
 pub fn scrape(
-    version: &str,
-    uptime: Duration,
-    is_ready: bool,
-    messages_waiting: usize,
+    process: &ProcessState,
     core_state: Option<&CoreState>,
     traffic: &Traffic,
     disk_stats: Option<&DiskStats>,
 ) -> Exposition {
     let mut e = Exposition::default();
-    e.count("kvnode_build_info", &[version], 1);
-    e.sample("kvnode_uptime_seconds", &[], uptime.as_secs_f64());
+    e.count("kvnode_build_info", &[process.version], 1);
+    e.sample("kvnode_uptime_seconds", &[], process.uptime.as_secs_f64());
     e.count("kvnode_up", &[], u64::from(core_state.is_some()));
-    e.count("kvnode_ready", &[], u64::from(is_ready));
-    e.count("kvnode_peer_messages_waiting", &[], to_u64(messages_waiting));
+    e.count("kvnode_ready", &[], u64::from(process.is_ready));
+    e.count("kvnode_peer_messages_waiting", &[], to_u64(process.messages_waiting));
     e.count("kvnode_process_resident_bytes", &[], resident_bytes().unwrap_or(0));
+    for (certificate, expiry_s) in
+        [("node", process.certificate_expiry_s), ("ca", process.authority_expiry_s)]
+    {
+        let expiry_s = expiry_s.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
+        e.count("kvnode_certificate_expiry_timestamp_seconds", &[certificate], expiry_s);
+    }
+    e.count("etcd_server_has_leader", &[], u64::from(core_state.is_some_and(|s| s.has_etcd_leader)));
     if let Some(core_state) = core_state {
         status(&mut e, &core_state.status);
         durability(&mut e, &core_state.status);
@@ -166,6 +189,12 @@ fn operations(e: &mut Exposition, traffic: &Traffic) {
     for reason in FAILURE_REASONS {
         e.count("kvnode_failures_total", &[reason], all.failures.get(reason).copied().unwrap_or(0));
     }
+    let failed_writes = |kind| count(kind, OutcomeKind::NotDone) + count(kind, OutcomeKind::Unknown);
+    e.count(
+        "etcd_server_proposals_failed_total",
+        &[],
+        failed_writes(OperationKind::Change) + failed_writes(OperationKind::Transaction),
+    );
     let failed = OutcomeKind::ALL.into_iter().filter(|o| *o != OutcomeKind::Done);
     let failed = failed.map(|o| count(OperationKind::Probe, o)).sum();
     e.count("kvnode_probes_total", &["done"], count(OperationKind::Probe, OutcomeKind::Done));

@@ -37,6 +37,7 @@ static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
         r"\b[nr]-[0-9a-f]{16}\b",
         r"\b(version|release|up to) [\d.]+",
         r"\b(\d+ of )?\d+ bytes",
+        r"\b[\d.]+([KMGT]i)?B\b",
         r"\b[\d.]+ ?(us|ms|s)\b",
         r"\b\d{4}-\d\d-\d\dT[\d:]+Z",
         r"@\[[\d.]+\]",

@@ -1,0 +1,137 @@
+//! `status`: what a node knows about itself and its ring.
+
+use crate::client_error::diagnose;
+use crate::options::ClientOptions;
+use crate::output::{Output, rows};
+use clap::Args;
+use errors::{Diagnostic, Exit, rounded_size_text};
+use formats::health::{self, Outage};
+use formats::status::{self, address_of, id_of, kind_name, node_text, phase_name, zone_text};
+use proto::v1;
+
+/// Show node and ring status.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kvnode status\n  kvnode status --endpoint 10.2.1.3:8000 -o json")]
+pub(crate) struct Status {}
+
+fn outage_lines(outage: &Outage) -> Vec<String> {
+    let missing = outage.missing.iter().map(|node| format!("  missing  {}", node_text(node)));
+    let advice = outage.advice.iter().map(|advice| format!("  fix      {advice}"));
+    [outage.summary.clone()].into_iter().chain(missing).chain(advice).collect()
+}
+
+/// The status for people. Scripts read its first line.
+fn plain(s: &v1::StatusResponse) -> String {
+    let outage = health::outage(s);
+    let mut lines = vec![health::health_summary(s)];
+    lines.extend(outage.iter().flat_map(outage_lines));
+    let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
+    let (used, limit) = (rounded_size_text(s.bytes), rounded_size_text(s.bytes_max));
+    lines.extend([
+        if s.ring.is_empty() { "in no ring".to_owned() } else { format!("ring {}", s.ring) },
+        format!(
+            "node {node} at {address}, {}, version {}, up {} s",
+            phase_name(s.phase),
+            s.version,
+            s.uptime_seconds
+        ),
+        format!("{} using {used} of {limit} of memory on this node", health::contents(s.keys, s.leases)),
+    ]);
+    // Older nodes do not report this.
+    lines.extend(Some(s.access.clone()).filter(|access| !access.is_empty()));
+    lines.extend(health::durability_summary(s).filter(|_| outage.is_none()));
+    lines.extend(s.durability.as_ref().and_then(|d| d.disk.as_ref()).map(|disk| {
+        let (used, free) = (rounded_size_text(disk.used_bytes), rounded_size_text(disk.free_bytes));
+        format!(
+            "{used} on disk in {}, {free} free; the last sync took {} us",
+            disk.path, disk.last_sync_microseconds
+        )
+    }));
+    lines.extend(s.findings.iter().map(|finding| format!("finding: {finding}")));
+    lines.extend(health::notes(s).iter().filter(|_| outage.is_none()).map(|note| format!("note: {note}")));
+    lines.join("\n")
+}
+
+fn durability_fields(d: &v1::Durability) -> Vec<(&'static str, String)> {
+    let mut fields = vec![
+        ("kind", kind_name(d.kind()).to_owned()),
+        ("feature_level", d.feature_level.to_string()),
+        ("survives_restart", d.survives_restart.to_string()),
+        ("members_durable", d.members_durable.to_string()),
+        ("members_absent", d.absent.len().to_string()),
+        ("partitions_volatile", d.partitions_volatile.to_string()),
+        ("partitions_recovering", d.partitions_recovering.to_string()),
+        ("partitions_damaged", d.partitions_damaged.to_string()),
+    ];
+    if let Some(disk) = &d.disk {
+        fields.extend([
+            ("data_dir", disk.path.clone()),
+            ("disk_used_bytes", disk.used_bytes.to_string()),
+            ("disk_free_bytes", disk.free_bytes.to_string()),
+            ("last_sync_microseconds", disk.last_sync_microseconds.to_string()),
+        ]);
+    }
+    fields
+}
+
+fn zone_fields(z: &v1::Zones) -> [(&'static str, String); 3] {
+    let tolerated = z.tolerated_failures.map_or_else(|| "-".to_owned(), |n| n.to_string());
+    [("zone", zone_text(&z.zone)), ("zones", z.count.to_string()), ("tolerated_zone_failures", tolerated)]
+}
+
+fn availability_fields(a: &v1::Availability) -> [(&'static str, String); 8] {
+    [
+        ("partitions_under_replicated", a.partitions_under_replicated.to_string()),
+        ("partitions_without_quorum", a.partitions_without_quorum.to_string()),
+        ("partitions_unserved", a.partitions_unserved.to_string()),
+        ("partitions_stuck", a.stuck.len().to_string()),
+        ("members_impaired", a.impaired.len().to_string()),
+        ("links_relayed", a.relayed_links.len().to_string()),
+        ("replicas_refused", a.replicas_refused.iter().map(|r| u64::from(r.count)).sum::<u64>().to_string()),
+        ("replicas_stopped", a.stopped.len().to_string()),
+    ]
+}
+
+impl Status {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let s = target.connect().await?.status().await.map_err(diagnose)?;
+        let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
+        let phase = phase_name(s.phase);
+        let ring = if s.ring.is_empty() { "no ring" } else { &s.ring };
+        let fields = [
+            ("node", node),
+            ("address", address),
+            ("phase", phase),
+            ("ring", ring.to_owned()),
+            ("version", s.version.clone()),
+            ("uptime_seconds", s.uptime_seconds.to_string()),
+            ("members_alive", s.members_alive.to_string()),
+            ("members_lost", s.members_lost.to_string()),
+            ("replication_factor", s.replication_factor.to_string()),
+            ("tolerated_failures", s.tolerated_failures.to_string()),
+            ("fully_replicated", s.fully_replicated.to_string()),
+            ("keys", s.keys.to_string()),
+            ("leases", s.leases.to_string()),
+            ("bytes", s.bytes.to_string()),
+            ("bytes_max", s.bytes_max.to_string()),
+            ("pieces", s.pieces.to_string()),
+            ("lineage", s.lineage.to_string()),
+            ("operations_open", s.operations_open.to_string()),
+            ("access", s.access.clone()),
+        ];
+        let json = status::status(&s);
+        let mut table: Vec<Vec<String>> = fields.into_iter().map(|(n, v)| vec![n.to_owned(), v]).collect();
+        table.extend(health::durability_summary(&s).map(|summary| vec!["durability".to_owned(), summary]));
+        table.extend(s.durability.iter().flat_map(durability_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        table.extend(s.zones.iter().flat_map(zone_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        table.extend(s.availability.iter().flat_map(availability_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        table.extend(health::outage(&s).map(|outage| vec!["outage".to_owned(), outage.summary]));
+        table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
+        table.extend(health::notes(&s).into_iter().map(|n| vec!["note".to_owned(), n]));
+        let mut output = Output::new(plain(&s), json, rows(&["WHAT", "VALUE"], table));
+        if !s.findings.is_empty() {
+            output.exit = Exit::Findings;
+        }
+        Ok(output)
+    }
+}

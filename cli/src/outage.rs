@@ -1,0 +1,123 @@
+//! Tells the user when a command has met an outage: that there is no quorum, which nodes are missing and what to do.
+//!
+//! Invariants:
+//! 1. An explained error keeps its exit code and its outcome.
+//! 2. If no node reports its status, as to a user without that permission, the error stays as it is.
+
+use crate::options::ClientOptions;
+use crate::process::block_on;
+use client::Client;
+use errors::{Code, Diagnostic};
+use formats::health::{self, Outage};
+use formats::status::node_list;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use proto::v1;
+use std::time::Duration;
+
+/// How long a node may take to report its status, so that a paused one delays an error only briefly.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// One line names at most this many missing nodes.
+const NAMED_MAX: usize = 8;
+/// The errors that a missing quorum can cause.
+const SYMPTOMS: [&Code; 6] = [
+    errors::NO_QUORUM,
+    errors::NO_RESPONSE,
+    errors::OUTCOME_UNKNOWN,
+    errors::TOO_STALE,
+    errors::BACKUP_NO_CUT,
+    errors::LEAVE_UNCLEAN,
+];
+
+/// The first thing that `find` finds in the status of an endpoint.
+async fn find_in_status<T>(
+    target: &ClientOptions,
+    find: impl Fn(&v1::StatusResponse) -> Option<T>,
+) -> Option<T> {
+    let status = async |endpoint: String| {
+        let client = target.client([endpoint]).route_to_leader(false).connect().await.ok()?;
+        client.status().await.ok()
+    };
+    let mut statuses: FuturesUnordered<_> = target.endpoints().into_iter().map(status).collect();
+    let first = async {
+        loop {
+            if let Some(found) = statuses.next().await?.as_ref().and_then(&find) {
+                return Some(found);
+            }
+        }
+    };
+    tokio::time::timeout(STATUS_TIMEOUT, first).await.ok()?
+}
+
+/// Whether the error comes from an outage that an endpoint confirms.
+pub(super) async fn is_cause_of(report: &Diagnostic, target: &ClientOptions) -> bool {
+    SYMPTOMS.contains(&report.code) && find_in_status(target, health::outage).await.is_some()
+}
+
+/// Adds to a command's error what the nodes know about its cause.
+pub(super) fn explain(report: Diagnostic, target: &ClientOptions) -> Diagnostic {
+    if report.code == errors::NODE_NOT_READY {
+        // The first finding of a node outside a ring says what it waits for.
+        let waiting = |s: &v1::StatusResponse| {
+            s.findings.first().filter(|finding| finding.starts_with(&report.cause)).cloned()
+        };
+        let Ok(Some(cause)) = block_on(false, find_in_status(target, waiting)) else { return report };
+        return Diagnostic { cause, ..report };
+    }
+    if !SYMPTOMS.contains(&report.code) {
+        return report;
+    }
+    match block_on(false, find_in_status(target, health::outage)) {
+        Ok(Some(outage)) => with_outage(report, &outage),
+        Ok(None) | Err(_) => report,
+    }
+}
+
+fn missing_text(outage: &Outage) -> String {
+    let (named, others) = outage.missing.split_at(outage.missing.len().min(NAMED_MAX));
+    match (named.len(), others.len()) {
+        (0, _) => String::new(),
+        (_, 0) => format!("; missing: {}", node_list(named)),
+        (_, more) => format!("; missing: {}, and {more} more", node_list(named)),
+    }
+}
+
+fn with_outage(report: Diagnostic, outage: &Outage) -> Diagnostic {
+    let code = if report.code == errors::NO_RESPONSE { errors::NO_QUORUM } else { report.code };
+    let message = match report.message.starts_with("no quorum") {
+        true => report.message,
+        false => format!("no quorum: {}", report.message),
+    };
+    let reason = outage.summary.trim_start_matches("no quorum: ");
+    let mut cause = format!("{reason}{}", missing_text(outage));
+    if report.code == errors::TOO_STALE {
+        cause = format!("{}; {cause}", report.cause);
+    }
+    let repair = outage.advice.first().map_or("", String::as_str);
+    let fix = match report.fix.as_str() {
+        errors::UNAVAILABLE_FIX => {
+            format!(
+                "{repair}; reads with --stale still work, and 'kvnode status' says how to recover from a loss"
+            )
+        }
+        own => format!("{own}; to end the outage, {repair}"),
+    };
+    Diagnostic { details: report.details, ..Diagnostic::new(code, message, cause, fix) }
+        .with("partitions_without_quorum", outage.partitions_without_quorum)
+        .with(
+            "missing",
+            outage
+                .missing
+                .iter()
+                .take(NAMED_MAX)
+                .map(|n| n.overlay_address.as_str())
+                .collect::<Vec<_>>()
+                .join(","),
+        )
+}
+
+/// A warning for a command that answers from one node's knowledge, and so succeeds in an outage.
+pub(super) async fn warning(client: &Client) -> Option<String> {
+    let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await.ok()?.ok()?;
+    let outage = health::outage(&status)?;
+    Some(format!("{}{}; 'kvnode status' says what to do", outage.summary, missing_text(&outage)))
+}

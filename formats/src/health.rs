@@ -1,0 +1,258 @@
+//! How a ring is doing, in the sentences that the command line and the dashboard show.
+//!
+//! Invariant: while a partition has no quorum, that comes first, and no sentence reassures.
+
+use errors::count_text;
+use proto::v1;
+
+/// How urgently a line of a report needs attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Nothing has to be done.
+    Good,
+    /// The ring serves, but needs attention.
+    Warning,
+    /// Requests fail, or data is at risk.
+    Critical,
+}
+
+impl Severity {
+    /// The name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Good => "good",
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// One sentence of a report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// The sentence.
+    pub text: String,
+}
+
+impl Line {
+    /// A finding that needs attention while the ring serves.
+    pub fn warning(text: String) -> Line {
+        Line { severity: Severity::Warning, text }
+    }
+
+    /// A finding because of which requests fail, or data is at risk.
+    pub fn critical(text: String) -> Line {
+        Line { severity: Severity::Critical, text }
+    }
+}
+
+/// Partitions without a quorum, as one node sees them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    /// What is wrong, in one sentence that starts with "no quorum".
+    pub summary: String,
+    /// The partitions of the ring.
+    pub partitions: u32,
+    /// Those without a quorum.
+    pub partitions_without_quorum: u32,
+    /// The members that do not respond. There are none if running members cannot vote.
+    pub missing: Vec<v1::Node>,
+    /// What to do, in order.
+    pub advice: Vec<String>,
+}
+
+/// The outage that a status reports, if it does.
+pub fn outage(s: &v1::StatusResponse) -> Option<Outage> {
+    let (a, d) = (s.availability.as_ref()?, s.durability.as_ref()?);
+    if a.partitions_without_quorum == 0 || !matches!(s.phase(), v1::Phase::Member | v1::Phase::Leaving) {
+        return None;
+    }
+    let reason = match a.missing.len() {
+        0 => "too few members can vote".to_owned(),
+        1 => "1 node does not respond".to_owned(),
+        count => format!("{count} nodes do not respond"),
+    };
+    let effect = if a.partitions_without_quorum >= d.partitions {
+        "no key can be read or written".to_owned()
+    } else {
+        let (without, all) = (a.partitions_without_quorum, d.partitions);
+        format!("the keys of {without} of {all} partitions cannot be read or written")
+    };
+    let repair = if a.missing.is_empty() {
+        "repair the members that the findings of 'kvnode status' name"
+    } else if d.members_durable > 0 || !d.absent.is_empty() {
+        "start the missing nodes, or repair the network to them"
+    } else {
+        "resume the missing nodes, or repair the network to them; a memory-only node that restarts is empty, and restores no quorum"
+    };
+    let advice = [
+        Some(repair),
+        (!a.missing.is_empty())
+            .then_some("if they are running, this node is the one that is cut off: use another --endpoint"),
+        Some("meanwhile, 'kvnode get --stale KEY' reads the last known value"),
+        Some("only if they are lost for good, see 'kvnode salvage --help' or restore a backup"),
+    ];
+    Some(Outage {
+        summary: format!("no quorum: {reason}, so {effect}"),
+        partitions: d.partitions,
+        partitions_without_quorum: a.partitions_without_quorum,
+        missing: a.missing.clone(),
+        advice: advice.into_iter().flatten().map(str::to_owned).collect(),
+    })
+}
+
+/// The findings, what the ring survives, and the notes, with the worst first.
+pub fn report(s: &v1::StatusResponse) -> Vec<Line> {
+    let finding = |(index, text): (usize, &String)| {
+        // Older nodes do not rate their findings.
+        if s.severities.get(index) == Some(&i32::from(v1::Severity::Critical)) {
+            Line::critical(text.clone())
+        } else {
+            Line::warning(text.clone())
+        }
+    };
+    let mut lines: Vec<Line> = s.findings.iter().enumerate().map(finding).collect();
+    if outage(s).is_none() {
+        // Where a ring with disks does not survive a restart, a finding says why.
+        let is_at_risk = s.durability.as_ref().is_some_and(|d| !d.survives_restart && d.members_durable > 0);
+        let severity = if is_at_risk { Severity::Warning } else { Severity::Good };
+        lines.extend(durability_summary(s).map(|text| Line { severity, text }));
+        lines.extend(notes(s).into_iter().map(|text| Line { severity: Severity::Good, text }));
+    }
+    lines.sort_by_key(|line| core::cmp::Reverse(line.severity));
+    lines
+}
+
+/// What the ring survives, in one sentence; `None` if the node is in no ring or too old to say.
+pub fn durability_summary(s: &v1::StatusResponse) -> Option<String> {
+    let d = s.durability.as_ref().filter(|_| !s.ring.is_empty())?;
+    let durable = count_text(d.members_durable, "durable node");
+    let impaired = s.availability.iter().flat_map(|a| &a.impaired);
+    let gone = impaired.filter(|m| m.impairment() == v1::Impairment::DiskGone).count();
+    Some(if d.survives_restart {
+        format!("{durable}: the data survives a restart of all nodes")
+    } else if gone > 0 {
+        format!("{durable}, {gone} of them without its files: a restart of all nodes can lose data")
+    } else if d.members_durable == 0 && d.absent.is_empty() {
+        "memory only: the data does not survive a restart of all nodes".to_owned()
+    } else {
+        let (volatile, all) = (d.partitions_volatile, d.partitions);
+        format!("{durable}: a restart of all nodes can lose writes in {volatile} of {all} partitions")
+    })
+}
+
+/// What a node holds: "3 keys", or "1 key and 2 leases".
+pub fn contents(keys: u64, leases: u64) -> String {
+    match leases {
+        0 => count_text(keys, "key"),
+        _ => format!("{} and {}", count_text(keys, "key"), count_text(leases, "lease")),
+    }
+}
+
+/// The ring's health in one sentence.
+pub fn health_summary(s: &v1::StatusResponse) -> String {
+    format!(
+        "{}, {}, can lose {}",
+        count_text(s.members_alive, "node"),
+        count_text(s.replication_factor, "replica"),
+        count_text(s.tolerated_failures, "node"),
+    )
+}
+
+/// Informational notes that need no action, one sentence each.
+pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
+    let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
+    let who = || count_text(s.members_lost, "member");
+    let replaced =
+        is_replaced.then(|| format!("{} lost in the last hour; all replicas have been replaced", who()));
+    let unfinished =
+        s.durability.as_ref().filter(|d| !s.ring.is_empty() && d.feature_level < d.feature_level_max);
+    let upgrade = unfinished.map(|d| {
+        format!(
+            "an upgrade is unfinished: the ring is at feature level {} of {}; see 'kvnode upgrade status'",
+            d.feature_level, d.feature_level_max
+        )
+    });
+    let unzoned = s.zones.as_ref().filter(|z| z.count > 0 && z.members_without_zone > 0).map(|z| {
+        let (count, verb) =
+            (z.members_without_zone, if z.members_without_zone == 1 { "has" } else { "have" });
+        format!(
+            "{} {verb} no --zone, so it is unknown whether the ring can lose a zone",
+            count_text(count, "node")
+        )
+    });
+    let zones = s.zones.as_ref().and_then(|z| {
+        Some(format!("the ring can lose {} of {}", z.tolerated_failures?, count_text(z.count, "zone")))
+    });
+    zones.into_iter().chain(replaced).chain(upgrade).chain(unzoned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_tolerance_is_claimed_only_if_every_zone_is_known() {
+        let status = |count, members_without_zone, tolerated_failures| v1::StatusResponse {
+            members_alive: 9,
+            replication_factor: 3,
+            tolerated_failures: 1,
+            zones: Some(v1::Zones { zone: String::new(), count, members_without_zone, tolerated_failures }),
+            ..v1::StatusResponse::default()
+        };
+        assert_eq!(health_summary(&status(3, 0, Some(1))), "9 nodes, 3 replicas, can lose 1 node");
+        assert_eq!(notes(&status(3, 0, Some(1))), ["the ring can lose 1 of 3 zones"]);
+        assert_eq!(notes(&status(1, 0, Some(0))), ["the ring can lose 0 of 1 zone"]);
+        assert_eq!(
+            notes(&status(3, 1, None)),
+            ["1 node has no --zone, so it is unknown whether the ring can lose a zone"]
+        );
+        assert!(notes(&status(0, 9, None)).is_empty());
+    }
+
+    fn durable_ring(partitions_without_quorum: u32) -> v1::StatusResponse {
+        let node =
+            |last| v1::Node { id: format!("n-{last}"), overlay_address: format!("10.0.0.{last}:14195") };
+        v1::StatusResponse {
+            phase: v1::Phase::Member.into(),
+            ring: "r-1".to_owned(),
+            findings: vec!["slow".to_owned(), "stuck".to_owned()],
+            severities: vec![v1::Severity::Warning.into(), v1::Severity::Critical.into()],
+            durability: Some(v1::Durability {
+                members_durable: 1,
+                survives_restart: true,
+                partitions: 1024,
+                ..v1::Durability::default()
+            }),
+            availability: Some(v1::Availability {
+                partitions_without_quorum,
+                missing: vec![node(2), node(3)],
+                ..v1::Availability::default()
+            }),
+            ..v1::StatusResponse::default()
+        }
+    }
+
+    #[test]
+    fn a_report_has_the_worst_line_first_and_does_not_reassure_in_an_outage() {
+        let severities = |s| report(&s).iter().map(|line| line.severity).collect::<Vec<_>>();
+        assert_eq!(severities(durable_ring(0)), [Severity::Critical, Severity::Warning, Severity::Good]);
+        assert_eq!(severities(durable_ring(1)), [Severity::Critical, Severity::Warning]);
+        let of_older_node = v1::StatusResponse { severities: Vec::new(), ..durable_ring(1) };
+        assert_eq!(severities(of_older_node), [Severity::Warning; 2]);
+    }
+
+    #[test]
+    fn an_outage_says_how_much_of_the_ring_it_affects() {
+        let summary = |partitions| outage(&durable_ring(partitions)).map(|outage| outage.summary);
+        assert_eq!(summary(0), None);
+        let start = "no quorum: 2 nodes do not respond, so";
+        assert_eq!(summary(1024), Some(format!("{start} no key can be read or written")));
+        assert_eq!(
+            summary(9),
+            Some(format!("{start} the keys of 9 of 1024 partitions cannot be read or written"))
+        );
+    }
+}

@@ -1,0 +1,121 @@
+//! What the command line, the health checks and the metrics say while a ring cannot serve.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::folder::{ExitAndOutput, Folder, run};
+use crate::common::launch::{self, Requests, wait};
+use crate::common::{SILENT_KEY, fake_node};
+use client::{Client, Error, Outcome, Value};
+use harness::address::addresses;
+use harness::process::Node;
+use serde_json::Value as Json;
+use std::time::Duration;
+
+fn cli(folder: &Folder, endpoints: &str, args: &[&str]) -> ExitAndOutput {
+    run(folder.kvnode().args(["--endpoint", endpoints, "--timeout", "1500ms"]).args(args))
+}
+
+fn has_metric(node: &Node, line: &str) -> bool {
+    node.http_get("/metrics").is_some_and(|page| page.body.contains(&format!("\n{line}\n")))
+}
+
+/// A durable ring of three with some data, of which two nodes were killed. Returns the survivor and all endpoints.
+fn survivor(folder: &Folder) -> (Node, [String; 3]) {
+    let ips = addresses::<3>();
+    let nodes = ips.map(|ip| {
+        // As by default, a node gives up after about half of its clients' timeout.
+        let flags = ["--data-dir", &ip.to_string(), "--operation-deadline", "800ms"];
+        launch::spawn_program(folder.kvnode(), ip, &ips, &flags)
+    });
+    launch::wait_fully_replicated(&nodes);
+    wait("it serves etcd's API", || has_metric(&nodes[0], "etcd_server_has_leader 1"));
+    for args in [["put", "k", "v"].as_slice(), &["put", "k", "v", "--collection", "jobs"]] {
+        wait("it is written", || nodes[0].run_cli(args).0 == Some(0));
+    }
+    let [first, others @ ..] = nodes;
+    drop(others);
+    wait("it has noticed", || has_metric(&first, "kvnode_members_absent 2"));
+    (first, ips.map(|ip| ip.to_string()))
+}
+
+#[test]
+fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
+    let folder = Folder::new("outage");
+    let (node, [own, second, third]) = survivor(&folder);
+    let names_both = |text: &str| [&second, &third].iter().all(|ip| text.contains(&format!("{ip}:14195")));
+
+    let reads: [&[&str]; 6] = [
+        &["get", "k"],
+        &["ls", "--collection", "jobs"],
+        &["services"],
+        &["watch", "--collection", "jobs"],
+        &["backup", "ring.backup"],
+        &["export", "keys.jsonl"],
+    ];
+    let writes: [&[&str]; 3] =
+        [&["put", "k", "w"], &["txn", "put a 1", "put b 2"], &["lock", "job", "--", "/bin/true"]];
+    std::thread::scope(|scope| {
+        for endpoints in [own.clone(), format!("{second},{own},{third}")] {
+            for args in reads.iter().chain(&writes) {
+                let (folder, endpoints) = (&folder, endpoints.clone());
+                scope.spawn(move || {
+                    // On a busy machine, the node's refusal or its status can come too late.
+                    let text = launch::wait_for("the error names the nodes", || {
+                        match cli(folder, &endpoints, args) {
+                            (Some(5), text) if names_both(&text) && text.contains("KV-OP-001") => Ok(text),
+                            other => Err(format!("{args:?} at {endpoints}: {other:?}")),
+                        }
+                    });
+                    let lines: Vec<&str> = text.lines().collect();
+                    assert!(lines.len() == 3 && lines[0].contains(": no quorum"), "{args:?}: {text}");
+                    assert!(lines[2].contains("start the missing nodes"), "{args:?}: {text}");
+                    assert!(!text.contains("may "), "{args:?}: {text}");
+                });
+            }
+        }
+    });
+    for command in ["members", "ring", "ls"] {
+        wait("it warns", || {
+            let (code, text) = cli(&folder, &own, &[command]);
+            code == Some(0)
+                && text.lines().any(|line| line.starts_with("warning: no quorum") && names_both(line))
+        });
+    }
+
+    let (code, status) = node.run_cli(&["status"]);
+    let lines: Vec<&str> = status.lines().collect();
+    assert_eq!((code, lines[0]), (Some(8), "1 node, 3 replicas, can lose 0 nodes"));
+    assert_eq!(lines[1], "no quorum: 2 nodes do not respond, so no key can be read or written");
+    assert!(names_both(&lines[2..4].concat()) && status.contains("--stale"), "{status}");
+    assert!(!status.contains("survives") && !status.contains("add nodes"), "{status}");
+    let json: Json = serde_json::from_str(&node.run_cli(&["status", "-o", "json"]).1).unwrap();
+    assert!(json["severity"] == "critical" && names_both(&json["outage"]["missing"].to_string()), "{json}");
+
+    assert!(names_both(&node.http_get("/readyz").unwrap().body));
+    assert!(has_metric(&node, "etcd_server_has_leader 0"));
+    assert!(has_metric(&node, "kvnode_partitions_under_replicated 1024"));
+    assert!(!has_metric(&node, "etcd_server_proposals_failed_total 0"));
+}
+
+#[test]
+fn a_first_start_that_waits_for_a_node_names_it_and_the_way_out() {
+    let (folder, ips) = (Folder::new("first-start"), addresses::<2>());
+    let node = launch::spawn_program(folder.kvnode(), ips[0], &ips, &["--data-dir", "data"]);
+    let is_helpful = |text: &str| text.contains(&format!("{}:14195", ips[1])) && text.contains("--create");
+    wait("/readyz says why", || node.http_get("/readyz?verbose").is_some_and(|page| is_helpful(&page.body)));
+    for (args, exit) in [(["status"].as_slice(), 8), (&["get", "k"], 5)] {
+        wait("the command says why", || {
+            let (code, text) = cli(&folder, &ips[0].to_string(), args);
+            code == Some(exit) && is_helpful(&text)
+        });
+    }
+}
+
+#[tokio::test]
+async fn only_a_write_has_an_unknown_outcome_when_no_response_comes() {
+    let node = fake_node().await;
+    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(200));
+    let kv = builder.route_to_leader(false).connect().await.unwrap();
+    let read = kv.get(SILENT_KEY).await.unwrap_err();
+    assert!(matches!(&read, Error::Unavailable(detail) if detail.code == "KV-OP-006"), "{read:?}");
+    assert_eq!(kv.put(SILENT_KEY, Value::int(1)).await.unwrap_err().outcome(), Outcome::Unknown);
+}

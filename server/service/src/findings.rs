@@ -1,0 +1,191 @@
+//! The problems that `status` reports, one sentence each.
+
+use crate::availability::{self, can_take_data};
+use crate::durability;
+use crate::info::ServerInfo;
+use errors::{count_text, rounded_size_text};
+use formats::health::Line;
+use messages::api::{Degradation, MemberView, NodeStatus, Phase};
+use ring::NodeRef;
+use runtime::peer::{PACKETS_FIX, PeerError};
+
+const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
+const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
+
+/// All findings, with the worst first.
+pub(crate) fn all(s: &NodeStatus, members: &[MemberView], info: &ServerInfo) -> Vec<Line> {
+    let mut out =
+        Vec::from_iter((s.phase != Phase::Member).then(|| Line::critical(info.phase_sentence(s.phase))));
+    out.extend(findings(s));
+    out.extend(full_members(members, s.node).map(Line::critical));
+    out.extend(
+        info.access.finding().into_iter().chain(info.setting_findings.iter().cloned()).map(Line::warning),
+    );
+    if s.degraded.is_empty() {
+        // If the MTU problem affects all members equally, none is degraded, so the transport reports it.
+        let problems = info.peers.iter().flat_map(|p| p.problems());
+        let mtu_problems = problems.filter(|p| matches!(p, PeerError::Packets { .. }));
+        out.extend(mtu_problems.map(|p| Line::warning(format!("{p}: {PACKETS_FIX}"))));
+    }
+    out.sort_by_key(|line| core::cmp::Reverse(line.severity));
+    out
+}
+
+/// The findings that follow from the core's status.
+fn findings(s: &NodeStatus) -> Vec<Line> {
+    let mut out = Vec::new();
+    if s.phase == Phase::Member && s.partitions_without_quorum > 0 {
+        out.push(Line::critical(format!(
+            "{} of {} partitions have no quorum: their keys cannot be read or written; bring their members back, or see \
+             'kvnode salvage --help'",
+            s.partitions_without_quorum, s.partitions
+        )));
+    }
+    // A dead member stays in the table for a while, but is no problem once its replicas are replaced.
+    if s.members_suspected > 0 || s.members_lost > 0 && !s.is_fully_replicated {
+        let verb = if s.members_lost == 1 { "does" } else { "do" };
+        // Suspected members are counted both as alive and as lost.
+        let all = s.members_lost + s.members_alive - s.members_suspected;
+        out.push(Line::warning(format!("{} of {all} members {verb} not respond: 'kvnode members' shows which; check their processes and the network", s.members_lost)));
+    }
+    // New nodes cannot replace the members of a partition that has no quorum.
+    let is_all_lost = s.partitions_without_quorum >= s.availability.partitions_under_replicated.max(1);
+    if s.phase == Phase::Member && !s.is_fully_replicated && !is_all_lost {
+        out.push(Line::warning(format!(
+            "some keys have fewer than {}, in {} of {} partitions: bring the missing members back, or add nodes to replace them",
+            count_text(s.replication_factor, "replica"), s.availability.partitions_under_replicated, s.partitions
+        )));
+    }
+    out.extend(availability::findings(s));
+    out.extend(s.degraded.iter().map(|(n, why)| {
+        Line::warning(match why {
+            Degradation::Slow => format!(
+                "{} is much slower than the other members and leads no partitions: give it more CPU",
+                n.addr
+            ),
+            Degradation::SmallPackets(size) => format!(
+                "only packets up to {size} bytes reach {}, so it leads no partitions: {PACKETS_FIX}",
+                n.addr
+            ),
+        })
+    }));
+    if let Some(ring) = s.foreign_ring {
+        out.push(Line::critical(format!("split brain: another ring, {ring}, answers at an address of this ring: the log names it; see 'kvnode dissolve --help'")));
+    }
+    if s.bytes > s.bytes_max {
+        let (used, limit) = (rounded_size_text(s.bytes), rounded_size_text(s.bytes_max));
+        out.push(Line::critical(format!(
+            "memory is full: {used} of {limit}; writes are refused: {MEMORY_FIX}"
+        )));
+    } else if s.writes_refused > 0 {
+        let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
+        let (lack, fix) = match s.durability.members_durable {
+            0 => ("memory", MEMORY_FIX),
+            _ => ("memory or disk space", MEMORY_OR_DISK_FIX),
+        };
+        out.push(Line::warning(format!(
+            "{} {writes} refused for lack of {lack} in the last minute: {fix}",
+            s.writes_refused
+        )));
+    }
+    out.extend(durability::findings(s));
+    out
+}
+
+/// Names the other members that are out of memory or disk space: writes to their partitions are refused at every node.
+fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
+    let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && can_take_data(m));
+    // An impaired member has a finding of its own. Older releases do not say which of the two a durable member lacks.
+    let full = full.filter(|m| m.info.impairment().is_none());
+    let (what, fix) = match full.clone().any(|m| m.info.node.id.is_durable()) {
+        true => ("memory or disk", MEMORY_OR_DISK_FIX),
+        false => ("memory", MEMORY_FIX),
+    };
+    let addresses: Vec<String> = full.map(|m| m.info.node.addr.to_string()).collect();
+    let first = addresses.first()?;
+    let others = match addresses.len() - 1 {
+        0 => String::new(),
+        n => format!(" and {n} more"),
+    };
+    Some(format!("{what} is full at {first}{others}, so writes are refused: {fix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::{NodeId, RingId};
+    use std::net::SocketAddr;
+
+    fn findings(s: &NodeStatus) -> Vec<String> {
+        super::findings(s).into_iter().map(|line| line.text).collect()
+    }
+
+    fn status(lost: usize, suspected: usize, is_fully_replicated: bool) -> NodeStatus {
+        NodeStatus {
+            node: NodeRef { id: NodeId(1), addr: SocketAddr::from(([127, 0, 0, 1], 14195)) },
+            phase: Phase::Member,
+            ring: None,
+            replication_factor: 3,
+            members_alive: 4,
+            members_lost: lost,
+            members_suspected: suspected,
+            degraded: Vec::new(),
+            partitions: 1,
+            partitions_without_quorum: 0,
+            partitions_awaited: 0,
+            tolerated_failures: 1,
+            is_fully_replicated,
+            keys: 0,
+            leases: 0,
+            writes_refused: 0,
+            bytes: 0,
+            bytes_max: 1,
+            replicas: 1,
+            operations_open: 0,
+            foreign_ring: None,
+            recovery_epoch: 0,
+            durability: Default::default(),
+            zones: Default::default(),
+            availability: Default::default(),
+        }
+    }
+
+    #[test]
+    fn an_absent_member_stays_a_finding_after_its_replicas_are_replaced() {
+        let mut s = status(1, 0, true);
+        s.durability.absent.push(s.node);
+        assert!(matches!(&findings(&s)[..], [f] if f.contains(&format!("'kvnode remove {}'", s.node.id))));
+    }
+
+    #[test]
+    fn a_node_without_a_quorum_is_not_told_to_remove_the_others() {
+        let mut s = status(1, 0, true);
+        s.durability.absent.push(s.node);
+        s.partitions_without_quorum = 1;
+        let findings = findings(&s).join("\n");
+        assert!(findings.contains("cut off") && !findings.contains("kvnode remove"), "{findings}");
+    }
+
+    #[test]
+    fn volatile_partitions_are_a_finding_only_in_a_ring_with_durable_members() {
+        let mut s = status(0, 0, true);
+        (s.ring, s.durability.partitions_volatile) = (Some(RingId(1)), 1);
+        assert!(findings(&s).is_empty());
+        s.durability.members_durable = 1;
+        assert!(matches!(&findings(&s)[..], [f] if f.starts_with("1 of 1 partitions")));
+    }
+
+    #[test]
+    fn a_lost_member_is_a_finding_until_its_replicas_are_replaced() {
+        let problems = |s| {
+            findings(&s).iter().filter_map(|f| Some(f.split_once(": ")?.0.to_owned())).collect::<Vec<_>>()
+        };
+        assert_eq!(problems(status(1, 1, true)), ["1 of 4 members does not respond"]);
+        let mut lost = status(1, 0, false);
+        lost.availability.partitions_under_replicated = 1;
+        let of_loss =
+            ["1 of 5 members does not respond", "some keys have fewer than 3 replicas, in 1 of 1 partitions"];
+        assert_eq!(problems(lost), of_loss);
+        assert!(findings(&status(1, 0, true)).is_empty());
+    }
+}

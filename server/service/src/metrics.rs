@@ -1,0 +1,48 @@
+//! Gathers what the page `/metrics` reports.
+
+use crate::Api;
+use crate::availability::can_vote;
+use crate::readiness::{Check, Readiness};
+use messages::api::{MemberView, NodeStatus};
+use messages::{Reply, Request};
+use std::collections::BTreeSet;
+use store::Key;
+use telemetry::metrics::{CoreState, ProcessState, scrape};
+
+impl Api {
+    /// All metrics, in Prometheus' text format.
+    pub async fn metrics(&self, readiness: &Readiness) -> String {
+        let checks = readiness.checks().await;
+        let core_state = self.core_state(readiness, &checks).await;
+        let expiry = self.info.tls().map(|tls| tls.expiry()).unwrap_or_default();
+        let process = ProcessState {
+            version: self.info.version,
+            uptime: self.info.started.elapsed(),
+            is_ready: checks.iter().all(|check| check.is_ok),
+            messages_waiting: self.info.queued_messages(),
+            certificate_expiry_s: expiry.own_s,
+            authority_expiry_s: expiry.authority_s,
+        };
+        scrape(&process, core_state.as_ref(), &self.info.traffic, self.info.disk.as_deref()).render()
+    }
+
+    async fn core_state(&self, readiness: &Readiness, checks: &[Check]) -> Option<CoreState> {
+        let status = readiness.status().await?;
+        let Ok(Reply::Stats(stats)) = self.handle.request(Request::Stats).await else { return None };
+        let Ok(Reply::Members(members)) = self.handle.request(Request::Members).await else { return None };
+        let has_etcd_leader = Check::is_serving(checks)
+            && (status.partitions_without_quorum == 0 || self.has_etcd_quorum(&status, &members).await);
+        Some(CoreState { status, stats: *stats, members, has_etcd_leader })
+    }
+
+    /// Whether the partition with the collection of etcd's API has a quorum.
+    async fn has_etcd_quorum(&self, status: &NodeStatus, members: &[MemberView]) -> bool {
+        let key = Key::new(self.info.etcd_collection.as_bytes());
+        let Ok(Reply::Located(location)) = self.handle.request(Request::Locate { key }).await else {
+            return false;
+        };
+        let holders: BTreeSet<_> = location.replicas.iter().filter_map(|(_, n)| Some((*n)?.id)).collect();
+        let voters = members.iter().filter(|m| holders.contains(&m.info.node.id) && can_vote(status, m));
+        voters.count() > holders.len() / 2
+    }
+}
