@@ -29,7 +29,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Some keys can be neither read nor written'
-          description: 'Partitions have lost their quorum: restart the failed nodes, or see kvnode salvage --help.'
+          description: 'Partitions have lost their quorum: kvnode status names the missing nodes and says what to do.'
       - alert: KvnodeUnderReplicated
         expr: 'max by (job) (kvnode_partitions_under_replicated) > 0'
         for: 2m
@@ -178,3 +178,18 @@ groups:
         annotations:
           summary: 'The last successful backup is more than 26 hours old'
           description: 'Read the log of the backup job, or run kvnode backup to see why it fails.'
+      # The time is 0 on a node without TLS.
+      - alert: KvnodeCertificateExpiresSoon
+        expr: '(kvnode_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within two weeks'
+          description: 'Renew it, as with kvnode certs; nodes reload the files by themselves. No new connection succeeds with an expired certificate.'
+      - alert: KvnodeCertificateExpiresNow
+        expr: '(kvnode_certificate_expiry_timestamp_seconds > 0) - time() < 86400'
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within a day, or has expired'
+          description: 'Renew it, as with kvnode certs; nodes reload the files by themselves. No new connection succeeds with an expired certificate.'

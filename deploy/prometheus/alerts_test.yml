@@ -73,7 +73,17 @@ tests:
         values: '0x40'
       - series: 'kvnode_replicas_refused{instance="a",job="kvnode"}'
         values: '0x40'
+      - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="a",job="kvnode",certificate="node"}'
+        values: '1296000x40'
+      - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="without-tls",job="kvnode",certificate="node"}'
+        values: '0x40'
     alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeCertificateExpiresSoon
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeCertificateExpiresNow
+        exp_alerts: []
       - eval_time: 30m
         alertname: KvnodePartitionStuck
         exp_alerts: []
@@ -358,7 +368,7 @@ tests:
               severity: critical
             exp_annotations:
               summary: 'Some keys can be neither read nor written'
-              description: 'Partitions have lost their quorum: restart the failed nodes, or see kvnode salvage --help.'
+              description: 'Partitions have lost their quorum: kvnode status names the missing nodes and says what to do.'
   - name: KvnodeDiskFull fires
     interval: 1m
     input_series:
@@ -542,3 +552,33 @@ tests:
             exp_annotations:
               summary: 'Members have no room for replicas that they should hold'
               description: 'Add a node, raise --max-memory, free disk space or delete keys.'
+  - name: KvnodeCertificateExpiresSoon fires, except for a renewed certificate
+    interval: 1m
+    input_series:
+      - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="a",job="kvnode",certificate="node"}'
+        values: '1123200x20'
+      - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="b",job="kvnode",certificate="node"}'
+        values: '1123200x12 7776000x7'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: KvnodeCertificateExpiresSoon
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode, instance: a, certificate: node}
+            exp_annotations:
+              summary: 'The node certificate of a expires within two weeks'
+              description: 'Renew it, as with kvnode certs; nodes reload the files by themselves. No new connection succeeds with an expired certificate.'
+  - name: KvnodeCertificateExpiresNow fires, except for a renewed certificate
+    interval: 1m
+    input_series:
+      - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="a",job="kvnode",certificate="node"}'
+        values: '600x20'
+      - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="b",job="kvnode",certificate="node"}'
+        values: '600x12 1123200x7'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: KvnodeCertificateExpiresNow
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvnode, instance: a, certificate: node}
+            exp_annotations:
+              summary: 'The node certificate of a expires within a day, or has expired'
+              description: 'Renew it, as with kvnode certs; nodes reload the files by themselves. No new connection succeeds with an expired certificate.'
