@@ -17,6 +17,7 @@ mod healthcheck;
 mod import;
 mod kv;
 mod leave;
+mod locate;
 mod lock;
 mod patch;
 mod remove;
@@ -77,8 +78,8 @@ pub(super) enum Command {
     Members(cluster::Members),
     /// Show which nodes hold each range of partitions
     Ring(cluster::Ring),
-    /// Show the replicas of a key
-    Locate(cluster::Locate),
+    /// Show the partition and the replicas of a key
+    Locate(locate::Locate),
     /// Make a node hand over its data and leave the ring
     Leave(leave::Leave),
     #[command(about = "Retire a node that is down for good")]

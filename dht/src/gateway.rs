@@ -90,6 +90,7 @@ impl PendingOperation {
                 | GatewayOp::ReadAfterLock(_)
                 | GatewayOp::TxnStatus(_)
                 | GatewayOp::Query(..)
+                | GatewayOp::Keys(_)
                 | GatewayOp::FollowerRead(..)
                 | GatewayOp::Backup(..)
         );
@@ -264,6 +265,7 @@ impl Gateway {
             GatewayOp::Read(key) | GatewayOp::ReadAfterLock(key) => PartitionOp::Read(key.clone()),
             GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
+            GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
             GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
@@ -445,6 +447,7 @@ impl Gateway {
             AttemptResult::Read { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
+            | AttemptResult::Keys(_)
             | AttemptResult::Backup(_) => {
                 if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {
                     self.sessions.set_leader(partition, Some(from));

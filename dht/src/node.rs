@@ -46,6 +46,7 @@ use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
+use messages::keys::KeyQuery;
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
 use messages::trace::Trace;
@@ -323,6 +324,7 @@ impl DhtNode {
                 let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
                 self.begin_operation(id, invalid, partition, operation(collection, query));
             }
+            Request::Keys(query) => self.begin_key_query(id, query),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
                 None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *tx_request),
@@ -486,12 +488,31 @@ impl DhtNode {
 
     fn begin_stale_read(&mut self, id: RequestId, target: StaleTarget, staleness: Staleness) {
         // A gateway that is full of operations which wait for a quorum can still serve this.
-        match self.not_ready().or_else(|| limits::check(&self.ctx.config, target.name(), None)) {
-            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
-            None => {
+        let (ctx, name) = (&self.ctx, target.name());
+        let partition = if let StaleTarget::Keys(query) = &target {
+            limits::check_key_query(ctx, query)
+        } else {
+            limits::check(&ctx.config, name, None).map_or_else(|| Ok(ctx.partition(name)), Err)
+        };
+        match self.not_ready().map_or(partition, Err) {
+            Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+            Ok(partition) => {
                 let (ctx, replicas, gateway) = (&mut self.ctx, &mut self.replicas, &mut self.gateway);
-                self.stale_reads.begin(Components { ctx, replicas, gateway }, id, target, staleness);
+                self.stale_reads.begin(
+                    Components { ctx, replicas, gateway },
+                    id,
+                    partition,
+                    target,
+                    staleness,
+                );
             }
+        }
+    }
+
+    fn begin_key_query(&mut self, id: RequestId, query: Box<KeyQuery>) {
+        match self.not_ready().map_or_else(|| limits::check_key_query(&self.ctx, &query), Err) {
+            Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Keys(query)),
+            Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
     }
 

@@ -12,6 +12,7 @@ mod backup;
 mod blocked;
 mod expiry;
 mod freshness;
+mod keys;
 mod query;
 mod reads;
 mod results;
@@ -298,6 +299,7 @@ impl Partition {
         ));
         match op {
             PartitionOp::Read(key) => self.handle_read(ctx, caller, ReadTarget::Key(key)),
+            PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),

@@ -113,6 +113,7 @@ impl PendingRead {
         }
         let operation = match self.target.clone() {
             StaleTarget::Key(key) => GatewayOp::Read(key),
+            StaleTarget::Keys(query) => GatewayOp::Keys(Box::new(query)),
             StaleTarget::Leases(collection) => GatewayOp::Query(collection, Query::Leases),
             StaleTarget::Page(collection, range, budget) => {
                 let query = Query::Page(range, budget);
@@ -197,11 +198,12 @@ impl StaleReads {
         &mut self,
         mut node: Components<'_>,
         request: RequestId,
+        partition: PartitionId,
         target: StaleTarget,
         staleness: Staleness,
     ) {
         let ctx = &mut *node.ctx;
-        let (id, partition, now) = (ctx.next_id(), ctx.partition(target.name()), ctx.now);
+        let (id, now) = (ctx.next_id(), ctx.now);
         let mut read = PendingRead {
             id,
             request,
@@ -268,6 +270,8 @@ impl StaleReads {
             StaleData::Key(value.map(|value| (version, value)))
         } else if let OperationResult::Answered(AttemptResult::Queried(queried)) = result {
             StaleData::Queried(queried)
+        } else if let OperationResult::Answered(AttemptResult::Keys(page)) = result {
+            StaleData::Keys(page)
         } else {
             return;
         };

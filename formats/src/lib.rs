@@ -3,4 +3,5 @@
 pub mod discovery;
 pub mod health;
 pub mod json;
+pub mod locks;
 pub mod status;

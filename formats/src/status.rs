@@ -192,5 +192,5 @@ pub fn location(key: &str, l: &v1::LocateResponse) -> Json {
         })
     };
     let replicas: Vec<Json> = l.replicas.iter().map(one).collect();
-    json!({ "key": key, "home_slot": l.home_slot, "replicas": replicas })
+    json!({ "key": key, "partition": l.partition, "home_slot": l.home_slot, "replicas": replicas })
 }

@@ -15,6 +15,7 @@ pub use status::{
 };
 
 use crate::collections::{CollectionListing, Query, QueryResult};
+use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
 use crate::trace::Trace;
@@ -72,6 +73,8 @@ pub enum Request {
         /// What to read.
         query: Query,
     },
+    /// A linearizable query of the plain keys of one partition.
+    Keys(Box<KeyQuery>),
     /// A read from any reachable replica, without a quorum.
     ReadStale {
         /// What to read.
@@ -172,11 +175,13 @@ pub enum Reply {
     Edited(Box<Result<EditResult, StoreError>>),
     /// To `Query`.
     Queried(Box<Result<QueryResult, StoreError>>),
+    /// To `Keys`.
+    Keys(KeyPage),
     /// To `ReadStale`.
     Stale {
         /// The age of the data, if it is known: see [`crate::stale`].
         age: Option<Duration>,
-        /// `Value` or `Queried`.
+        /// `Value`, `Queried` or `Keys`.
         read: Box<Reply>,
     },
     /// To a read, a write, `Transact` or `FinishUpgrade`: the request failed without a result.
@@ -233,6 +238,7 @@ impl Reply {
             StaleData::Key(Some((version, value))) => Reply::Value { value: Some(value), version },
             StaleData::Key(None) => Reply::Value { value: None, version: 0 },
             StaleData::Queried(result) => Reply::Queried(result),
+            StaleData::Keys(page) => Reply::Keys(page),
         };
         Reply::Stale { age, read: Box::new(read) }
     }
@@ -313,7 +319,7 @@ pub enum Failure {
     Busy,
     /// Not applied: a member of the partition has reached its memory limit, or has a nearly full disk.
     Full,
-    /// Not applied: the operation needs a feature level that the ring does not have yet.
+    /// Not applied: the operation needs a feature level or a peer protocol that the ring does not have yet.
     UpgradeNotFinished,
     /// Not applied: the key is reserved for internal use.
     KeyReserved,

@@ -10,6 +10,7 @@ pub mod bounded;
 pub mod collections;
 pub mod counters;
 pub mod greeting;
+pub mod keys;
 pub mod message;
 pub mod stale;
 pub mod storage;

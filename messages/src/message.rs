@@ -18,7 +18,8 @@ use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{CollectionListing, Query, QueryResult};
 use crate::greeting::Greeting;
-use crate::stale::{StaleAnswer, StaleTarget};
+use crate::keys::{KeyPage, KeyQuery};
+use crate::stale::{StaleAnswer, StaleData, StaleTarget};
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
 use ring::members::{Gossip, MemberInfo};
@@ -94,6 +95,8 @@ pub enum PartitionOp {
     FinishTxn(TxId, bool),
     /// A step of a backup, or the check before a restore. Needs feature level 1.
     Backup(Box<BackupOp>),
+    /// Query plain keys. Needs protocol 4.
+    Keys(Box<KeyQuery>),
 }
 
 /// Why an attempt was rejected. A rejected attempt has no effect, now or later.
@@ -135,6 +138,8 @@ pub enum AttemptResult {
     LeadershipLost,
     /// To [`PartitionOp::Backup`].
     Backup(Box<BackupOpResult>),
+    /// To [`PartitionOp::Keys`].
+    Keys(KeyPage),
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.
@@ -423,8 +428,11 @@ impl Message {
                 | Message::NoRoom { .. }
                 | Message::LastCopy { .. }
                 | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::Overloaded), .. }
+                | Message::Attempt { op: PartitionOp::Keys(_), .. }
+                | Message::AttemptReply { result: AttemptResult::Keys(_), .. }
+                | Message::StaleReadReply { answer: StaleAnswer::Data(StaleData::Keys(_), _), .. }
                 | Message::Log { message: PaxosMessage { body: PaxosBody::PartialPromise { .. }, .. }, .. }
-        );
+        ) || matches!(self, Message::StaleRead { target, .. } if matches!(**target, StaleTarget::Keys(_)));
         let has_metadata_part =
             matches!(self, Message::SnapshotChunk { chunk, .. } if chunk.has_metadata_part());
         if needs_version_4 || has_metadata_part || self.members().iter().any(|m| m.health.is_some()) {

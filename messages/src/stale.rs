@@ -6,6 +6,7 @@
 //! Source: `docs/design/protocol.md`, "Stale reads".
 
 use crate::collections::QueryResult;
+use crate::keys::{KeyPage, KeyQuery};
 use core::time::Duration;
 use paxos::Index;
 use serde::{Deserialize, Serialize};
@@ -21,13 +22,22 @@ pub enum StaleTarget {
     Page(Key, RangeQuery, PageBudget),
     /// The leases of a collection.
     Leases(Key),
+    /// Plain keys with their TTLs. Needs protocol 4.
+    Keys(KeyQuery),
 }
 
 impl StaleTarget {
-    /// The plain key or the collection's name, which determines the partition and the permission.
+    /// The plain key, the prefix or the collection's name, which determines the permission.
     pub fn name(&self) -> &Key {
-        let (StaleTarget::Key(name) | StaleTarget::Page(name, ..) | StaleTarget::Leases(name)) = self;
-        name
+        match self {
+            StaleTarget::Key(name) | StaleTarget::Page(name, ..) | StaleTarget::Leases(name) => name,
+            StaleTarget::Keys(query) => query.prefix(),
+        }
+    }
+
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        if let StaleTarget::Keys(query) = self { query.size_bytes() } else { self.name().as_bytes().len() }
     }
 }
 
@@ -47,6 +57,8 @@ pub enum StaleData {
     Key(Option<(Index, Value)>),
     /// The result of a query of a collection.
     Queried(Box<Result<QueryResult, StoreError>>),
+    /// The result of a query of plain keys. Needs protocol 4.
+    Keys(KeyPage),
 }
 
 impl StaleData {
@@ -55,6 +67,7 @@ impl StaleData {
         match self {
             StaleData::Key(found) => found.as_ref().map_or(0, |(_, value)| value.as_bytes().len()),
             StaleData::Queried(result) => result.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+            StaleData::Keys(page) => page.size_bytes(),
         }
     }
 }

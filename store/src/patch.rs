@@ -15,7 +15,7 @@ mod pointer;
 #[cfg(test)]
 mod tests;
 
-use crate::value::Value;
+use crate::value::{Value, View};
 use serde::{Deserialize, Serialize};
 
 /// The most operations in a JSON Patch.
@@ -122,6 +122,19 @@ impl Patch {
         match self {
             Patch::Merge(_) => Ok(()),
             Patch::Operations(list) => operations::parse(list).map(drop),
+        }
+    }
+
+    /// The text of a member of the operation at `index` of a JSON Patch, such as its `path`.
+    pub fn operation_member(&self, index: usize, name: &str) -> Option<&str> {
+        let (Patch::Operations(_), View::List(mut operations)) = (self, self.value().view()) else {
+            return None;
+        };
+        let View::Object(mut members) = operations.nth(index)? else { return None };
+        if let (_, View::String(text)) = members.find(|(member, _)| *member == name)? {
+            Some(text)
+        } else {
+            None
         }
     }
 

@@ -30,6 +30,7 @@ use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use crate::ttl::KeyAge;
 use backup::Pin;
+use core::ops::Bound;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -180,6 +181,21 @@ impl Records {
     /// The plain keys in order, without those of collections.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Record)> {
         self.records.iter()
+    }
+
+    /// The plain keys from `start` on, in order, with those that a transaction has locked in order to create them.
+    pub fn keys_from<'a>(&'a self, start: Bound<&Key>) -> impl Iterator<Item = &'a Key> + use<'a> {
+        let range = (start, Bound::Unbounded);
+        let mut stored = self.records.range::<Key, _>(range).map(|(key, _)| key).peekable();
+        let created =
+            self.locks.range::<Key, _>(range).filter(|(_, lock)| matches!(lock.intent, Intent::Put(_)));
+        let mut created = created.map(|(key, _)| key).peekable();
+        core::iter::from_fn(move || {
+            let next = *stored.peek().into_iter().chain(created.peek()).min()?;
+            stored.next_if_eq(&next);
+            created.next_if_eq(&next);
+            Some(next)
+        })
     }
 
     /// The first invariant that a command or a snapshot has violated. The state must then not be used any more.

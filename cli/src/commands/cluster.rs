@@ -1,4 +1,4 @@
-//! `members`, `ring`, `locate`.
+//! `members` and `ring`.
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
@@ -21,16 +21,6 @@ pub(crate) struct Members {}
     after_help = "Each line is a range of partitions, from FIRST to LAST, whose replica in one slot is on the same node.\n\nExamples:\n  kvnode ring\n  kvnode ring -o json"
 )]
 pub(crate) struct Ring {}
-
-/// Show the replicas of a key.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "The replica marked 'home' is the preferred leader.\n\nExamples:\n  kvnode locate greeting\n  kvnode locate greeting -o json"
-)]
-pub(crate) struct Locate {
-    /// The key, which need not exist
-    key: String,
-}
 
 /// The number of partitions of which each node has a replica, by node id; `None` if the node is too old to say.
 fn partitions_held(ring: &v1::RingResponse) -> Option<BTreeMap<String, usize>> {
@@ -126,25 +116,5 @@ impl Ring {
         let mut output = Output::new(columns(&table), status::ring(&ring), table);
         output.warnings.extend(outage::warning(&client).await);
         Ok(output)
-    }
-}
-
-impl Locate {
-    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let l = target.connect().await?.locate(&self.key).await.map_err(diagnose)?;
-        let mut table = Vec::new();
-        for r in &l.replicas {
-            let (id, address) = (id_of(r.owner.as_ref()), address_of(r.owner.as_ref()));
-            let is_home = r.slot == l.home_slot;
-            table.push(vec![
-                r.slot.to_string(),
-                r.position.clone(),
-                id.clone(),
-                address.clone(),
-                if is_home { "home".to_owned() } else { String::new() },
-            ]);
-        }
-        let table = rows(&["SLOT", "POSITION", "NODE", "OVERLAY", ""], table);
-        Ok(Output::new(columns(&table), status::location(&self.key, &l), table))
     }
 }

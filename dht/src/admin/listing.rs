@@ -82,6 +82,7 @@ impl Listings {
         others.truncate(MEMBERS_MAX);
         if others.is_empty() || self.open.len() >= OPEN_MAX {
             listed.is_complete &= others.is_empty();
+            listed.collections.sort_by(|a, b| a.name.cmp(&b.name));
             return ctx.reply(id, Reply::Collections(Box::new(listed)));
         }
         let listing = ctx.next_id();

@@ -1,7 +1,10 @@
 //! Request validation at the gateway, before any message is sent.
 
 use crate::config::Config;
+use crate::context::Context;
 use messages::api::Failure;
+use messages::keys::KeyQuery;
+use ring::PartitionId;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
@@ -61,6 +64,21 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
 /// The reason to reject a change that not every node of a ring at this feature level can apply.
 pub(crate) fn check_feature_level(level: u32, change: &Change) -> Option<Failure> {
     (level == 0 && matches!(change, Change::Patch { .. })).then_some(Failure::UpgradeNotFinished)
+}
+
+/// The partition of a query of plain keys, or the reason to reject it.
+pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<PartitionId, Failure> {
+    let (partition, after) = match query {
+        KeyQuery::One(key) => (ctx.partition(key), None),
+        KeyQuery::Page { partition, after, .. } => (*partition, after.as_ref()),
+    };
+    let failure = check(&ctx.config, query.prefix(), None)
+        .or_else(|| key_too_long(&ctx.config, after?))
+        // The caller has counted the partitions of a ring that this node is no longer in.
+        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
+        // The protocol that gossips health is the first that has this query.
+        .or_else(|| ctx.has_member_without_health().then_some(Failure::UpgradeNotFinished));
+    failure.map_or(Ok(partition), Err)
 }
 
 /// The reason to reject a client's operation on this key, if there is one.

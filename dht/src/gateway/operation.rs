@@ -4,6 +4,7 @@ use super::SessionKey;
 use core::time::Duration;
 use messages::backup::BackupOp;
 use messages::collections::Query;
+use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, PartitionId};
 use store::{Action, Key, SessionSeq, TxId};
@@ -40,6 +41,8 @@ pub(crate) enum GatewayOp {
     TxnStatus(TxId),
     /// Query a collection at its leader.
     Query(Key, Query),
+    /// Query plain keys at their leader.
+    Keys(Box<KeyQuery>),
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
     FinishTxn(TxId, bool),
@@ -65,6 +68,7 @@ impl GatewayOp {
             | GatewayOp::ReadAfterLock(_)
             | GatewayOp::TxnStatus(_)
             | GatewayOp::Query(..)
+            | GatewayOp::Keys(_)
             | GatewayOp::FollowerRead(..)
             | GatewayOp::FinishTxn(..)
             | GatewayOp::Backup(..)

@@ -479,6 +479,7 @@ fn client_reply(result: OperationResult) -> Reply {
             Reply::Edited(edited)
         }
         OperationResult::Answered(AttemptResult::Queried(queried)) => Reply::Queried(queried),
+        OperationResult::Answered(AttemptResult::Keys(page)) => Reply::Keys(page),
         OperationResult::Rejected(Rejection::Locked) => {
             Reply::Refused { refusal: store::ChangeRefusal::Locked, version: 0, value: None }
         }

@@ -7,6 +7,7 @@ use super::{AttemptEffect, BlockedOp, BlockedRequest, Caller, Partition};
 use crate::context::Context;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
+use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use ring::Time;
@@ -38,6 +39,7 @@ pub(super) enum LeadershipProof {
 #[derive(Clone, Debug)]
 pub(super) enum ReadTarget {
     Key(Key),
+    Keys(Box<KeyQuery>),
     TxnStatus(TxId),
     Query(Key, Box<Query>),
     ReadIndex,
@@ -171,6 +173,10 @@ impl Partition {
                 return self.answer_query(ctx, caller, collection, *query);
             }
             ReadTarget::ReadIndex => return caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
+            ReadTarget::Keys(query) => {
+                let page = self.query_keys(ctx, &query);
+                return caller.respond(ctx, AttemptResult::Keys(page));
+            }
             ReadTarget::Key(key) => key,
         };
         let state = self.records.lookup(&key);

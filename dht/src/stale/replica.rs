@@ -4,12 +4,15 @@
 //! replica that has never seen a leader do not. Damaged replicas and incomplete snapshots are not in [`Replicas::get`].
 
 use crate::context::Context;
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::collections::{QueryData, QueryResult};
+use messages::keys::KeyQuery;
 use messages::stale::{StaleAnswer, StaleData, StaleTarget};
+use paxos::Index;
 use ring::PartitionId;
-use store::{Intent, Records, StoreError};
+use store::{Intent, Lock, Records, StoreError};
 
 /// This node's answer to a stale read.
 pub(crate) fn answer(
@@ -23,13 +26,11 @@ pub(crate) fn answer(
     let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !p.records.is_restoring()) else {
         return StaleAnswer::NoReplica;
     };
-    let lock = if let StaleTarget::Key(key) = target { p.records.lookup(key).lock } else { None };
-    let write_lock = lock.filter(|lock| lock.intent != Intent::Keep).map(|lock| lock.version);
-    let age = p.age(ctx, write_lock);
+    let age = p.age(ctx, oldest_write_lock(&p.records, target));
     if age_max.is_some_and(|max| age.is_none_or(|age| age > max)) {
         return StaleAnswer::Behind(age);
     }
-    let data = read(&p.records, target);
+    let data = read(ctx, p, target);
     // The revision may be in the future of this replica only.
     if matches!(&data, StaleData::Queried(result) if matches!(**result, Err(StoreError::FutureRevision(_)))) {
         return StaleAnswer::Behind(age);
@@ -37,13 +38,29 @@ pub(crate) fn answer(
     StaleAnswer::Data(data, age)
 }
 
-fn read(records: &Records, target: &StaleTarget) -> StaleData {
+/// The version of the oldest lock that may hide a committed write from this read.
+fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
+    let version = |lock: &Lock| (lock.intent != Intent::Keep).then_some(lock.version);
+    match target {
+        StaleTarget::Key(key) | StaleTarget::Keys(KeyQuery::One(key)) => {
+            records.lookup(key).lock.and_then(version)
+        }
+        StaleTarget::Keys(KeyQuery::Page { .. }) => {
+            records.locks().filter_map(|(_, lock)| version(lock)).min()
+        }
+        StaleTarget::Page(..) | StaleTarget::Leases(_) => None,
+    }
+}
+
+fn read(ctx: &Context, replica: &Partition, target: &StaleTarget) -> StaleData {
+    let records = &replica.records;
     let collection = || records.collections().get(target.name());
     let data = match target {
         StaleTarget::Key(key) => {
             let record = records.lookup(key).record;
             return StaleData::Key(record.and_then(|r| Some((r.version, r.value.clone()?))));
         }
+        StaleTarget::Keys(query) => return StaleData::Keys(replica.query_keys(ctx, query)),
         StaleTarget::Page(_, range, budget) => collection().page(range, *budget).map(QueryData::Page),
         StaleTarget::Leases(_) => Ok(QueryData::Leases(collection().leases().map(|(id, _)| id).collect())),
     };

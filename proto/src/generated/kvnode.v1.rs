@@ -1250,6 +1250,9 @@ pub struct LocateResponse {
     /// Its replicas by slot.
     #[prost(message, repeated, tag = "2")]
     pub replicas: ::prost::alloc::vec::Vec<Replica>,
+    /// Its partition. Nodes before release 0.4 leave it unset.
+    #[prost(uint32, optional, tag = "3")]
+    pub partition: ::core::option::Option<u32>,
 }
 /// A replica of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3047,6 +3050,76 @@ pub struct GetResponse {
     #[prost(message, optional, tag = "3")]
     pub stale: ::core::option::Option<Staleness>,
 }
+/// A key's value and TTL.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeResponse {
+    /// The value.
+    #[prost(message, optional, tag = "1")]
+    pub value: ::core::option::Option<Value>,
+    /// The key's version.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// Set in the response to a stale read.
+    #[prost(message, optional, tag = "3")]
+    pub stale: ::core::option::Option<Staleness>,
+    /// The remaining TTL, if the key has one. A stale read gives an upper bound.
+    #[prost(uint64, optional, tag = "4")]
+    pub ttl_milliseconds: ::core::option::Option<u64>,
+    /// Whether the TTL is unknown, because a member runs a release before 0.4.
+    #[prost(bool, tag = "5")]
+    pub is_ttl_unknown: bool,
+}
+/// Lists keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListKeysRequest {
+    /// Only keys with this prefix.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only keys after this one. To paginate, pass the last key of the previous
+    /// page.
+    #[prost(string, optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// The maximum number of keys, at most 10,000; 0 means 1000.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// If set, this is a stale read.
+    #[prost(message, optional, tag = "4")]
+    pub stale: ::core::option::Option<StaleRead>,
+}
+/// One page of keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListKeysResponse {
+    /// The keys, in byte order.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<ListedKey>,
+    /// Whether more keys may follow. The page is then not empty, but it may be
+    /// shorter than the limit.
+    #[prost(bool, tag = "2")]
+    pub is_more: bool,
+    /// Set in the response to a stale read.
+    #[prost(message, optional, tag = "3")]
+    pub stale: ::core::option::Option<Staleness>,
+    /// In a stale read, the number of partitions without a reachable replica.
+    /// Their keys are missing.
+    #[prost(uint32, tag = "4")]
+    pub partitions_missing: u32,
+}
+/// A key without its value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedKey {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Its version.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// The encoded size of its value.
+    #[prost(uint64, tag = "3")]
+    pub value_bytes: u64,
+    /// The remaining TTL, if the key has one. A stale read gives an upper bound.
+    #[prost(uint64, optional, tag = "4")]
+    pub ttl_milliseconds: ::core::option::Option<u64>,
+}
 /// Writes a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutRequest {
@@ -3318,7 +3391,7 @@ pub mod kv_client {
     use tonic::codegen::http::Uri;
     /// Operations on single keys. Each is linearizable: it takes effect exactly
     /// once, at one point between request and response, for all clients and nodes.
-    /// The exception is a get that asks for a stale read.
+    /// The exceptions are stale reads, and listings of keys.
     ///
     /// Field numbers 1 to 7 are specific to each request; 8 to 15 are reserved for
     /// future fields that all operations share.
@@ -3426,6 +3499,53 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Get");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Get"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Like Get, and also returns the key's remaining TTL.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Describe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Describe"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Lists the keys with a prefix that the caller may read, in byte order. A key
+        /// that exists throughout the call is listed, but a page is no snapshot. Each
+        /// call reads from every partition, however few keys match. Returns
+        /// FAILED_PRECONDITION while a member runs a release before 0.4.
+        pub async fn list_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/ListKeys");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "ListKeys"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Writes a key, if its condition holds.
@@ -3539,9 +3659,9 @@ pub mod kv_client {
         }
         /// Changes a part of a document, atomically and without a read by the client.
         /// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
-        /// metadata "operation" has the index of that operation. Returns
-        /// FAILED_PRECONDITION if the value is a string or bytes, or if the ring is at
-        /// feature level 0.
+        /// metadata "operation" and "path" have the index and the path of that
+        /// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
+        /// or if the ring is at feature level 0.
         pub async fn patch(
             &mut self,
             request: impl tonic::IntoRequest<super::PatchRequest>,
@@ -3601,6 +3721,25 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
+        /// Like Get, and also returns the key's remaining TTL.
+        async fn describe(
+            &self,
+            request: tonic::Request<super::GetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
+        /// Lists the keys with a prefix that the caller may read, in byte order. A key
+        /// that exists throughout the call is listed, but a page is no snapshot. Each
+        /// call reads from every partition, however few keys match. Returns
+        /// FAILED_PRECONDITION while a member runs a release before 0.4.
+        async fn list_keys(
+            &self,
+            request: tonic::Request<super::ListKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKeysResponse>,
+            tonic::Status,
+        >;
         /// Writes a key, if its condition holds.
         async fn put(
             &self,
@@ -3640,9 +3779,9 @@ pub mod kv_server {
         >;
         /// Changes a part of a document, atomically and without a read by the client.
         /// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
-        /// metadata "operation" has the index of that operation. Returns
-        /// FAILED_PRECONDITION if the value is a string or bytes, or if the ring is at
-        /// feature level 0.
+        /// metadata "operation" and "path" have the index and the path of that
+        /// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
+        /// or if the ring is at feature level 0.
         async fn patch(
             &self,
             request: tonic::Request<super::PatchRequest>,
@@ -3656,7 +3795,7 @@ pub mod kv_server {
     }
     /// Operations on single keys. Each is linearizable: it takes effect exactly
     /// once, at one point between request and response, for all clients and nodes.
-    /// The exception is a get that asks for a stale read.
+    /// The exceptions are stale reads, and listings of keys.
     ///
     /// Field numbers 1 to 7 are specific to each request; 8 to 15 are reserved for
     /// future fields that all operations share.
@@ -3782,6 +3921,92 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Kv/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::GetRequest>
+                    for DescribeSvc<T> {
+                        type Response = super::DescribeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Kv/ListKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListKeysSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::ListKeysRequest>
+                    for ListKeysSvc<T> {
+                        type Response = super::ListKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::list_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListKeysSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -38,6 +38,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
                 PartitionOp::Read(key) => key.as_bytes().len(),
                 PartitionOp::Query(collection, _) => collection.as_bytes().len(),
+                PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::TxnStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::OpenSession(_)
@@ -59,6 +60,7 @@ pub fn size_estimate(message: &Message) -> usize {
                     keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
                 AttemptResult::Backup(result) => result.size_bytes(),
+                AttemptResult::Keys(page) => page.size_bytes(),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxnStatus(_)
                 | AttemptResult::ReadIndex(_)
@@ -92,7 +94,7 @@ pub fn size_estimate(message: &Message) -> usize {
             ) => successors.len() * PEER,
             Message::RecoverySurveyReply { summaries: holdings, .. } => holdings.len() * MEMBER,
             Message::FreshnessCheckReply { votes_ends, .. } => votes_ends.len() * 8,
-            Message::StaleRead { target, .. } => target.name().as_bytes().len(),
+            Message::StaleRead { target, .. } => target.size_bytes(),
             Message::StaleReadReply { answer: StaleAnswer::Data(data, _), .. } => data.size_bytes(),
             Message::LeaderHint { partitions } => partitions.len() * 5,
             Message::Inspect { key, .. } => key.as_bytes().len(),

@@ -4,19 +4,20 @@
 //! response. The unary methods and `Batch` share both.
 
 use crate::GrpcApi;
+use crate::plain_keys::missing_key;
 use errors::{Diagnostic, size_text};
 use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::error::ApiError;
-use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::kv_server::Kv;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
 use proto::v1::{self, BatchRequest, BatchResponse};
 use service::error::{
-    closed, failure, not_found, patch_error, refusal, unexpected, value_too_long, version_of_missing_key,
+    closed, failure, not_found, patch_error, refusal, refusal_of, unexpected, value_too_long,
+    version_of_missing_key,
 };
 use service::limits::VALUES_BYTES_MAX;
 use store::patch::Patch;
@@ -33,13 +34,19 @@ pub(super) struct Prepared<T> {
 /// Converts the core's reply to a response.
 pub(super) struct Finish<T> {
     key: Key,
+    /// The patch of the request, whose paths an error names.
+    patch: Option<Patch>,
     make: fn(&str, Reply) -> Result<T, ApiError>,
 }
 
 impl<T> Finish<T> {
     pub(super) fn respond(self, reply: Reply) -> Result<T, ApiError> {
         // Keys of the native API are always UTF-8.
-        (self.make)(core::str::from_utf8(self.key.as_bytes()).unwrap_or_default(), reply)
+        let key = core::str::from_utf8(self.key.as_bytes()).unwrap_or_default();
+        if let Reply::Refused { refusal: r @ ChangeRefusal::Patch(_), version, value } = &reply {
+            return Err(refusal_of(self.patch.as_ref(), r, key, *version, value.as_ref()));
+        }
+        (self.make)(key, reply)
     }
 }
 
@@ -79,9 +86,10 @@ impl GrpcApi {
         make: fn(&str, Reply) -> Result<T, ApiError>,
     ) -> Result<Prepared<T>, ApiError> {
         let key = self.check_key(key)?;
+        let patch = if let Change::Patch { patch, .. } = &change { Some(patch.clone()) } else { None };
         Ok(Prepared {
             request: CoreRequest::Change { key: key.clone(), change },
-            finish: Finish { key, make },
+            finish: Finish { key, patch, make },
         })
     }
 
@@ -94,7 +102,7 @@ impl GrpcApi {
                 staleness: Staleness { age_max: stale.age_max(), prefers_current: false },
             },
         };
-        Ok(Prepared { request, finish: Finish { key, make: finish_get } })
+        Ok(Prepared { request, finish: Finish { key, patch: None, make: finish_get } })
     }
 
     pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, ApiError> {
@@ -176,7 +184,7 @@ impl GrpcApi {
             Format::MergePatch(value) => Patch::Merge(self.decode_value(Some(value))?),
             Format::JsonPatch(value) => Patch::Operations(self.decode_value(Some(value))?),
         };
-        patch.validate().map_err(|error| patch_error(error, &r.key))?;
+        patch.validate().map_err(|error| patch_error(error, &r.key, None))?;
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
         let finish: fn(&str, Reply) -> Result<v1::PatchResponse, ApiError> = match condition {
             Condition::Version(_) => {
@@ -404,12 +412,7 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
         Reply::Stale { age, read } => {
             let stale = v1::Staleness::of(age);
             if matches!(*read, Reply::Value { value: None, .. }) {
-                let report = not_found(key, 0).with(STALE_METADATA, true);
-                return Err(stale
-                    .age_milliseconds
-                    .into_iter()
-                    .fold(report, |r, ms| r.with(AGE_METADATA, ms))
-                    .into());
+                return Err(missing_key(key, Some(stale)));
             }
             Ok(v1::GetResponse { stale: Some(stale), ..finish_get(key, *read)? })
         }
@@ -424,6 +427,17 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
 impl Kv for GrpcApi {
     async fn get(&self, r: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
         self.run(self.parent(&r), self.prepare_get(r.into_inner())).await
+    }
+
+    async fn describe(&self, r: Request<v1::GetRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
+        Ok(Response::new(self.describe_key(r.into_inner()).await?))
+    }
+
+    async fn list_keys(
+        &self,
+        r: Request<v1::ListKeysRequest>,
+    ) -> Result<Response<v1::ListKeysResponse>, Status> {
+        Ok(Response::new(self.list_page(r.into_inner()).await?))
     }
 
     async fn put(&self, r: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {

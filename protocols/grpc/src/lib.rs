@@ -12,6 +12,7 @@ mod fast_path;
 mod kv;
 mod large_get;
 mod limits;
+mod plain_keys;
 mod transactions;
 
 pub use endpoint::protocol;

@@ -50,6 +50,7 @@ impl GrpcApi {
             | CoreRequest::Seeds(_)
             | CoreRequest::Edit { .. }
             | CoreRequest::Query { .. }
+            | CoreRequest::Keys(_)
             | CoreRequest::Transact(_)
             | CoreRequest::Status
             | CoreRequest::Stats

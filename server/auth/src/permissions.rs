@@ -102,6 +102,20 @@ impl Caller {
         user.entry().as_deref().is_some_and(|entry| user.name == NODES || may_read(entry, key))
     }
 
+    /// The prefixes of the keys under `prefix` that the caller may read. They are disjoint and in order.
+    pub fn readable_prefixes(&self, prefix: &str) -> Vec<String> {
+        let Principal::User { user, .. } = &self.0 else { return vec![prefix.to_owned()] };
+        let entry = user.entry();
+        let granted = entry.as_deref().into_iter().flat_map(|entry| entry.read.iter().chain(&entry.write));
+        let within =
+            granted.filter(|granted| granted.starts_with(prefix) || prefix.starts_with(granted.as_str()));
+        let mut prefixes: Vec<String> =
+            within.map(|granted| granted.as_str().max(prefix).to_owned()).collect();
+        prefixes.sort();
+        prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
+        prefixes
+    }
+
     /// Checks that the caller may submit this request to the core.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
         if matches!(self.0, Principal::Node) {
@@ -127,6 +141,7 @@ impl Caller {
                 Permission::Write(collection.as_bytes())
             }
             Request::Query { collection, .. } => Permission::Read(collection.as_bytes()),
+            Request::Keys(query) => Permission::Read(query.prefix().as_bytes()),
             Request::ReadStale { target, .. } => Permission::Read(target.name().as_bytes()),
             Request::Backup(step) => return self.authorize_backup(step),
             Request::Scan { .. } | Request::ListCollections => Permission::Read(&[]),

@@ -120,6 +120,7 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
         Reply::Stale { read, .. } => conversion_bytes(read),
         Reply::Transacted(done) => done.results.iter().map(conversion_bytes).sum(),
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| structured_bytes(&h.value)).sum(),
+        Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(structured_bytes).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
         Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok

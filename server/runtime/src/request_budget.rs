@@ -93,6 +93,8 @@ pub fn reply_tree_bytes(reply: &Reply) -> usize {
         value.as_ref().map_or(0, wire_tree_bytes)
     } else if let Reply::Refused { value, .. } = reply {
         value.iter().filter(|v| v.as_bytes().len() <= CONFLICT_VALUE_BYTES_MAX).map(wire_tree_bytes).sum()
+    } else if let Reply::Keys(page) = reply {
+        page.keys.iter().flat_map(|k| &k.value).map(wire_tree_bytes).sum()
     } else if let Reply::Transacted(done) = reply {
         done.results.iter().map(reply_tree_bytes).sum()
     } else if let Reply::Edited(edited) = reply {

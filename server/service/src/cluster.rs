@@ -253,7 +253,11 @@ impl Api {
             owner: owner.map(node),
         };
         let replicas = (0..).zip(&l.replicas).map(replica).collect();
-        Ok(v1::LocateResponse { home_slot: u32::from(l.preferred_slot), replicas })
+        Ok(v1::LocateResponse {
+            home_slot: u32::from(l.preferred_slot),
+            replicas,
+            partition: Some(l.partition.0),
+        })
     }
 
     /// This node's samples and transactions after a timestamp of its clock.

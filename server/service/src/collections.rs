@@ -8,6 +8,7 @@ mod changes;
 mod cursor;
 mod hub;
 mod list;
+mod locks;
 mod range;
 mod stale;
 mod watch;
@@ -16,6 +17,7 @@ pub use changes::WatchBatch;
 pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
+pub use locks::LockListing;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 

@@ -10,7 +10,7 @@ use proto::error::ApiError;
 use proto::v1;
 use runtime::handle::HandleError;
 use store::change::NUMBER_BYTES_MAX;
-use store::patch::{PatchError, PatchReason};
+use store::patch::{Patch, PatchError, PatchReason};
 use store::{ChangeRefusal, Key, StoreError, Value};
 
 /// The most conflicting keys that an error lists.
@@ -185,6 +185,17 @@ pub(crate) fn phase_text(phase: Phase) -> &'static str {
 
 /// The error for a change that the key's state does not allow.
 pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>) -> ApiError {
+    refusal_of(None, r, key, version, value)
+}
+
+/// Like [`refusal`], for a change that may be a patch.
+pub fn refusal_of(
+    patch: Option<&Patch>,
+    r: &ChangeRefusal,
+    key: &str,
+    version: u64,
+    value: Option<&Value>,
+) -> ApiError {
     let name = key_text(key);
     let key_state = match value {
         Some(v) => format!("it has version {version} and is of type {}", v.type_name()),
@@ -218,7 +229,7 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
             "use an operation that fits the type, or put a value of the right type first",
         ),
         ChangeRefusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
-        ChangeRefusal::Patch(error) => patch_error(*error, key),
+        ChangeRefusal::Patch(error) => patch_error(*error, key, patch),
         ChangeRefusal::Locked => Diagnostic::new(
             errors::KEY_LOCKED,
             format!("key \"{name}\" is locked by a transaction"),
@@ -240,8 +251,8 @@ pub fn refusal(r: &ChangeRefusal, key: &str, version: u64, value: Option<&Value>
     ApiError::with_conflicts(report, conflicts)
 }
 
-/// The error for a patch that is malformed, too large, or does not fit the document.
-pub fn patch_error(error: PatchError, key: &str) -> Diagnostic {
+/// The error for a patch that is malformed, too large, or does not fit the document. With the patch, it names the path.
+pub fn patch_error(error: PatchError, key: &str, patch: Option<&Patch>) -> Diagnostic {
     let reread = "read the document, and adapt the patch";
     let (code, fix) = match error.reason {
         PatchReason::NotOperations
@@ -263,8 +274,23 @@ pub fn patch_error(error: PatchError, key: &str) -> Diagnostic {
     let message = format!("key \"{}\" was not patched", key_text(key));
     match error.operation {
         Some(index) => {
-            let cause = format!("in the operation at index {index}, {}", error.reason);
-            Diagnostic::new(code, message, cause, fix).with("operation", index)
+            let member = if error.reason == PatchReason::FromNotFound { "from" } else { "path" };
+            let path =
+                patch.filter(|_| code.is_conflict()).and_then(|patch| patch.operation_member(index, member));
+            let path = path.map(key_text);
+            let reason = match (&path, error.reason) {
+                (None, reason) => reason.to_string(),
+                (Some(path), PatchReason::TestFailed) => {
+                    format!("the document has another value at \"{path}\"")
+                }
+                (Some(path), PatchReason::PathNotFound) => {
+                    format!("the document has nothing at \"{path}\", or no parent for it")
+                }
+                (Some(path), _) => format!("the document has nothing at \"{path}\""),
+            };
+            let cause = format!("in the operation at index {index}, {reason}");
+            let report = Diagnostic::new(code, message, cause, fix).with("operation", index);
+            path.into_iter().fold(report, |report, path| report.with("path", path))
         }
         None => Diagnostic::new(code, message, error.reason.to_string(), fix),
     }

@@ -20,6 +20,7 @@ mod leaders;
 pub mod limits;
 mod local_keys;
 mod metrics;
+pub mod plain_keys;
 mod probe_key;
 pub mod readiness;
 mod removal;
@@ -33,6 +34,7 @@ use discovery::Catalog;
 use info::ServerInfo;
 use runtime::handle::NodeHandle;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// A node as one caller may use it. Clones share their state.
 #[derive(Clone, Debug)]
@@ -41,13 +43,16 @@ pub struct Api {
     collections: Collections,
     catalog: Arc<Catalog>,
     info: Arc<ServerInfo>,
+    /// Bounds the listings of plain keys that run at once.
+    listings: Arc<Semaphore>,
 }
 
 impl Api {
     /// The API of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
         let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
-        Api { catalog: Arc::new(Catalog::new(collections.clone())), collections, handle, info }
+        let listings = Arc::new(Semaphore::new(plain_keys::LISTINGS_MAX));
+        Api { catalog: Arc::new(Catalog::new(collections.clone())), collections, handle, info, listings }
     }
 
     /// The ring's collections.
@@ -68,6 +73,7 @@ impl Api {
             handle: self.handle.on_behalf_of(caller.clone()),
             info: Arc::clone(&self.info),
             catalog: Arc::clone(&self.catalog),
+            listings: Arc::clone(&self.listings),
             collections: self.collections.on_behalf_of(caller),
         }
     }

@@ -227,6 +227,7 @@ impl Tracer {
             | AttemptResult::Read { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
+            | AttemptResult::Keys(_)
             | AttemptResult::Backup(_)
             | AttemptResult::ReadIndex(_) => ("done", false),
             AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),

@@ -66,6 +66,7 @@ impl ClientOutcome {
                 Reply::Ok
                 | Reply::Edited(_)
                 | Reply::Queried(_)
+                | Reply::Keys(_)
                 | Reply::Stale { .. }
                 | Reply::Status(_)
                 | Reply::Stats(_)

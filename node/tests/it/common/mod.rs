@@ -303,6 +303,8 @@ impl Map {
             Request::Edit { .. } | Request::Query { .. } | Request::ReadStale { .. } => {
                 Reply::Failed(Failure::Busy)
             }
+            // As in a ring with a member of an older release.
+            Request::Keys(_) => Reply::Failed(Failure::UpgradeNotFinished),
             Request::Status => Reply::Status(Box::new(self.status())),
             Request::Members => Reply::Members(self.members()),
             Request::Ring => Reply::Ring(self.partitions()),

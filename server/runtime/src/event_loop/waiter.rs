@@ -1,6 +1,8 @@
 //! Callers that wait for a reply from the core.
 
 use messages::collections::Query;
+use messages::keys::KeyQuery;
+use messages::stale::StaleTarget;
 use messages::{Reply, Request};
 use ring::Time;
 use telemetry::metrics::OperationKind;
@@ -45,7 +47,12 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Query { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
             Some(OperationKind::Probe)
         }
-        Request::Query { .. } | Request::ReadStale { .. } => Some(OperationKind::Get),
+        // A listing reads every partition, and would look like a burst of reads.
+        Request::Keys(query) if matches!(**query, KeyQuery::Page { .. }) => None,
+        Request::ReadStale { target, .. } if matches!(**target, StaleTarget::Keys(KeyQuery::Page { .. })) => {
+            None
+        }
+        Request::Query { .. } | Request::Keys(_) | Request::ReadStale { .. } => Some(OperationKind::Get),
         Request::Start { .. }
         | Request::Seeds(_)
         | Request::Status

@@ -1,0 +1,53 @@
+//! `locate`: the partition and the replicas of a key or a collection.
+
+use crate::client_error::diagnose;
+use crate::options::ClientOptions;
+use crate::output::{Output, columns, rows};
+use clap::Args;
+use errors::Diagnostic;
+use formats::status::{self, address_of, id_of};
+use proto::v1;
+use serde_json::json;
+
+/// Show the partition and the replicas of a key.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The replica marked 'home' is the preferred leader. All keys of a collection are in one partition.\n\n\
+    Examples:\n  kvnode locate greeting\n  kvnode locate --collection jobs -o json"
+)]
+pub(crate) struct Locate {
+    /// The key, which need not exist
+    #[arg(required_unless_present = "collection")]
+    key: Option<String>,
+    /// Locate this collection instead of a plain key
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
+}
+
+impl Locate {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        // A collection is placed like the plain key that has its name.
+        let name = self.collection.as_ref().or(self.key.as_ref()).map_or("", String::as_str);
+        let location = target.connect().await?.locate(name).await.map_err(diagnose)?;
+        let partition = location.partition.map_or_else(|| "-".to_owned(), |partition| partition.to_string());
+        let row = |replica: &v1::Replica| {
+            let (owner, role) =
+                (replica.owner.as_ref(), if replica.slot == location.home_slot { "home" } else { "" });
+            vec![
+                replica.slot.to_string(),
+                partition.clone(),
+                id_of(owner),
+                address_of(owner),
+                role.to_owned(),
+            ]
+        };
+        let table =
+            rows(&["SLOT", "PARTITION", "NODE", "OVERLAY", ""], location.replicas.iter().map(row).collect());
+        let mut json = status::location(name, &location);
+        if let (Some(collection), Some(object)) = (&self.collection, json.as_object_mut()) {
+            object
+                .extend([("key".to_owned(), json!(self.key)), ("collection".to_owned(), json!(collection))]);
+        }
+        Ok(Output::new(columns(&table), json, table))
+    }
+}

@@ -1,0 +1,64 @@
+//! `Describe` and `ListKeys` of `kvnode.v1.Kv`.
+
+use crate::GrpcApi;
+use core::time::Duration;
+use messages::stale::Staleness;
+use proto::client_api::value_to_wire;
+use proto::error::ApiError;
+use proto::stale::{AGE_METADATA, STALE_METADATA};
+use proto::v1;
+use service::Api;
+use service::error::not_found;
+use service::plain_keys::{PlainKey, Ttl};
+
+fn staleness(stale: v1::StaleRead) -> Staleness {
+    Staleness { age_max: stale.age_max(), prefers_current: false }
+}
+
+/// Rounded up, so that a copy of the key does not expire early.
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
+}
+
+/// The error for a key that a read has not found. That of a stale read has its age.
+pub(super) fn missing_key(key: &str, stale: Option<v1::Staleness>) -> ApiError {
+    let Some(stale) = stale else { return not_found(key, 0).into() };
+    let report = not_found(key, 0).with(STALE_METADATA, true);
+    stale.age_milliseconds.into_iter().fold(report, |report, ms| report.with(AGE_METADATA, ms)).into()
+}
+
+impl GrpcApi {
+    pub(super) async fn describe_key(&self, r: v1::GetRequest) -> Result<v1::DescribeResponse, ApiError> {
+        let read = self.read_key(&r.key, r.stale.map(staleness)).await?;
+        let stale = r.stale.map(|_| v1::Staleness::of(read.age));
+        let entry = read.value.ok_or_else(|| missing_key(&r.key, stale))?;
+        Ok(v1::DescribeResponse {
+            value: Some(value_to_wire(&entry.value)),
+            version: entry.version,
+            stale,
+            ttl_milliseconds: if let Ttl::Remaining(ttl) = entry.ttl {
+                Some(milliseconds(ttl))
+            } else {
+                None
+            },
+            is_ttl_unknown: entry.ttl == Ttl::Unknown,
+        })
+    }
+
+    pub(super) async fn list_page(&self, r: v1::ListKeysRequest) -> Result<v1::ListKeysResponse, ApiError> {
+        let limit = usize::try_from(r.limit).unwrap_or(usize::MAX);
+        let read = Api::list_keys(self, &r.prefix, r.after.as_deref(), limit, r.stale.map(staleness)).await?;
+        let to_wire = |PlainKey { key, version, value_bytes, ttl }| v1::ListedKey {
+            key,
+            version,
+            value_bytes,
+            ttl_milliseconds: ttl.map(milliseconds),
+        };
+        Ok(v1::ListKeysResponse {
+            keys: read.value.keys.into_iter().map(to_wire).collect(),
+            is_more: read.value.has_more,
+            stale: r.stale.map(|_| v1::Staleness::of(read.age)),
+            partitions_missing: read.value.partitions_missing,
+        })
+    }
+}

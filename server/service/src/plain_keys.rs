@@ -1,0 +1,304 @@
+//! Reads a plain key with its TTL, and lists plain keys in order.
+//!
+//! Plain keys are spread over all partitions by their hash. A page therefore merges the first few keys of each partition.
+//!
+//! Invariants:
+//! 1. A key that exists throughout a linearizable listing is listed exactly once, and one that is absent throughout is not.
+//! 2. The work, messages and memory of a page do not depend on the number of keys in the ring.
+//! 3. The ring is asked only for prefixes that the caller may read, so not even the end of a page reveals another key.
+//!
+//! Source: `docs/design/protocol.md`, "Listing plain keys".
+
+mod merge;
+
+use crate::Api;
+use crate::collections::Stale;
+use crate::error::{closed, failure, refusal, unexpected};
+use auth::{Caller, Permission};
+use core::time::Duration;
+use errors::Diagnostic;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use merge::PageMerge;
+use messages::keys::{KeyInfo, KeyPage, KeyQuery};
+use messages::stale::{StaleTarget, Staleness};
+use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
+use ring::PartitionId;
+use store::collection::PageBudget;
+use store::{Key, Value};
+
+/// The keys in a page if the caller sets no limit, and the highest limit.
+const PAGE_KEYS_DEFAULT: usize = 1000;
+const PAGE_KEYS_MAX: usize = 10_000;
+/// The size at which a page ends, and at which a partition's part of it does.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+const PARTITION_BYTES_MAX: u64 = 8 << 10;
+/// A partition is asked for twice its share of a page and this many more keys, so that it rarely ends the page early.
+const SPARE_KEYS: usize = 8;
+/// How many pages a node assembles at once, and how many partitions each of them reads at once.
+pub(crate) const LISTINGS_MAX: usize = 4;
+const READS_MAX: usize = 256;
+/// How many locked keys of a page are read at once. Each read returns a value.
+const LOCKED_READS_MAX: usize = 8;
+
+/// The time that a key has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ttl {
+    /// It does not expire.
+    Never,
+    /// It expires after this time. A stale read gives an upper bound.
+    Remaining(Duration),
+    /// A member of the ring runs a release that does not report it.
+    Unknown,
+}
+
+/// One version of a plain key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlainEntry {
+    /// The value.
+    pub value: Value,
+    /// The version.
+    pub version: u64,
+    /// The TTL of that version.
+    pub ttl: Ttl,
+}
+
+/// A plain key without its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlainKey {
+    /// The key.
+    pub key: String,
+    /// Its version.
+    pub version: u64,
+    /// The encoded size of its value.
+    pub value_bytes: u64,
+    /// Its remaining TTL, if it has one. A stale read gives an upper bound.
+    pub ttl: Option<Duration>,
+}
+
+/// One page of plain keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlainKeyPage {
+    /// The keys, in byte order.
+    pub keys: Vec<PlainKey>,
+    /// Whether more keys may follow. The page is then not empty.
+    pub has_more: bool,
+    /// In a stale read, the number of partitions without a reachable replica. Their keys are missing.
+    pub partitions_missing: u32,
+}
+
+/// The higher of two ages. An unknown age exceeds every other.
+fn older(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
+    Some(a?.max(b?))
+}
+
+/// The error for a listing that a partition has failed.
+fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
+    let (code, message, cause, fix) = if let Failure::Unavailable { waited } = f {
+        let waited = errors::duration_text(*waited);
+        (
+            errors::NO_QUORUM,
+            "no quorum for some partitions, so the plain keys cannot be listed",
+            format!("a listing reads every partition, and too few replicas responded within {waited}"),
+            "'kvnode status' shows which nodes are missing; a stale read (--stale) needs no quorum",
+        )
+    } else if *f == Failure::UpgradeNotFinished {
+        (
+            errors::UPGRADE_UNFINISHED,
+            "the ring cannot list plain keys yet",
+            "some of its members run a release before 0.4".to_owned(),
+            "upgrade all nodes; until then, 'kvnode export --prefix PREFIX' reads the keys",
+        )
+    } else {
+        return failure(f, prefix);
+    };
+    Diagnostic::new(code, message, cause, fix).into()
+}
+
+impl Api {
+    /// Reads a plain key with its remaining TTL. Without `staleness` the read is linearizable, and its age is zero.
+    pub async fn read_key(
+        &self,
+        key: &str,
+        staleness: Option<Staleness>,
+    ) -> Result<Stale<Option<PlainEntry>>, ApiError> {
+        let query = KeyQuery::One(Key::new(key.as_bytes()));
+        let Stale { value: mut page, age } = match self.query_keys(query, staleness).await? {
+            Ok(read) => read,
+            Err(Failure::UpgradeNotFinished) => return self.read_value(key, staleness).await,
+            Err(f) => return Err(failure(&f, key)),
+        };
+        let value = match page.keys.pop() {
+            Some(info) if info.is_locked && staleness.is_none() => self.read_locked(key, &info).await?,
+            Some(KeyInfo { value: Some(value), version, ttl, .. }) => {
+                Some(PlainEntry { value, version, ttl: ttl.map_or(Ttl::Never, Ttl::Remaining) })
+            }
+            Some(_) | None => None,
+        };
+        Ok(Stale { value, age })
+    }
+
+    /// Lists the plain keys with a prefix that the caller may read, after the key `after`. A `limit` of 0 is the default.
+    pub async fn list_keys(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        staleness: Option<Staleness>,
+    ) -> Result<Stale<PlainKeyPage>, ApiError> {
+        let mut prefixes = self.handle.caller().readable_prefixes(prefix);
+        if prefixes.is_empty() {
+            self.handle.caller().authorize(Permission::Read(prefix.as_bytes()))?;
+        }
+        prefixes.retain(|prefix| {
+            after.is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
+        });
+        let limit = if limit == 0 { PAGE_KEYS_DEFAULT } else { limit.min(PAGE_KEYS_MAX) };
+        let _permit = self.listings.acquire().await;
+        let partitions = self.on_behalf_of(Caller::default()).node_status().await?.partitions;
+        let (mut page, mut age, mut bytes) = (PlainKeyPage::default(), Some(Duration::ZERO), 0);
+        let mut after = after.map(|after| Key::new(after.as_bytes()));
+        for prefix in &prefixes {
+            page.has_more = page.keys.len() >= limit || bytes >= PAGE_BYTES_MAX;
+            while !page.has_more {
+                let merge = PageMerge::new(limit - page.keys.len(), PAGE_BYTES_MAX);
+                let (read, missing) =
+                    self.merge_partitions(merge, partitions, prefix, after.as_ref(), staleness).await?;
+                (age, page.partitions_missing) = (older(age, read.age), page.partitions_missing.max(missing));
+                bytes += read.value.size_bytes();
+                after = read.value.keys.last().map(|info| info.key.clone()).or(after);
+                page.keys.extend(self.existing_keys(read.value.keys, staleness).await?);
+                if !read.value.has_more {
+                    break;
+                }
+                page.has_more = !page.keys.is_empty();
+            }
+            if page.keys.is_empty() {
+                (page.has_more, bytes) = (false, 0);
+            } else if page.has_more {
+                break;
+            }
+        }
+        Ok(Stale { value: page, age })
+    }
+
+    /// The first keys of all partitions, and the number of partitions that a stale read could not reach.
+    async fn merge_partitions(
+        &self,
+        mut merge: PageMerge,
+        partitions: usize,
+        prefix: &str,
+        after: Option<&Key>,
+        staleness: Option<Staleness>,
+    ) -> Result<(Stale<KeyPage>, u32), ApiError> {
+        let keys_max = (2 * merge.keys_max() / partitions.max(1) + SPARE_KEYS).min(merge.keys_max());
+        let budget = PageBudget { keys_max: ring::to_u64(keys_max), bytes_max: PARTITION_BYTES_MAX };
+        let (prefix_key, count) = (Key::new(prefix.as_bytes()), crate::convert::to_u32(partitions));
+        let read = |partition| {
+            let (partition, prefix, after) = (PartitionId(partition), prefix_key.clone(), after.cloned());
+            self.query_keys(KeyQuery::Page { partition, prefix, after, budget }, staleness)
+        };
+        let mut reads = stream::iter(0..count).map(read).buffer_unordered(READS_MAX);
+        let (mut age, mut missing) = (Some(Duration::ZERO), 0);
+        while let Some(read) = reads.next().await {
+            match read? {
+                Ok(read) => {
+                    age = older(age, read.age);
+                    merge.add(read.value);
+                }
+                // A limit on the age is a promise about every key, which a missing partition would break.
+                Err(Failure::Unavailable { .. })
+                    if staleness.is_some_and(|s| s.age_max.is_none()) && missing + 1 < count =>
+                {
+                    missing += 1;
+                }
+                Err(f) => return Err(listing_failure(&f, prefix)),
+            }
+        }
+        Ok((Stale { value: merge.finish(), age }, missing))
+    }
+
+    /// Drops the keys that do not exist after all, and those that no client can name because they are not UTF-8.
+    async fn existing_keys(
+        &self,
+        keys: Vec<KeyInfo>,
+        staleness: Option<Staleness>,
+    ) -> Result<Vec<PlainKey>, ApiError> {
+        let resolve = |info: KeyInfo| async move {
+            let Ok(key) = core::str::from_utf8(info.key.as_bytes()).map(str::to_owned) else {
+                return Ok(None);
+            };
+            if !info.is_locked || staleness.is_some() {
+                let KeyInfo { version, value_bytes, ttl, .. } = info;
+                return Ok((version > 0).then_some(PlainKey { key, version, value_bytes, ttl }));
+            }
+            Ok::<_, ApiError>(self.read_locked(&key, &info).await?.map(|entry| PlainKey {
+                key,
+                version: entry.version,
+                value_bytes: ring::to_u64(entry.value.as_bytes().len()),
+                ttl: info.ttl.filter(|_| entry.ttl != Ttl::Never),
+            }))
+        };
+        let keys: Vec<_> = stream::iter(keys).map(resolve).buffered(LOCKED_READS_MAX).try_collect().await?;
+        Ok(keys.into_iter().flatten().collect())
+    }
+
+    /// Reads a key whose transaction may have committed. What a transaction writes has no TTL.
+    async fn read_locked(&self, key: &str, locked: &KeyInfo) -> Result<Option<PlainEntry>, ApiError> {
+        Ok(self.read_value(key, None).await?.value.map(|entry| {
+            let ttl = locked.ttl.filter(|_| entry.version == locked.version);
+            PlainEntry { ttl: ttl.map_or(Ttl::Never, Ttl::Remaining), ..entry }
+        }))
+    }
+
+    /// Reads a key in the way that every release understands, which does not give its TTL.
+    async fn read_value(
+        &self,
+        key: &str,
+        staleness: Option<Staleness>,
+    ) -> Result<Stale<Option<PlainEntry>>, ApiError> {
+        let name = Key::new(key.as_bytes());
+        let request = match staleness {
+            Some(staleness) => Request::ReadStale { target: Box::new(StaleTarget::Key(name)), staleness },
+            None => Request::Get { key: name },
+        };
+        let Stale { value: reply, age } = self.request_with_age(request).await?;
+        if let Reply::Value { value, version } = reply {
+            Ok(Stale { value: value.map(|value| PlainEntry { value, version, ttl: Ttl::Unknown }), age })
+        } else if let Reply::Refused { refusal: reason, version, value } = &reply {
+            Err(refusal(reason, key, *version, value.as_ref()))
+        } else if let Reply::Failed(f) = &reply {
+            Err(failure(f, key))
+        } else {
+            Err(unexpected(&reply))
+        }
+    }
+
+    async fn query_keys(
+        &self,
+        query: KeyQuery,
+        staleness: Option<Staleness>,
+    ) -> Result<Result<Stale<KeyPage>, Failure>, ApiError> {
+        let request = match staleness {
+            Some(staleness) => Request::ReadStale { target: Box::new(StaleTarget::Keys(query)), staleness },
+            None => Request::Keys(Box::new(query)),
+        };
+        let Stale { value: reply, age } = self.request_with_age(request).await?;
+        if let Reply::Keys(page) = reply {
+            Ok(Ok(Stale { value: page, age }))
+        } else if let Reply::Failed(f) = reply {
+            Ok(Err(f))
+        } else {
+            Err(unexpected(&reply))
+        }
+    }
+
+    async fn request_with_age(&self, request: Request) -> Result<Stale<Reply>, ApiError> {
+        let reply = self.handle.request(request).await.map_err(closed)?;
+        if let Reply::Stale { age, read } = reply {
+            Ok(Stale { value: *read, age })
+        } else {
+            Ok(Stale { value: reply, age: Some(Duration::ZERO) })
+        }
+    }
+}
