@@ -6,7 +6,6 @@ mod backup;
 mod bench;
 mod certs;
 mod cluster;
-mod collection;
 mod completions;
 mod config;
 mod copy;
@@ -16,9 +15,12 @@ mod export;
 mod healthcheck;
 mod import;
 mod kv;
+mod lease;
 mod leave;
 mod locate;
 mod lock;
+mod locks;
+mod ls;
 mod patch;
 mod remove;
 mod restore;
@@ -29,6 +31,7 @@ mod txn;
 mod upgrade;
 mod user;
 mod version;
+mod watch;
 
 use crate::child;
 use crate::options::ClientOptions;
@@ -55,13 +58,17 @@ pub(super) enum Command {
     Incr(kv::Incr),
     /// Change a part of a JSON document
     Patch(patch::Patch),
-    /// List the keys of a collection in order, or list the collections
+    /// List keys in order, or list the collections
     #[command(alias = "list")]
-    Ls(collection::Ls),
+    Ls(ls::Ls),
     /// Stream the changes to a collection
-    Watch(collection::Watch),
+    Watch(watch::Watch),
     /// Run a command while holding a distributed lock
     Lock(lock::Lock),
+    /// Show who holds locks, and who waits for them
+    Locks(locks::Locks),
+    /// List, show or revoke the leases of collections
+    Lease(lease::Lease),
     /// Register a service for as long as it is healthy
     Register(services::Register),
     /// List healthy services
@@ -147,16 +154,18 @@ impl Command {
             Command::Import(c) => block_on(true, c.run(target))??,
             Command::Bench(c) => block_on(true, c.run(target))??,
             Command::Healthcheck(c) => block_on(false, c.run(target))??,
-            Command::Get(c) => block_on(false, c.run(target))??,
+            Command::Get(c) => return block_on(false, c.run(target, format))?,
             Command::Put(c) => block_on(false, c.run(target))??,
             Command::Del(c) => block_on(false, c.run(target))??,
             Command::Cas(c) => block_on(false, c.run(target))??,
             Command::Incr(c) => block_on(false, c.run(target))??,
             Command::Patch(c) => block_on(false, c.run(target))??,
-            Command::Ls(c) => block_on(false, c.run(target))??,
+            Command::Ls(c) => return block_on(false, c.run(target, format))?,
             Command::Services(c) => block_on(false, c.run(target))??,
             Command::Watch(c) => return block_on(false, c.run(target, format))?,
-            Command::Lock(c) => return block_on(false, c.run(target))?,
+            Command::Lock(c) => return block_on(false, c.run(target, env))?,
+            Command::Locks(c) => block_on(false, c.run(target))??,
+            Command::Lease(c) => block_on(false, c.run(target))??,
             Command::Register(c) => return block_on(false, c.run(target))?,
             Command::RunUnder(c) => return Err(c.run()),
             Command::Guard(c) => return block_on(false, c.run())?,

@@ -68,7 +68,12 @@ pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
 
 /// Reads a file or stdin as text, without lossy decoding.
 pub(crate) fn read_text(path: &Path) -> Result<String, Diagnostic> {
-    decode(&read_file(path)?).map_err(|e| {
+    decode_text(path, &read_file(path)?)
+}
+
+/// Decodes the bytes that were read from `path`.
+pub(crate) fn decode_text(path: &Path, bytes: &[u8]) -> Result<String, Diagnostic> {
+    decode(bytes).map_err(|e| {
         let message = format!("{} is not UTF-8 text", path.display());
         Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), e.fix())
     })

@@ -13,6 +13,7 @@ mod commands;
 mod confirm;
 mod http_client;
 mod input;
+mod keys;
 mod local;
 mod local_node;
 #[doc(hidden)]

@@ -136,7 +136,10 @@ fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
         _ => {
             return Err(invalid_operation(
                 text,
-                &format!("{verb} does not accept these {} values", values.len()),
+                &format!(
+                    "{verb} does not accept {} after the key",
+                    errors::count_text(values.len(), "such value")
+                ),
             ));
         }
     };

@@ -103,21 +103,61 @@ pub(super) fn rows(head: &[&str], rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
 
 /// Renders a table as aligned columns, two spaces apart.
 pub(super) fn columns(table: &[Vec<String>]) -> String {
-    let n = table.iter().map(Vec::len).max().unwrap_or(0);
-    let width =
-        |i: usize| table.iter().filter_map(|r| r.get(i)).map(|c| c.chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..n).map(width).collect();
+    aligned(table, &mut Vec::new())
+}
+
+/// Renders rows with columns of at least these widths, which it raises as needed.
+fn aligned(table: &[Vec<String>], widths: &mut Vec<usize>) -> String {
+    for row in table {
+        widths.resize(widths.len().max(row.len()), 0);
+        widths.iter_mut().zip(row).for_each(|(width, cell)| *width = cell.chars().count().max(*width));
+    }
     let mut out = String::new();
     for row in table {
         let mut line = String::new();
-        for (cell, width) in row.iter().zip(&widths) {
+        for (index, (cell, width)) in row.iter().zip(&*widths).enumerate() {
             line.push_str(cell);
-            line.push_str(&" ".repeat(width.saturating_sub(cell.chars().count()) + 2));
+            if index + 1 < row.len() {
+                line.push_str(&" ".repeat(width.saturating_sub(cell.chars().count()) + 2));
+            }
         }
         out.push_str(line.trim_end());
         out.push('\n');
     }
     out
+}
+
+/// A table that is printed in parts. A column widens when a later part needs it.
+#[derive(Debug)]
+pub(super) struct TableStream {
+    head: Option<Vec<String>>,
+    widths: Vec<usize>,
+}
+
+impl TableStream {
+    pub(super) fn new(head: Vec<String>) -> TableStream {
+        TableStream { head: Some(head), widths: Vec::new() }
+    }
+
+    /// Renders the next rows, after the header if they are the first.
+    pub(super) fn render(&mut self, rows: impl Iterator<Item = Vec<String>>) -> String {
+        aligned(&self.head.take().into_iter().chain(rows).collect::<Vec<_>>(), &mut self.widths)
+    }
+}
+
+/// Prints a part of a result at once. Returns false if the reader has closed the pipe.
+pub(super) fn print_now(text: &str, format: Format) -> Result<bool, Diagnostic> {
+    let mut out = io::stdout().lock();
+    let written = if format != Format::Json && out.is_terminal() {
+        out.write_all(escape_for_terminal(text.as_bytes()).as_bytes())
+    } else {
+        out.write_all(text.as_bytes())
+    };
+    match written.and_then(|()| out.flush()) {
+        Ok(()) => Ok(true),
+        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        Err(e) => Err(cannot_print(&e)),
+    }
 }
 
 /// Prints an error to stderr and returns its exit code.

@@ -2,7 +2,7 @@
 
 use crate::output::Output;
 use clap::Args;
-use client::{Collection, Error, Page, Range, Stale};
+use client::{Client, Collection, Description, Entry, Error, Page, Range, Stale};
 use errors::{Diagnostic, duration_text};
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::Staleness;
@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use std::time::Duration;
 
 /// Turns a command's reads into stale reads.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(super) struct StaleFlags {
     /// Read from any reachable replica, even without a quorum
     #[arg(long)]
@@ -32,6 +32,24 @@ impl StaleFlags {
             collection.range_stale(range, self.max_age).await
         } else {
             Ok(Stale { value: collection.range(range).await?, age: None })
+        }
+    }
+
+    /// Reads a plain key as the flags say.
+    pub(super) async fn get(self, kv: &Client, key: &str) -> Result<Stale<Option<Entry>>, Error> {
+        if self.is_set() {
+            kv.get_stale(key, self.max_age).await
+        } else {
+            Ok(Stale { value: kv.get(key).await?, age: None })
+        }
+    }
+
+    /// Reads a plain key with its TTL as the flags say.
+    pub(super) async fn describe(self, kv: &Client, key: &str) -> Result<Stale<Option<Description>>, Error> {
+        if self.is_set() {
+            kv.describe_stale(key, self.max_age).await
+        } else {
+            Ok(Stale { value: kv.describe(key).await?, age: None })
         }
     }
 

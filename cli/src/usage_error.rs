@@ -2,13 +2,14 @@
 
 use crate::arguments::Cli;
 use crate::output::{Format, cannot_print, print_error};
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory};
 use errors::{Diagnostic, Exit};
 use std::ffi::OsString;
 
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;
+const DRASTIC_COMMANDS: [&str; 4] = ["leave", "remove", "salvage", "dissolve"];
 
 /// Prints the error, or the help or version that clap reports as one, and returns the exit code.
 pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit {
@@ -25,7 +26,9 @@ pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit 
     let mut lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
     let message = lines.next().unwrap_or("invalid usage").trim_start_matches("error: ").to_owned();
     let rest: Vec<&str> = lines.collect();
-    let tip = rest.iter().find_map(|l| l.strip_prefix("tip: "));
+    // Clap's advice on `--` is wrong for the value of a flag and for a mistaken flag. `separator_hint` replaces it.
+    let tip = rest.iter().filter_map(|l| l.strip_prefix("tip: ")).find(|tip| !tip.starts_with("to pass"));
+    let tip = similar_commands(e).or(tip.map(str::to_owned));
     let usage = rest.iter().find_map(|l| l.strip_prefix("Usage: "));
     let details: Vec<&str> = rest
         .iter()
@@ -33,7 +36,7 @@ pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit 
         .copied()
         .collect();
     let cause = if details.is_empty() { "the command line is not valid".into() } else { details.join(" ") };
-    let fix = match (tip, usage) {
+    let fix = match (&tip, usage) {
         (Some(tip), _) => format!("{tip}; see 'kvnode --help'"),
         (None, Some(usage)) if e.kind() == ErrorKind::InvalidSubcommand => {
             format!("'kvnode --help' lists the commands; usage: {usage}")
@@ -43,12 +46,20 @@ pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit 
     };
     let fix = match (separator_hint(args, e), tip) {
         (None, _) => fix,
-        // The hint replaces clap's own, which is wrong for the value of a flag.
-        (Some(hint), Some(tip)) if tip.starts_with("to pass") => hint,
         (Some(hint), Some(tip)) => format!("{tip}; {hint}"),
         (Some(hint), None) => format!("{hint}; otherwise {fix}"),
     };
     print_error(&Diagnostic::new(errors::USAGE, message, cause, fix), format)
+}
+
+/// The commands that resemble a mistyped one. One that retires a node or its data is named only if there is no other.
+fn similar_commands(error: &clap::Error) -> Option<String> {
+    let Some(ContextValue::Strings(similar)) = error.get(ContextKind::SuggestedSubcommand) else {
+        return None;
+    };
+    let harmless = similar.iter().rev().filter(|name| !DRASTIC_COMMANDS.contains(&name.as_str()));
+    let names: Vec<String> = harmless.map(|name| format!("'{name}'")).collect();
+    (!names.is_empty()).then(|| format!("a similar command is {}", names.join(" or ")))
 }
 
 /// A hint on how to pass a value, if `error` may come from parsing it as a flag or from a missing `--`.
@@ -91,8 +102,16 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     }
     let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
     let is_unknown = |word: &str| unknown.is_some_and(|flag| word.starts_with(&flag.to_string()));
-    let (_, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).max_by_key(|(at, _)| *at))
+    let (at, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).max_by_key(|(at, _)| *at))
         .or_else(|| hyphenated().find(|(at, word)| is_unknown(word) || parses_with(*at, 0, "--")))?;
+    // An unknown word of this form is a mistaken flag, unless it stands where a required argument is missing.
+    if value.starts_with("--") && is_unknown(value) {
+        let mut without = args.to_vec();
+        without.remove(at);
+        if parse(&without).is_ok() || !parses_with(at, 1, "1") {
+            return None;
+        }
+    }
     Some(format!(
         "if '{value}' is a key or value, put all flags first and '--' before it, as in '-- {value}'"
     ))

@@ -10,7 +10,7 @@ pub(super) fn text_as_bytes(value: &Value) -> Option<Value> {
 }
 
 /// Describes a value for an error message: `the string "5"`.
-fn describe_value(value: &Value) -> String {
+pub(super) fn describe_value(value: &Value) -> String {
     let shown = errors::abbreviate(&json::to_json(&value.decode()).to_string());
     match value.type_name() {
         "string" => format!("the string {shown}"),

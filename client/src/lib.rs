@@ -28,6 +28,7 @@ mod channel;
 mod collection;
 mod error;
 mod hedge;
+mod plain_keys;
 mod pool;
 mod raw;
 mod route;
@@ -44,6 +45,7 @@ pub use collection::{
     Range, Revision, Span, Summary, Watch,
 };
 pub use error::{Detail, Error, Outcome};
+pub use plain_keys::{Description, KeyPage, ListedKey, Ttl};
 pub use proto::v1;
 pub use stale::Stale;
 pub use store::patch::Patch;

@@ -3,7 +3,7 @@
 use crate::attempts::Effect;
 use crate::calls::kv;
 use crate::hedge::Retry;
-use crate::{Client, Entry, Error};
+use crate::{Client, Detail, Entry, Error};
 use proto::client_api::value_from_wire;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1;
@@ -44,6 +44,15 @@ impl<T> Stale<T> {
     }
 }
 
+impl<T> Stale<Option<T>> {
+    /// The result of a stale read that has failed with "not found".
+    pub(crate) fn missing(detail: &Detail) -> Stale<Option<T>> {
+        let age_milliseconds = detail.metadata.get(AGE_METADATA).and_then(|ms| ms.parse().ok());
+        let is_stale = detail.metadata.contains_key(STALE_METADATA);
+        Stale::of(None, is_stale.then_some(v1::Staleness { age_milliseconds }))
+    }
+}
+
 impl Client {
     /// Like [`Client::get`], from any reachable replica and without a quorum. Fails with [`Error::Unavailable`] if no
     /// replica is reachable, or none has an age of at most `age_max`. It tries every node, but does not wait for the
@@ -65,11 +74,7 @@ impl Client {
                 let value = value.map_err(|e| Error::malformed_response(&node.address, &e.to_string()))?;
                 Ok(Stale::of(Some(Entry { value, version }), stale))
             }
-            Err(Error::NotFound(detail)) => {
-                let age_milliseconds = detail.metadata.get(AGE_METADATA).and_then(|ms| ms.parse().ok());
-                let is_stale = detail.metadata.contains_key(STALE_METADATA);
-                Ok(Stale::of(None, is_stale.then_some(v1::Staleness { age_milliseconds })))
-            }
+            Err(Error::NotFound(detail)) => Ok(Stale::missing(&detail)),
             Err(e) => Err(e),
         }
     }

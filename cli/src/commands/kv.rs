@@ -1,28 +1,38 @@
 //! `get`, `put`, `del`, `cas`, `incr`.
 
 mod collection;
+mod prefix;
 
-use crate::client_error::{diagnose, not_found};
-use crate::input::{self, read_file, read_text};
+use crate::client_error::diagnose;
+use crate::input::{self, decode_text, read_file};
+use crate::keys::pages::Selection;
+use crate::keys::show::{time_text, ttl_text, with_ttl};
+use crate::keys::{hint, listing};
 use crate::options::ClientOptions;
-use crate::output::{Output, rows, written};
+use crate::output::{Format, Output, print, rows, written};
 use crate::stale::StaleFlags;
 use crate::value_types::{text_as_bytes, with_type_hint};
 use clap::Args;
-use client::{Condition, Data, Error, Stale, Value};
-use errors::Diagnostic;
+use client::{Client, Condition, Data, Entry, Error, Stale, Ttl, Value};
+use errors::{Diagnostic, Exit};
 use formats::json;
 use serde_json::json;
-use std::path::PathBuf;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Read a key.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode get greeting\n  kvnode get greeting -o json\n  \
+#[command(after_help = "A remaining TTL is shown on a terminal, and with -o json or -o table.\n\n\
+    Examples:\n  kvnode get greeting\n  kvnode get greeting -o json\n  kvnode get --prefix user/\n  \
     kvnode get greeting --stale --max-age 5m")]
 pub(crate) struct Get {
     /// The key
-    key: String,
+    #[arg(required_unless_present = "prefix")]
+    key: Option<String>,
+    /// Read all keys that start with KEY, one on each line
+    #[arg(long)]
+    prefix: bool,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
@@ -33,12 +43,14 @@ pub(crate) struct Get {
 /// Write a key.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode put greeting hello\n  \
-    kvnode put config --json '{\"limit\": 5}' --if-absent\n  kvnode put session/7 ann --ttl 30s")]
+    kvnode put config --json '{\"limit\": 5}' --if-absent\n  kvnode put session/7 ann --ttl 30s\n  \
+    gzip -c report.txt | kvnode put report")]
 pub(crate) struct Put {
     /// The key
     key: String,
     /// The value: a string, or JSON with --json; it may begin with a hyphen
-    #[arg(allow_hyphen_values = true, required_unless_present = "file", conflicts_with = "file")]
+    /// [default: the bytes from a pipe]
+    #[arg(allow_hyphen_values = true, conflicts_with = "file")]
     value: Option<String>,
     /// Read the value as JSON: numbers, lists and objects keep their types
     #[arg(long)]
@@ -62,10 +74,18 @@ pub(crate) struct Put {
 
 /// Delete a key.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode del greeting\n  kvnode del greeting --if-version 3")]
+#[command(after_help = "Examples:\n  kvnode del greeting\n  kvnode del greeting --if-version 3\n  \
+    kvnode del --prefix mail/ --collection jobs")]
 pub(crate) struct Del {
     /// The key
-    key: String,
+    #[arg(required_unless_present = "prefix")]
+    key: Option<String>,
+    /// Delete all keys that start with KEY; on a terminal, it asks first
+    #[arg(long, conflicts_with = "if_version")]
+    prefix: bool,
+    /// With --prefix, do not ask; a script needs this for the prefix ''
+    #[arg(long)]
+    yes: bool,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
@@ -76,7 +96,8 @@ pub(crate) struct Del {
 
 /// Compare and swap: write a key if it has the expected value.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode cas state open closed\n  kvnode cas --json counter 4 5")]
+#[command(after_help = "Examples:\n  kvnode cas state open closed\n  kvnode cas --json counter 4 5\n  \
+    kvnode cas mail/1 queued sent --collection jobs")]
 pub(crate) struct Cas {
     /// The key
     key: String,
@@ -89,6 +110,9 @@ pub(crate) struct Cas {
     /// Read both values as JSON
     #[arg(long)]
     json: bool,
+    /// Use this collection instead of the plain key space
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
 }
 
 /// Increment a number.
@@ -130,40 +154,99 @@ fn plain(data: &Data) -> Vec<u8> {
     out
 }
 
+/// The argument of `get` or `del`, which clap requires unless `--prefix` is given.
+fn key_argument(key: Option<&str>) -> Result<&str, Diagnostic> {
+    key.ok_or_else(|| {
+        let fix = "add the prefix as an argument, as in '--prefix user/'; the prefix '' stands for all keys";
+        Diagnostic::new(errors::USAGE, "the prefix is missing", "--prefix was given without one", fix)
+    })
+}
+
 impl Get {
-    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+    /// Reads the key, and its TTL only if that is shown.
+    async fn read(
+        &self,
+        kv: &Client,
+        key: &str,
+        shows_ttl: bool,
+    ) -> Result<Stale<Option<(Entry, Ttl)>>, Error> {
+        Ok(match &self.collection {
+            Some(name) => collection::get(kv, name, key, self.stale, shows_ttl).await?,
+            None if shows_ttl => {
+                let read = self.stale.describe(kv, key).await?;
+                read.map(|found| found.map(|d| (Entry { value: d.value, version: d.version }, d.ttl)))
+            }
+            None => self.stale.get(kv, key).await?.map(|found| found.map(|entry| (entry, Ttl::Unknown))),
+        })
+    }
+
+    pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
+        let (key, collection) = (key_argument(self.key.as_deref())?, self.collection.as_deref());
         let kv = target.connect().await?;
-        let read = match (&self.collection, self.stale.is_set()) {
-            (Some(name), _) => collection::get(&kv, name, &self.key, self.stale).await,
-            (None, true) => kv.get_stale(&self.key, self.stale.max_age).await,
-            (None, false) => kv.get(&self.key).await.map(|value| Stale { value, age: None }),
+        if self.prefix {
+            let selection =
+                Selection { has_values: true, stale: self.stale, ..Selection::of(collection, key) };
+            return listing::print(&kv, selection, format).await;
+        }
+        // A script may capture stderr together with the value.
+        let shows_ttl = format != Format::Plain || io::stdout().is_terminal();
+        let Stale { value: found, age } = self.read(&kv, key, shows_ttl).await.map_err(diagnose)?;
+        let Some((entry, ttl)) = found else {
+            return Err(self
+                .stale
+                .annotate_error(hint::missing_key(&kv, collection, key, self.stale).await, age));
         };
-        let Stale { value: entry, age } = read.map_err(diagnose)?;
-        let Some(entry) = entry else { return Err(self.stale.annotate_error(not_found(&self.key), age)) };
         let data = entry.value.decode();
         let kind = entry.value.type_name();
         let shown = json::to_json(&data);
-        let json = json!({ "key": self.key, "version": entry.version, "type": kind, "value": shown });
-        let row =
-            vec![errors::key_text(&self.key), entry.version.to_string(), kind.to_owned(), shown.to_string()];
-        let table = rows(&["KEY", "VERSION", "TYPE", "VALUE"], vec![row]);
-        Ok(self.stale.annotate(Output { plain: plain(&data), ..Output::new("", json, table) }, age))
+        let json = json!({ "key": key, "version": entry.version, "type": kind, "value": shown });
+        let row = vec![
+            errors::key_text(key),
+            entry.version.to_string(),
+            kind.to_owned(),
+            shown.to_string(),
+            ttl_text(ttl),
+        ];
+        let table = rows(&["KEY", "VERSION", "TYPE", "VALUE", "TTL"], vec![row]);
+        let mut output = Output { plain: plain(&data), ..Output::new("", with_ttl(json, ttl), table) };
+        if let (Format::Plain, Ttl::Remaining(time)) = (format, ttl) {
+            let bound = if self.stale.is_set() { "at most " } else { "" };
+            output.notes.push(format!("expires in {bound}{}", time_text(time)));
+            // The note must not continue the line of a value of bytes.
+            output.plain.extend((!output.plain.ends_with(b"\n")).then_some(b'\n'));
+        }
+        print(&self.stale.annotate(output, age), format)
     }
+}
+
+/// The error for a `put` without a value.
+fn no_value(cause: &str) -> Diagnostic {
+    let fix = "pass the value after the key, or pipe it in; '' is the empty value. If the value looks like a flag, \
+               put all flags first and '--' before it";
+    Diagnostic::new(errors::USAGE, "the value is missing; nothing was written", cause, fix)
 }
 
 impl Put {
     fn read(&self) -> Result<Value, Diagnostic> {
-        let Some(path) = &self.file else {
-            return value(self.value.as_deref().unwrap_or_default(), self.json);
+        let path = match (&self.value, &self.file) {
+            (Some(text), _) => return value(text, self.json),
+            (None, Some(path)) => path,
+            (None, None) if io::stdin().is_terminal() => return Err(no_value("only a key was given")),
+            (None, None) => Path::new("-"),
         };
-        if self.json {
-            return value(&read_text(path)?, true).map_err(|e| Diagnostic {
-                fix: "the file must hold one JSON value, with strings in ASCII double quotes; without --json it is stored as bytes"
-                    .to_owned(),
-                ..e
-            });
+        let bytes = read_file(path)?;
+        // An unset variable, or a failed command in a pipe, must not erase the key's value.
+        if bytes.is_empty() && self.file.is_none() {
+            return Err(no_value("only a key was given, and standard input is empty"));
         }
-        Ok(Value::bytes(&read_file(path)?))
+        if !self.json {
+            return Ok(Value::bytes(&bytes));
+        }
+        value(&decode_text(path, &bytes)?, true).map_err(|e| Diagnostic {
+            fix: "the file must hold one JSON value, with strings in ASCII double quotes; without --json it is stored as bytes"
+                .to_owned(),
+            ..e
+        })
     }
 
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
@@ -185,16 +268,20 @@ impl Put {
 
 impl Del {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let (key, collection) = (key_argument(self.key.as_deref())?, self.collection.as_deref());
+        if self.prefix {
+            return prefix::delete(target, collection, key, self.yes).await;
+        }
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
         let kv = target.connect().await?;
-        let done = match &self.collection {
-            Some(name) => collection::delete(&kv, name, &self.key, condition).await?,
-            None => kv.delete_if(&self.key, condition).await.map_err(diagnose)?,
+        let done = match collection {
+            Some(name) => collection::delete(&kv, name, key, condition).await?,
+            None => kv.delete_if(key, condition).await.map_err(diagnose)?,
         };
         if !done.existed {
-            return Err(not_found(&self.key));
+            return Err(hint::missing_key(&kv, collection, key, StaleFlags::default()).await);
         }
-        Ok(written("deleted", &self.key, done.version))
+        Ok(written("deleted", key, done.version))
     }
 }
 
@@ -202,8 +289,25 @@ impl Cas {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let (old, new) = (value(&self.old, self.json)?, value(&self.new, self.json)?);
         let kv = target.connect().await?;
+        let version = match &self.collection {
+            Some(name) => collection::swap(&kv, name, &self.key, &old, &new).await,
+            None => self.swap_plain(&kv, old, new).await,
+        };
+        match version {
+            Ok(version) => Ok(written("written", &self.key, version)),
+            Err(missing) if missing.code == errors::KEY_NOT_FOUND => {
+                let hinted =
+                    hint::missing_key(&kv, self.collection.as_deref(), &self.key, StaleFlags::default())
+                        .await;
+                Err(Diagnostic { cause: hinted.cause, fix: hinted.fix, ..missing })
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    async fn swap_plain(&self, kv: &Client, old: Value, new: Value) -> Result<u64, Diagnostic> {
         let first = match kv.test_and_set(&self.key, old.clone(), new.clone()).await {
-            Ok(version) => return Ok(written("written", &self.key, version)),
+            Ok(version) => return Ok(version),
             Err(e) => e,
         };
         // The write was not applied. `put --file` stores bytes, so retry with the strings as bytes.
@@ -213,7 +317,7 @@ impl Cas {
         {
             let new = text_as_bytes(&new).unwrap_or(new);
             match kv.test_and_set(&self.key, old_bytes, new).await {
-                Ok(version) => return Ok(written("written", &self.key, version)),
+                Ok(version) => return Ok(version),
                 Err(Error::Conflict { .. }) => {}
                 Err(e) => return Err(diagnose(e)),
             }

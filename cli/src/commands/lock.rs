@@ -7,9 +7,12 @@ use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::print_stderr;
 use clap::Args;
+use config::env_value;
 use errors::{Diagnostic, Exit, key_text};
 use runtime::signals::StopSignals;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -17,7 +20,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 #[derive(Debug, Args)]
 #[command(after_help = "Waits for the lock, then runs the command with a fencing token in LOCK_TOKEN.\n\
     The command and all its descendants are stopped before the lock is released,\n\
-    and before it can expire if it cannot be renewed (exit code 4).\n\n\
+    and before it can expire if it cannot be renewed (exit code 4).\n\
+    'kvnode locks' shows who holds a lock, and who waits.\n\n\
     Examples:\n  kvnode lock backup -- ./backup.sh\n  kvnode lock nightly --ttl 30s -- sh -c 'echo $LOCK_TOKEN'")]
 pub(crate) struct Lock {
     /// The lock's name
@@ -56,10 +60,25 @@ enum Loss {
 }
 
 impl Lock {
-    pub(super) async fn run(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
+    /// Who wants the lock: "ann@web-1, pid 4711: backup.sh". The command's arguments may hold secrets, and are left out.
+    fn owner(&self, env: &BTreeMap<String, String>) -> String {
+        let variable = |name| env_value(env, name).map(str::to_owned);
+        let user = variable("USER").unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(|| variable("HOSTNAME"));
+        let host = host.map(|host| format!("@{}", host.trim())).unwrap_or_default();
+        let program =
+            self.command.first().and_then(|program| Path::new(program).file_name()).unwrap_or_default();
+        format!("{user}{host}, pid {}: {}", std::process::id(), program.display())
+    }
+
+    pub(super) async fn run(
+        self,
+        target: &ClientOptions,
+        env: &BTreeMap<String, String>,
+    ) -> Result<Exit, Diagnostic> {
         let acquire = async {
             let collection = target.connect().await?.collection(&self.collection);
-            collection.lock(&self.name, self.ttl).await.map_err(diagnose)
+            collection.lock_as(&self.name, &self.owner(env), self.ttl).await.map_err(diagnose)
         };
         let lock = tokio::select! {
             biased;

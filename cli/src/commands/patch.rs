@@ -5,12 +5,13 @@ use crate::input::{self, read_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, written};
 use clap::{Args, ValueEnum};
-use client::{Condition, Error, Patch as DocumentPatch};
+use client::{Client, Condition, Error, Patch as DocumentPatch, Value};
 use core::fmt;
 use errors::Diagnostic;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use store::value::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum PatchFormat {
@@ -23,7 +24,9 @@ enum PatchFormat {
 /// Change a part of a JSON document.
 #[derive(Debug, Args)]
 #[command(after_help = "An object is a JSON Merge Patch: its members are set, and null removes one.\n\
-    A list is a JSON Patch. Concurrent patches of different fields never conflict.\n\n\
+    A list is a JSON Patch. Concurrent patches of different fields never conflict.\n\
+    Without --type merge, an object is refused if it looks like an operation of a\n\
+    JSON Patch, or would replace a value that is not an object.\n\n\
     Examples:\n  kvnode patch user/7 '{\"city\": \"Oslo\", \"phone\": null}'\n  \
     kvnode patch user/7 '[{\"op\": \"add\", \"path\": \"/tags/-\", \"value\": \"admin\"}]'\n  \
     kvnode patch user/7 --file change.json --if-version 12")]
@@ -74,6 +77,43 @@ impl<'de> Visitor<'de> for UniqueMembers {
     }
 }
 
+/// The names of the operations of a JSON Patch.
+const OPERATION_NAMES: [&str; 6] = ["add", "remove", "replace", "move", "copy", "test"];
+
+/// Whether an object is probably meant as one operation of a JSON Patch, even a mistaken one.
+fn is_operation(value: &Value) -> bool {
+    let View::Object(members) = value.view() else { return false };
+    let text = |name| match members.clone().find(|(member, _)| *member == name) {
+        Some((_, View::String(text))) => Some(text),
+        _ => None,
+    };
+    let Some((op, path)) = text("op").zip(text("path")) else { return false };
+    let has_only_its_members =
+        members.clone().all(|(name, _)| ["op", "path", "from", "value"].contains(&name));
+    OPERATION_NAMES.contains(&op) || has_only_its_members && path.starts_with('/')
+}
+
+/// Refuses to merge into a number, a list or a boolean, which RFC 7396 would replace. The node guards strings and bytes.
+///
+/// The patch is not made conditional on this read, because concurrent patches would then conflict.
+async fn check_mergeable(kv: &Client, key: &str) -> Result<(), Diagnostic> {
+    let Some(stored) = kv.get(key).await.map_err(diagnose)? else { return Ok(()) };
+    let kind = match stored.value.view() {
+        View::Int(_) | View::Double(_) => "a number",
+        View::List(_) => "a list",
+        View::Bool(_) => "a boolean",
+        View::Null | View::Object(_) | View::String(_) | View::Bytes(_) => return Ok(()),
+    };
+    let name = errors::key_text(key);
+    let report = Diagnostic::new(
+        errors::VALUE_WRONG_TYPE,
+        format!("key \"{name}\" was not patched"),
+        format!("it holds {kind}, which a merge patch would replace with an object"),
+        "change a number with 'kvnode incr', and a list with a JSON Patch; to replace the value, add --type merge",
+    );
+    Err(report.with("key", name).with("version", stored.version))
+}
+
 fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagnostic> {
     let invalid = |cause: String| {
         let fix = "pass an object such as '{\"a\": 1}' or a list of operations; see 'kvnode patch --help'";
@@ -81,6 +121,11 @@ fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagn
     };
     let value = input::parse_json(text).map_err(invalid)?;
     match (format, value.type_name()) {
+        (None | Some(PatchFormat::Json), "object") if is_operation(&value) => Err(Diagnostic {
+            fix: "put [ and ] around it; to set members named \"op\" and \"path\", use --type merge"
+                .to_owned(),
+            ..invalid("it is an operation of a JSON Patch without the brackets of its list".to_owned())
+        }),
         (Some(PatchFormat::Merge), _) | (None, "object") => Ok(DocumentPatch::Merge(value)),
         (Some(PatchFormat::Json), _) | (None, "list") => {
             serde_json::from_str::<Vec<UniqueMembers>>(text).map_err(|e| invalid(e.to_string()))?;
@@ -98,7 +143,11 @@ impl Patch {
         };
         let patch = parse(&text, self.format)?;
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
-        match target.connect().await?.patch_if(&self.key, &patch, condition).await {
+        let kv = target.connect().await?;
+        if self.format.is_none() && matches!(patch, DocumentPatch::Merge(_)) {
+            check_mergeable(&kv, &self.key).await?;
+        }
+        match kv.patch_if(&self.key, &patch, condition).await {
             Ok(version) => Ok(written("patched", &self.key, version)),
             Err(Error::WrongType(detail)) if detail.code == errors::VALUE_WRONG_TYPE.code => {
                 let fix = "store the document with 'kvnode put KEY --json'; without --json it is only text"
@@ -120,6 +169,21 @@ mod tests {
         assert!(matches!(parse("[]", None), Ok(DocumentPatch::Operations(_))));
         assert!(matches!(parse("[1]", Some(PatchFormat::Merge)), Ok(DocumentPatch::Merge(_))));
         assert!(parse("null", None).is_err() && parse("{}", Some(PatchFormat::Json)).is_err());
+    }
+
+    #[test]
+    fn an_operation_without_brackets_is_refused_and_a_document_with_similar_members_is_not() {
+        for operation in
+            [r#"{"op": "remove", "path": "a", "note": 1}"#, r#"{"op": "append", "path": "/a", "value": 1}"#]
+        {
+            assert!(parse(operation, None).is_err_and(|e| e.cause.contains("brackets")), "{operation}");
+            assert!(matches!(parse(operation, Some(PatchFormat::Merge)), Ok(DocumentPatch::Merge(_))));
+        }
+        for document in
+            [r#"{"op": "add"}"#, r#"{"path": "/tmp"}"#, r#"{"op": "GET", "path": "/", "status": 200}"#]
+        {
+            assert!(matches!(parse(document, None), Ok(DocumentPatch::Merge(_))), "{document}");
+        }
     }
 
     #[test]

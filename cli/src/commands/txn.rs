@@ -8,7 +8,7 @@ use crate::output::{Output, rows};
 use crate::value_types::with_type_hint;
 use clap::Args;
 use client::{Answer, Client, Error, Operation};
-use errors::{Diagnostic, key_text};
+use errors::{Diagnostic, count_text, key_text};
 use formats::json;
 use serde_json::{Value as Json, json};
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ impl Txn {
         let json = json!({ "committed": true, "results": results });
         let mut output = Output::new("", json, rows(&["KEY", "VALUE"], table));
         output.plain = plain.into_bytes();
-        output.notes.push(format!("committed {} operations", written.len()));
+        output.notes.push(format!("committed {}", count_text(written.len(), "operation")));
         output.has_changed = true;
         Ok(output)
     }

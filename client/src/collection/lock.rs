@@ -112,7 +112,12 @@ impl Collection {
     /// Waits for a lock and acquires it. The lock is lost if this process cannot renew it for `ttl` (at least one
     /// second). Dropping the future leaves the queue.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
-        let place = self.queue(name, &Value::string(""), ttl).await?;
+        self.lock_as(name, "", ttl).await
+    }
+
+    /// Like [`Collection::lock`], and records who wants the lock. `kvnode locks` and the dashboard show `holder`.
+    pub async fn lock_as(&self, name: &str, holder: &str, ttl: Duration) -> Result<Lock, Error> {
+        let place = self.queue(name, &Value::string(holder), ttl).await?;
         Ok(Lock(wait_until_first(name, place).await?))
     }
 

@@ -46,7 +46,11 @@ async fn keys_are_written_read_and_removed() {
     let r = on(&node, &["get", "k"]).await;
     assert_eq!((r.code, r.out.as_str()), (0, "hello\n"));
     let r = on(&node, &["get", "k", "-o", "json"]).await;
-    assert_eq!(r.out, "{\"key\":\"k\",\"type\":\"string\",\"value\":\"hello\",\"version\":1}\n");
+    // Like a ring with an older member, the fake node does not report TTLs.
+    assert_eq!(
+        r.out,
+        "{\"key\":\"k\",\"ttl_milliseconds\":null,\"type\":\"string\",\"value\":\"hello\",\"version\":1}\n"
+    );
     let r = on(&node, &["get", "k", "-o", "table"]).await;
     assert!(r.out.starts_with("KEY  VERSION  TYPE"), "{}", r.out);
     assert_eq!(on(&node, &["cas", "k", "hello", "bye"]).await.code, 0);
@@ -365,7 +369,6 @@ async fn a_value_that_is_taken_for_a_flag_gets_an_error_that_names_the_separator
         ("get --collectio", "put all flags first and '--' before it"),
         ("del -o", "put all flags first and '--' before it"),
         ("locate --token", "put all flags first and '--' before it"),
-        ("ls --collection c --value", "put all flags first and '--' before it"),
         ("watch --collection c --from", "put all flags first and '--' before it"),
         ("user --users f add --read", "'--' before it"),
         ("lock job ls -l", "if 'ls' is the command to run, put '--' before it"),
@@ -376,9 +379,16 @@ async fn a_value_that_is_taken_for_a_flag_gets_an_error_that_names_the_separator
         let r = on(&node, &line.split(' ').collect::<Vec<_>>()).await;
         assert!(r.code == 2 && r.err.contains(fix), "{line}: {}", r.err);
     }
-    for line in ["get", "status --verbos", "get k --timeout 0"] {
+    let mistaken_flags = [
+        "ls --collection c --value",
+        "ls --prefix a",
+        "del --prefix",
+        "del --recursive a",
+        "incr --collection c k",
+    ];
+    for line in ["get", "status --verbos", "get k --timeout 0"].into_iter().chain(mistaken_flags) {
         let r = on(&node, &line.split(' ').collect::<Vec<_>>()).await;
-        assert!(r.code == 2 && !r.err.contains("'--'"), "{line}: {}", r.err);
+        assert!(r.code == 2 && !r.err.contains("'--'") && !r.err.contains("'-- "), "{line}: {}", r.err);
     }
 }
 

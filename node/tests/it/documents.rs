@@ -45,8 +45,15 @@ fn check_the_command(endpoint: &str) {
     expect(&["patch", "user", r#"{"phone": null}"#], 0, "patched");
     let add = r#"{"op": "add", "path": "/tags/-", "value": "admin"}"#;
     let guarded = |name: &str| format!(r#"[{add}, {{"op": "test", "path": "/name", "value": "{name}"}}]"#);
-    expect(&["patch", "user", &guarded("Ann")], 4, "at index 1");
+    expect(
+        &["patch", "user", &guarded("Ann")],
+        4,
+        r#"at index 1, the document has another value at "/name""#,
+    );
+    expect(&["patch", "user", add], 2, "without the brackets");
     expect(&["patch", "user", &guarded("Zoë")], 0, "patched");
+    expect(&["patch", "user", r#"[{"op": "remove", "path": "/phone"}]"#], 4, r#"nothing at "/phone""#);
+    expect(&["patch", "user", r#"[{"op": "move", "from": "/a", "path": "/b"}]"#], 4, r#"nothing at "/a""#);
     expect(&["patch", "user", r#"[{"op": "remove", "path": "/phone"}]"#], 4, "KV-CON-006");
     expect(&["patch", "user", r#"[{"op": "delete", "path": "/name"}]"#], 2, "KV-VAL-002");
     expect(&["patch", "user", r#"{"name": null}"#, "--if-version", "1"], 4, "KV-CON-002");
@@ -54,4 +61,11 @@ fn check_the_command(endpoint: &str) {
     expect(&["patch", "nobody", &guarded("Ann")], 3, "KV-KEY-001");
     expect(&["put", "text", "{}"], 0, "written");
     expect(&["patch", "text", r#"{"a": 1}"#], 4, "--json");
+    for (stored, cause) in [("5", "it holds a number"), ("[1]", "it holds a list")] {
+        expect(&["put", "other", "--json", stored], 0, "written");
+        expect(&["patch", "other", r#"{"a": 1}"#], 4, cause);
+        expect(&["get", "other"], 0, stored);
+        expect(&["patch", "other", "--type", "merge", add], 0, "patched");
+        expect(&["get", "other"], 0, r#"{"op":"add","#);
+    }
 }

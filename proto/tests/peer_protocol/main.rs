@@ -12,12 +12,16 @@ mod stale;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
+use messages::keys::{KeyPage, KeyQuery};
+use messages::message::{AttemptResult, PartitionOp};
+use messages::stale::{StaleAnswer, StaleData, StaleTarget};
 use messages::{Message, Trace};
 use proto::peer::{
     HandshakeRejection, Hello, Welcome, decode_frame, put_padding, put_ring, put_traced_message,
 };
-use ring::{NodeId, Partitions, RingId, Space};
+use ring::{NodeId, PartitionId, Partitions, RingId, Space};
 use std::collections::BTreeMap;
+use store::Key;
 
 const RING: Option<RingId> = Some(RingId(0x0102_0304_0506_0708));
 
@@ -78,6 +82,20 @@ fn the_messages_of_version_3_keep_their_bytes_and_need_it() {
 fn stale_reads_keep_their_bytes_and_need_version_3() {
     assert_frames("stale", &stale::all());
     assert!(stale::all().iter().all(|(_, message)| message.protocol_min() == 3));
+}
+
+#[test]
+fn queries_of_plain_keys_need_version_4() {
+    let (query, page, partition) = (KeyQuery::One(Key::new(b"k")), KeyPage::default(), PartitionId(1));
+    let op = PartitionOp::Keys(Box::new(query.clone()));
+    for message in [
+        Message::Attempt { partition, operation: 1, attempt: 1, waits_for_locks: true, promise_count: 0, op },
+        Message::AttemptReply { operation: 1, attempt: 1, result: AttemptResult::Keys(page.clone()) },
+        Message::StaleRead { read: 1, partition, age_max: None, target: Box::new(StaleTarget::Keys(query)) },
+        Message::StaleReadReply { read: 1, answer: StaleAnswer::Data(StaleData::Keys(page), None) },
+    ] {
+        assert_eq!(message.protocol_min(), 4, "{message:?}");
+    }
 }
 
 /// Only a ring at feature level 1 sends these. Its commands and snapshots are also stored in data directories.

@@ -98,9 +98,9 @@ fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
         let waited = errors::duration_text(*waited);
         (
             errors::NO_QUORUM,
-            "no quorum for some partitions, so the plain keys cannot be listed",
+            "no quorum: the plain keys cannot be listed",
             format!("a listing reads every partition, and too few replicas responded within {waited}"),
-            "'kvnode status' shows which nodes are missing; a stale read (--stale) needs no quorum",
+            errors::UNAVAILABLE_FIX,
         )
     } else if *f == Failure::UpgradeNotFinished {
         (

@@ -13,6 +13,7 @@ mod expiry;
 mod growing;
 mod hot;
 mod identity;
+mod key_queries;
 mod leases;
 mod links;
 mod memory;

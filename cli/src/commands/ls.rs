@@ -1,0 +1,99 @@
+//! `ls`: the keys with a prefix, or the collections.
+
+use crate::client_error::diagnose;
+use crate::keys::listing;
+use crate::keys::pages::Selection;
+use crate::keys::show::key_line;
+use crate::options::ClientOptions;
+use crate::outage;
+use crate::output::{Format, Output, print, rows};
+use crate::stale::StaleFlags;
+use clap::Args;
+use client::{Client, Summary};
+use errors::{Diagnostic, Exit, rounded_size_text};
+use serde_json::json;
+use std::io::{self, IsTerminal};
+
+/// List keys in order, or list the collections.
+#[derive(Debug, Args)]
+#[command(after_help = "Without a prefix or --collection, it lists the collections.\n\n\
+    Examples:\n  kvnode ls user/\n  kvnode ls '' -o table\n  kvnode ls mail/ --collection jobs --values\n  kvnode ls")]
+pub(crate) struct Ls {
+    /// List the keys with this prefix; '' is all keys
+    prefix: Option<String>,
+    /// Use this collection instead of the plain key space
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
+    /// Also print the values
+    #[arg(long)]
+    values: bool,
+    /// Read the collection at this revision
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    revision: u64,
+    /// Maximum number of keys
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    #[command(flatten)]
+    stale: StaleFlags,
+}
+
+impl Ls {
+    pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
+        let usage = |message, cause, fix| Err(Diagnostic::new(errors::USAGE, message, cause, fix));
+        match (&self.collection, &self.prefix) {
+            (None, None) if self.stale.is_set() => usage(
+                "a stale read needs a collection or a prefix",
+                "only their leaders list the collections",
+                "add --collection NAME, or list the plain keys with the prefix ''",
+            ),
+            (None, None) => print(&list_collections(&target.connect().await?).await?, format),
+            (None, Some(_)) if self.revision > 0 => usage(
+                "plain keys cannot be read at a revision",
+                "only a collection keeps a history",
+                "add --collection NAME, or omit --revision",
+            ),
+            (collection, prefix) => {
+                let selection = Selection {
+                    has_values: self.values,
+                    revision: self.revision,
+                    limit: self.limit,
+                    stale: self.stale,
+                    ..Selection::of(collection.as_deref(), prefix.as_deref().unwrap_or_default())
+                };
+                listing::print(&target.connect().await?, selection, format).await
+            }
+        }
+    }
+}
+
+async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
+    let (mut all, is_complete) = kv.collections().await.map_err(diagnose)?;
+    // A single node of a release before 0.4 does not sort them.
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let plain: String = all.iter().map(|c| format!("{}\n", key_line(&c.name))).collect();
+    let row = |c: &Summary| {
+        let (keys, leases, revision) = (c.keys.to_string(), c.leases.to_string(), c.revision.to_string());
+        vec![key_line(&c.name), keys, leases, revision, rounded_size_text(c.bytes)]
+    };
+    let one = |c: &Summary| json!({ "name": c.name, "keys": c.keys, "leases": c.leases, "revision": c.revision, "bytes": c.bytes });
+    let json = json!({ "collections": all.iter().map(one).collect::<Vec<_>>(), "is_whole": is_complete });
+    let table = rows(&["COLLECTION", "KEYS", "LEASES", "REVISION", "SIZE"], all.iter().map(row).collect());
+    let mut output = Output::new(plain, json, table);
+    if !is_complete {
+        output.warnings.extend(outage::warning(kv).await);
+        if all.is_empty() && !output.warnings.is_empty() {
+            let (message, cause) =
+                ("no quorum: the collections cannot be listed", "their members do not respond");
+            return Err(Diagnostic::new(errors::NO_QUORUM, message, cause, errors::UNAVAILABLE_FIX));
+        }
+        output.notes.push("there may be more: some members did not return a complete list".to_owned());
+    } else if all.is_empty() {
+        output.notes.push("no collections; 'kvnode put KEY VALUE --collection NAME' creates one".to_owned());
+    }
+    if io::stdout().is_terminal() {
+        output
+            .notes
+            .push("this lists only collections; to list the plain keys, run: kvnode ls ''".to_owned());
+    }
+    Ok(output)
+}

@@ -1,0 +1,111 @@
+//! Prints the keys with a prefix while they are read, for `ls` and `get --prefix`.
+//!
+//! Invariant: a listing that fails or lacks partitions does not exit with 0. After a failure, its JSON is not well-formed.
+
+use super::pages::{KeyPages, Listed, Selection};
+use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
+use super::{hint, scope_text};
+use crate::output::{Format, Output, TableStream, print_now, print_stderr};
+use client::Client;
+use errors::{Diagnostic, Exit, count_text, rounded_size_text};
+use serde_json::{Value as Json, json};
+
+const JSON_START: &str = "{\"items\":[";
+
+fn value(listed: &Listed) -> Option<&client::Value> {
+    match listed {
+        Listed::Plain(_, value) => value.as_ref(),
+        Listed::Item(item) => item.value.as_ref(),
+    }
+}
+
+fn line(listed: &Listed, has_values: bool) -> String {
+    let key = key_line(listed.key());
+    if has_values { format!("{key}\t{}\n", value_line(value(listed))) } else { format!("{key}\n") }
+}
+
+fn head(selection: Selection<'_>) -> Vec<String> {
+    let head: &[&str] = match selection.collection {
+        Some(_) => &["KEY", "VERSION", "LEASE"],
+        None => &["KEY", "VERSION", "SIZE", "TTL"],
+    };
+    head.iter().copied().chain(selection.has_values.then_some("VALUE")).map(str::to_owned).collect()
+}
+
+fn row(listed: &Listed, has_values: bool) -> Vec<String> {
+    let mut row = vec![key_line(listed.key())];
+    match listed {
+        Listed::Plain(key, _) => {
+            row.extend([key.version.to_string(), rounded_size_text(key.value_bytes), ttl_text(key.ttl)]);
+        }
+        Listed::Item(item) => row.extend([item.changed.to_string(), lease_text(item.lease)]),
+    }
+    row.extend(has_values.then(|| value_line(value(listed))));
+    row
+}
+
+fn to_json(listed: &Listed, has_values: bool) -> Json {
+    let (key, value) = match listed {
+        Listed::Plain(key, value) => (key, value),
+        Listed::Item(item) => return item_json(item, has_values),
+    };
+    let mut json = json!({ "key": key.key, "version": key.version, "value_bytes": key.value_bytes });
+    if let (Some(value), Some(object)) = (value, json.as_object_mut()) {
+        object.extend([
+            ("type".to_owned(), value.type_name().into()),
+            ("value".to_owned(), value_json(Some(value))),
+        ]);
+    }
+    with_ttl(json, key.ttl)
+}
+
+/// Prints the selected keys, and returns the exit code.
+pub(crate) async fn print(kv: &Client, selection: Selection<'_>, format: Format) -> Result<Exit, Diagnostic> {
+    let (mut pages, mut table) = (KeyPages::new(kv, selection), TableStream::new(head(selection)));
+    let (has_values, mut is_empty) = (selection.has_values, true);
+    while let Some(page) = pages.next().await? {
+        let mut text = String::new();
+        match format {
+            Format::Plain => text.extend(page.iter().map(|listed| line(listed, has_values))),
+            Format::Table => text = table.render(page.iter().map(|listed| row(listed, has_values))),
+            Format::Json => {
+                for (index, listed) in page.iter().enumerate() {
+                    text.push_str(if is_empty && index == 0 { JSON_START } else { "," });
+                    text.push_str(&to_json(listed, has_values).to_string());
+                }
+            }
+        }
+        is_empty &= page.is_empty();
+        if !print_now(&text, format)? {
+            return Ok(Exit::Done);
+        }
+    }
+    let end = summary(&pages, selection);
+    if format == Format::Json {
+        let start = if is_empty { JSON_START } else { "" };
+        print_now(&format!("{start}],{}\n", end.json.to_string().trim_start_matches('{')), format)?;
+        return Ok(end.exit);
+    }
+    if is_empty && pages.partitions_missing == 0 {
+        let hint = hint::for_prefix(kv, selection).await.map(|hint| format!("; {hint}")).unwrap_or_default();
+        print_stderr(format!("no {}{hint}", scope_text("keys", selection.collection, selection.prefix)));
+    }
+    end.notes.iter().for_each(print_stderr);
+    Ok(end.exit)
+}
+
+/// What is known only after the last page.
+fn summary(pages: &KeyPages<'_>, selection: Selection<'_>) -> Output {
+    let (is_more, missing) = (pages.is_more, pages.partitions_missing);
+    let json = match selection.collection {
+        Some(name) => json!({ "collection": name, "revision": pages.revision, "is_more": is_more }),
+        None => json!({ "is_more": is_more, "partitions_missing": missing }),
+    };
+    let mut output = Output::new("", json, Vec::new());
+    if missing > 0 {
+        let partitions = count_text(missing, "partition");
+        output.notes.push(format!("the list is incomplete: no replica of {partitions} is reachable"));
+        output.exit = Exit::Findings;
+    }
+    selection.stale.annotate(output, pages.age)
+}

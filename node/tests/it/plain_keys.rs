@@ -1,0 +1,72 @@
+//! Listings of plain keys, and reads with a TTL, through the Rust client.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::in_process_ring::ring;
+use client::{Client, Condition, Operation, Ttl, Value};
+use ring::{Partitions, Space};
+use std::time::Duration;
+
+async fn put_all(kv: &Client, keys: &[String]) {
+    for part in keys.chunks(100) {
+        let puts: Vec<_> =
+            part.iter().map(|key| Operation::put(key, &Value::int(1), Condition::Always)).collect();
+        assert!(kv.batch(&puts).await.unwrap().iter().all(Result::is_ok));
+    }
+}
+
+/// All keys with the prefix, and the number of pages.
+async fn list(kv: &Client, prefix: &str, limit: u32) -> (Vec<String>, usize) {
+    let (mut keys, mut pages): (Vec<String>, _) = (Vec::new(), 0);
+    loop {
+        let page = kv.list_keys(prefix, keys.last().map(String::as_str), limit).await.unwrap();
+        assert!(page.keys.len() <= usize::try_from(limit).unwrap());
+        keys.extend(page.keys.into_iter().map(|listed| listed.key));
+        pages += 1;
+        if !page.is_more {
+            return (keys, pages);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_have_each_key_once_and_in_order_however_the_keys_are_spread() {
+    let ring = ring().await;
+    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let partitions = Partitions::new(Space::new(3).unwrap(), Partitions::COUNT_DEFAULT).unwrap();
+    let spread: Vec<String> = (0..700).map(|n| format!("a/{n:03}")).collect();
+    let is_in_first_partition = |key: &String| partitions.locate(key.as_bytes()).0.0 == 0;
+    let crowded: Vec<String> =
+        (0..).map(|n| format!("b/{n:06}")).filter(is_in_first_partition).take(20).collect();
+    let long: Vec<String> = (0..40).map(|n| format!("c/{n:02}{}", "x".repeat(60_000))).collect();
+    put_all(
+        &kv,
+        &[spread.clone(), crowded.clone(), long.clone(), vec!["a".to_owned(), "a0".to_owned()]].concat(),
+    )
+    .await;
+    kv.collection("a/collection").put("a/item", &Value::int(1)).await.unwrap();
+
+    assert_eq!(list(&kv, "a/", 300).await, (spread, 3));
+    assert_eq!(list(&kv, "b/", 300).await, (crowded, 3), "one partition returns only a few keys at a time");
+    let (listed, pages) = list(&kv, "c/", 300).await;
+    assert!(listed == long && pages >= 3, "{} keys in {pages} pages of at most 1 MiB", listed.len());
+    assert_eq!(list(&kv, "d", 300).await, (Vec::new(), 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_reports_the_time_that_a_key_has_left() {
+    let ring = ring().await;
+    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let hour = Duration::from_secs(3600);
+    let version = kv.put_for("session", Value::int(7), Condition::Always, hour).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    for endpoint in &ring.clients {
+        let node = Client::builder([endpoint]).route_to_leader(false).connect().await.unwrap();
+        let read = node.describe("session").await.unwrap().unwrap();
+        assert_eq!((read.value, read.version), (Value::int(7), version));
+        assert!(matches!(read.ttl, Ttl::Remaining(left) if left < hour && left > hour / 2), "{:?}", read.ttl);
+        assert_eq!(node.describe("ready").await.unwrap().unwrap().ttl, Ttl::Never);
+        assert_eq!(node.describe("sessio").await.unwrap(), None);
+        let stale = node.describe_stale("session", Some(Duration::ZERO)).await.unwrap();
+        assert!(matches!(stale.value.unwrap().ttl, Ttl::Remaining(_)) && stale.age == Some(Duration::ZERO));
+    }
+}

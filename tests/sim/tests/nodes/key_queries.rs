@@ -1,0 +1,59 @@
+//! Queries of plain keys: beside transactions, and in a ring with an older peer protocol.
+
+use dht::Config;
+use messages::api::{TxOutcome, TxRequest};
+use messages::keys::{KeyInfo, KeyQuery};
+use messages::stale::{StaleTarget, Staleness};
+use messages::tx::Step;
+use messages::{Failure, Reply, Request};
+use ring::PartitionId;
+use sim::hosts::{Hosts, PARTITIONS};
+use store::collection::PageBudget;
+use store::{Change, Condition, Key, Value};
+
+/// The keys of all partitions, which are asked at the same instant.
+fn list(h: &mut Hosts, host: u16, prefix: &str) -> Vec<KeyInfo> {
+    let (prefix, budget) = (Key::new(prefix.as_bytes()), PageBudget { keys_max: 100, bytes_max: 1 << 20 });
+    let page =
+        |id| KeyQuery::Page { partition: PartitionId(id), prefix: prefix.clone(), after: None, budget };
+    let requests: Vec<_> =
+        (0..PARTITIONS).map(|id| h.submit(host, Request::Keys(Box::new(page(id))))).collect();
+    let keys = |id| match h.reply(id) {
+        Some(Reply::Keys(page)) => page.keys,
+        other => panic!("a query was answered {other:?}"),
+    };
+    requests.into_iter().flat_map(keys).collect()
+}
+
+#[test]
+fn the_keys_of_an_acknowledged_transaction_are_listed_while_they_are_still_locked() {
+    let (mut h, mut only_locked) = (Hosts::ring(1, 5), 0);
+    for round in 0..40 {
+        let change = Some(Change::Put { value: Value::int(1), condition: Condition::Always });
+        let step = |n| Step { key: Key::new(format!("{round}/{n}").as_bytes()), change: change.clone() };
+        let request = TxRequest { steps: (0..6).map(step).collect(), commit: true, ..TxRequest::default() };
+        let id = h.submit(1, Request::Transact(Box::new(request)));
+        assert!(
+            matches!(h.reply(id), Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_)))
+        );
+        let keys = list(&mut h, 2, &format!("{round}/"));
+        assert_eq!(keys.len(), 6, "{keys:?}");
+        only_locked += keys.iter().filter(|key| key.is_locked && key.version == 0).count();
+    }
+    assert!(only_locked > 0, "no listing overtook the release of a lock");
+}
+
+#[test]
+fn a_ring_with_an_older_protocol_refuses_the_query_at_once() {
+    let config = Config { partitions: PARTITIONS, peer_protocol_max: 3, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    let query = KeyQuery::One(Key::new(b"k"));
+    let stale = Request::ReadStale {
+        target: Box::new(StaleTarget::Keys(query.clone())),
+        staleness: Staleness::default(),
+    };
+    for request in [Request::Keys(Box::new(query)), stale] {
+        let id = h.submit(1, request);
+        assert_eq!(h.reply(id), Some(Reply::Failed(Failure::UpgradeNotFinished)));
+    }
+}
