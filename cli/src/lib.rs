@@ -24,6 +24,7 @@ mod output;
 mod process;
 #[cfg(test)]
 mod reference;
+mod ring_name;
 mod server_flags;
 mod stale;
 #[doc(hidden)]

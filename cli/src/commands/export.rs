@@ -27,6 +27,11 @@ use std::time::Duration;
 
 /// How many leases' remaining times are cached.
 const LEASES_MAX: usize = 10_000;
+/// A spreadsheet cannot open a text file with such an extension.
+const WORKBOOK_EXTENSIONS: [&str; 6] = ["xlsx", "xlsm", "xlsb", "xls", "ods", "numbers"];
+/// Other formats that people may expect from a name.
+const OTHER_EXTENSIONS: [&str; 14] =
+    ["tsv", "yaml", "yml", "toml", "xml", "sql", "db", "parquet", "backup", "gz", "zip", "zst", "xz", "bz2"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ExportFormat {
@@ -69,9 +74,9 @@ struct Counts {
 
 impl Export {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
-        let has_csv_name = self.file.extension().is_some_and(|e| e.eq_ignore_ascii_case("csv"));
+        let (is_csv, name_note) = self.choose_format()?;
         let client = target.connect().await?;
-        let mut sink = Sink::open(&self.file, self.format.map_or(has_csv_name, |f| f == ExportFormat::Csv))?;
+        let mut sink = Sink::open(&self.file, is_csv)?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
         // Returning removes the temporary file. Without one, signals keep their default effect.
         let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);
@@ -90,7 +95,8 @@ impl Export {
             Err(_) if sink.is_closed() => return Ok(quietly(Exit::Done)),
             counts => counts?,
         };
-        let output = counts.output();
+        let mut output = counts.output();
+        output.notes.extend(name_note);
         if !sink.is_stdout() {
             return Ok(output);
         }
@@ -101,6 +107,22 @@ impl Export {
             output.notes.iter().for_each(print_stderr);
         }
         Ok(quietly(output.exit))
+    }
+
+    /// Whether to write CSV, and a note if the file's name suggests another format.
+    fn choose_format(&self) -> Result<(bool, Option<String>), Diagnostic> {
+        if let Some(format) = self.format {
+            return Ok((format == ExportFormat::Csv, None));
+        }
+        let extension = self.file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+        let name = self.file.display();
+        if WORKBOOK_EXTENSIONS.contains(&extension.as_str()) {
+            let cause = "the export writes JSON Lines or CSV, and no workbooks";
+            let fix = "name a file that ends in .csv, which spreadsheets open";
+            return Err(Diagnostic::new(errors::USAGE, format!("cannot write {name}"), cause, fix));
+        }
+        let note = format!("despite its name, {name} is uncompressed JSON Lines");
+        Ok((extension == "csv", OTHER_EXTENSIONS.contains(&extension.as_str()).then_some(note)))
     }
 
     async fn write_all(
@@ -138,6 +160,14 @@ impl Export {
             let keys = self.write_collection(client, &name, sink).await?;
             counts.collection_keys += keys;
             counts.collections += u64::from(keys > 0);
+        }
+        if let Some(name) = self.collection.as_deref().filter(|_| counts.collections == 0)
+            && Reader::new(client, name).peek().await.is_ok_and(|first| first.is_none())
+        {
+            counts.warnings.push(format!(
+                "the collection \"{}\" does not exist or has no keys; check its name",
+                errors::key_text(name)
+            ));
         }
         Ok(counts)
     }

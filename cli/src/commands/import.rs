@@ -1,6 +1,6 @@
 //! `import`: writes the keys of a file to a ring.
 //!
-//! The file is read twice: once to check it, and once to write it.
+//! The file is read twice: once to check it, and once to write it. Before a question on a terminal, a dry run reads it too.
 //!
 //! Invariants:
 //! 1. A file that is malformed, or has a key twice, changes nothing.
@@ -11,8 +11,10 @@
 mod batch;
 mod duplicates;
 
+use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
+use crate::ring_name::ring_name;
 use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
 use batch::{Batch, Counts, Policy};
 use clap::Args;
@@ -21,7 +23,7 @@ use duplicates::Duplicates;
 use errors::{Diagnostic, Exit};
 use serde_json::json;
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::PathBuf;
 use tempfile::SpooledTempFile;
 use tokio::task::JoinSet;
@@ -38,7 +40,8 @@ const SPOOL_BYTES_MAX: usize = 8 << 20;
 /// is checked before anything is written.
 ///
 /// A key that already exists with a different value is kept, and the exit code
-/// is 8, unless --overwrite is given. No key is ever deleted.
+/// is 8, unless --overwrite is given. No key is ever deleted. On a terminal,
+/// the command asks before it overwrites.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvnode import all.jsonl\n  kvnode import users.csv --overwrite --dry-run\n  \
@@ -56,10 +59,18 @@ pub(crate) struct Import {
     /// Replace keys that exist with a different value
     #[arg(long)]
     overwrite: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
     /// Check the file and count what would change, but write nothing
     #[arg(long)]
     dry_run: bool,
 }
+
+/// A file, or the copy of a pipe.
+trait Input: Read + Seek {}
+
+impl<T: Read + Seek> Input for T {}
 
 /// Keeps a copy of what is read from a pipe, for the second pass.
 struct Spooling<'a> {
@@ -81,11 +92,25 @@ impl Read for Spooling<'_> {
 
 impl Import {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let (input, warnings) = self.open_checked()?;
-        let client = target.connect().await?;
-        let mut counts = Counts::default();
-        match self.write_all(&client, input, &mut counts).await {
-            Ok(()) => Ok(self.output(&counts, warnings)),
+        let (mut input, warnings) = self.open_checked()?;
+        let mut client = target.connect().await?;
+        if self.overwrite && !self.dry_run && !self.yes && io::stdin().is_terminal() {
+            self.confirm_overwriting(&client, target, &mut input).await?;
+            // The connection may have been closed while the prompt waited.
+            client = target.connect().await?;
+        }
+        let (policy, mut counts) =
+            (Policy { overwrites: self.overwrite, is_dry_run: self.dry_run }, Counts::default());
+        match self.write_all(&client, policy, input, &mut counts).await {
+            Ok(()) if counts.overwritten == 0 => Ok(self.output(&counts, warnings)),
+            Ok(()) => {
+                let (mut output, ring) = (self.output(&counts, warnings), ring_name(&client, target).await);
+                output
+                    .notes
+                    .insert(0, format!("the target {} {ring}", if self.dry_run { "is" } else { "was" }));
+                output.json["target"] = ring.into();
+                Ok(output)
+            }
             Err(e) if self.dry_run => Err(e),
             Err(e) => Err(Diagnostic {
                 message: format!(
@@ -101,13 +126,33 @@ impl Import {
         }
     }
 
+    /// Asks if a dry run finds keys to overwrite, and rewinds the input.
+    async fn confirm_overwriting(
+        &self,
+        client: &Client,
+        target: &ClientOptions,
+        input: &mut impl Input,
+    ) -> Result<(), Diagnostic> {
+        let mut counts = Counts::default();
+        self.write_all(client, Policy { overwrites: true, is_dry_run: true }, &mut *input, &mut counts)
+            .await?;
+        input.rewind().map_err(|e| self.unreadable(&e))?;
+        if counts.overwritten == 0 {
+            return Ok(());
+        }
+        let (name, ring) = (self.name(), ring_name(client, target).await);
+        confirm(&format!("{name} overwrites {} of the keys of {ring}.", counts.overwritten))
+    }
+
+    fn unreadable(&self, e: &io::Error) -> Diagnostic {
+        let (message, fix) =
+            (format!("cannot read {}", self.name()), "pass a readable file, or '-' for stdin");
+        Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
+    }
+
     /// Checks the whole input. Returns it from its start, and the warnings about it.
-    fn open_checked(&self) -> Result<(Box<dyn Read>, Vec<String>), Diagnostic> {
-        let unreadable = |e: io::Error| {
-            let (message, fix) =
-                (format!("cannot read {}", self.name()), "pass a readable file, or '-' for stdin");
-            Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
-        };
+    fn open_checked(&self) -> Result<(Box<dyn Input>, Vec<String>), Diagnostic> {
+        let unreadable = |e: io::Error| self.unreadable(&e);
         let pipe: Box<dyn Read> = if self.file.as_os_str() == "-" {
             Box::new(io::stdin())
         } else {
@@ -165,11 +210,12 @@ impl Import {
     async fn write_all(
         &self,
         client: &Client,
+        policy: Policy,
         input: impl Read,
         counts: &mut Counts,
     ) -> Result<(), Diagnostic> {
         let mut running = JoinSet::new();
-        let mut result = self.start_batches(client, input, &mut running, counts).await;
+        let mut result = self.start_batches(client, policy, input, &mut running, counts).await;
         // Batches in flight are awaited even after an error, so that the counts include them.
         while !running.is_empty() {
             result = result.and(join_batch(&mut running, counts).await.map(drop));
@@ -180,11 +226,11 @@ impl Import {
     async fn start_batches(
         &self,
         client: &Client,
+        policy: Policy,
         input: impl Read,
         running: &mut JoinSet<BatchResult>,
         counts: &mut Counts,
     ) -> Result<(), Diagnostic> {
-        let policy = Policy { overwrites: self.overwrite, is_dry_run: self.dry_run };
         let mut reader = RecordReader::new(input, self.format).map_err(|e| self.invalid(e))?;
         let (mut batch, mut bytes_in_flight) = (Batch::default(), 0);
         loop {

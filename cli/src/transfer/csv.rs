@@ -1,7 +1,7 @@
 //! Records as rows of CSV.
-//!
-//! Invariant: a spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe, which reading removes.
 
+mod guard;
+mod header;
 mod row;
 
 use super::record::{ReadError, Record, from_base64, ttl_from_ms};
@@ -10,36 +10,16 @@ use super::value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
-use row::{Cell, Dialect, Row};
+use guard::{Guards, Marks};
+use header::{COLUMNS, Header};
+use row::{Cell, Row};
 use std::io::Read;
+use std::time::Duration;
 use store::value::View;
 
 pub(super) const HEADER: &str = "key,value,type,ttl_ms,collection,key_base64\n";
-const COLUMNS: [&str; 6] = ["key", "value", "type", "ttl_ms", "collection", "key_base64"];
-const KEY: usize = 0;
-const VALUE: usize = 1;
-const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
-/// How many non-empty lines may precede the header.
-const TITLE_LINES_MAX: usize = 100;
 /// A string that is longer is written as JSON, so that doubling its quotes cannot exceed the limit of a row.
 const STRING_BYTES_MAX: usize = 24 << 20;
-/// How many ignored columns a warning names.
-const NAMED_COLUMNS_MAX: usize = 10;
-
-/// Whether a spreadsheet may evaluate a cell. Apostrophes are skipped, so that adding one does not change the answer.
-fn is_like_formula(text: &str) -> bool {
-    let first = text.chars().find(|c| *c != '\'' && (matches!(c, '\t' | '\r' | '\n') || !c.is_whitespace()));
-    first.is_some_and(|c| "=+-@\t\r\n＝＋－＠".contains(c))
-}
-
-/// Text is always quoted, because a spreadsheet may also split at semicolons, tabs or spaces.
-fn text_cell(text: &str) -> String {
-    format!("\"{}{}\"", if is_like_formula(text) { "'" } else { "" }, text.replace('"', "\"\""))
-}
-
-fn unguarded(text: &str) -> &str {
-    text.strip_prefix('\'').filter(|rest| is_like_formula(rest)).unwrap_or(text)
-}
 
 /// Whether text can be in a cell as it is. Editors change carriage returns, and terminals obey control characters.
 fn is_plain(text: &str) -> bool {
@@ -48,109 +28,100 @@ fn is_plain(text: &str) -> bool {
 
 /// A row of CSV.
 pub(super) fn format(record: &Record) -> String {
+    let mut guards = Guards::default();
     let (key, key_base64) = match str::from_utf8(&record.key) {
-        Ok(key) if is_plain(key) => (text_cell(key), String::new()),
-        Ok(_) | Err(_) => (String::new(), text_cell(&STANDARD.encode(&record.key))),
+        Ok(key) if is_plain(key) => (guards.cell("key", key), String::new()),
+        Ok(_) | Err(_) => (String::new(), guards.cell("key_base64", &STANDARD.encode(&record.key))),
     };
-    let (value, type_name) = value_cell(&record.value);
+    let (value, type_name) = value_cell(&record.value, &mut guards);
     let ttl = record.ttl_ms().map(|ms| ms.to_string()).unwrap_or_default();
-    let collection = record.collection.as_deref().map(collection_cell).unwrap_or_default();
-    format!("{key},{value},{type_name},{ttl},{collection},{key_base64}\n")
+    let collection = record.collection.as_deref().map(|name| collection_cell(name, &mut guards));
+    let (collection, type_cell) = (collection.unwrap_or_default(), guards.type_cell(type_name));
+    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64}\n")
 }
 
 /// A name with control characters is written as a JSON string, and so is one that could be mistaken for that.
-fn collection_cell(name: &str) -> String {
-    let is_verbatim = is_plain(name) && !name.starts_with('"');
-    if is_verbatim { text_cell(name) } else { text_cell(&serde_json::Value::from(name).to_string()) }
+fn collection_cell(name: &str, guards: &mut Guards) -> String {
+    match is_plain(name) && !name.starts_with('"') {
+        true => guards.cell("collection", name),
+        false => guards.cell("collection", &serde_json::Value::from(name).to_string()),
+    }
 }
 
-fn value_cell(value: &Value) -> (String, &'static str) {
+fn value_cell(value: &Value, guards: &mut Guards) -> (String, &'static str) {
+    let mut text_cell = |text: &str| guards.cell("value", text);
     let cell = match value.view() {
         View::Null => String::new(),
+        View::Bool(b) => b.to_string(),
         View::String(s) if is_plain(s) && s.len() <= STRING_BYTES_MAX => text_cell(s),
         View::String(_) => return (text_cell(&value::to_text(value)), "json"),
         View::Bytes(b) => text_cell(&STANDARD.encode(b)),
         View::Double(d) if !d.is_finite() => text_cell(&d.to_string()),
-        View::Bool(_) | View::Int(_) | View::Double(_) | View::List(_) | View::Object(_) => {
+        View::Int(_) | View::Double(_) | View::List(_) | View::Object(_) => {
             let json = value::to_text(value);
-            if json.starts_with(['[', '{']) { text_cell(&json) } else { json }
+            if guard::is_stable_number(&json) { json } else { text_cell(&json) }
         }
     };
     (cell, value.type_name())
 }
 
-/// A name in a header, without the letter case and spacing that people vary.
-fn column_name(cell: &Cell) -> String {
-    let name = text::trimmed(&cell.text).trim_start_matches('#').trim_start();
-    name.to_lowercase().replace([' ', '-'], "_")
+/// The record in the cells of [`COLUMNS`].
+fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<Record, ReadError> {
+    let invalid = |cause: String| ReadError::new(line, cause, "correct that cell");
+    let [key, value, type_cell, ttl_ms, collection, key_base64] =
+        cells.map(|cell| cell.map_or("", |cell| cell.text.as_str()));
+    let type_cell = type_cell.trim().to_ascii_lowercase();
+    let (type_name, marks) = type_cell.split_once(guard::SEPARATOR).unwrap_or((&type_cell, ""));
+    let marks = Marks(marks);
+    if let Some(mark) = marks.unknown(&["key", "value", "collection", "key_base64"]) {
+        return Err(invalid(format!("the type has the unknown mark \"{}\"", errors::abbreviate(mark))));
+    }
+    let text = |column, cell| {
+        let fix = "take the cell from the original export; if it is right as it is, remove that mark from the row's type";
+        marks.text(column, cell).map_err(|cause| ReadError::new(line, cause, fix))
+    };
+    let has_key = !key.is_empty() || cells[0].is_some_and(|cell| cell.is_quoted);
+    let key = match (&*text("key", key)?, text("key_base64", key_base64)?.trim()) {
+        ("", "") if !has_key => Err("the key is empty".to_owned()),
+        (key, "") => Ok(key.into()),
+        ("", key) => from_base64("key_base64", key),
+        _ => Err("the row has both a key and a key_base64".to_owned()),
+    };
+    let collection = match &*text("collection", collection)? {
+        name if name.starts_with('"') => serde_json::from_str(name).unwrap_or_else(|_| name.to_owned()),
+        name => name.to_owned(),
+    };
+    Ok(Record {
+        collection: Some(collection).filter(|name| !name.is_empty()),
+        key: key.map_err(invalid)?,
+        value: parse_value(&text("value", value)?, type_name).map_err(invalid)?,
+        ttl: parse_ttl(ttl_ms.trim()).map_err(invalid)?,
+    })
 }
 
-/// The meaning of a file's cells.
-struct Header {
-    dialect: Dialect,
-    names: Vec<String>,
-    /// The index of each of [`COLUMNS`] in a row.
-    indexes: [Option<usize>; COLUMNS.len()],
+/// Refuses a row of an export that another program has opened in the wrong encoding and saved. The quotes show that it was saved.
+fn check_encoding(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<(), ReadError> {
+    let [key, _, is_type_quoted, _, _, key_base64] =
+        cells.map(|cell| cell.is_some_and(|cell| cell.is_quoted));
+    let is_as_exported = (key || key_base64) && !is_type_quoted;
+    let Some(cell) = cells.into_iter().flatten().find(|c| !is_as_exported && guard::is_misdecoded(&c.text))
+    else {
+        return Ok(());
+    };
+    let cause =
+        format!("\"{}\" looks like UTF-8 that was opened as Windows-1252", errors::abbreviate(&cell.text));
+    Err(ReadError::new(
+        line,
+        cause,
+        "open the export as UTF-8; if the text is right, import it as JSON Lines",
+    ))
 }
 
-impl Header {
-    /// The header in this line, if it has the columns `key` and `value` under some delimiter.
-    fn parse(line: &str) -> Option<Header> {
-        DELIMITERS.into_iter().find_map(|delimiter| {
-            let mut row = Row::new(Dialect { delimiter, is_padded: true });
-            row.push_line(line).ok()?;
-            let names: Vec<String> = row.finish().iter().map(column_name).collect();
-            let indexes = COLUMNS.map(|column| names.iter().position(|name| name == column));
-            // In a header such as `key, value`, the spaces show that the rows have them too.
-            let is_padded = line.contains(&format!("{delimiter} "));
-            indexes[KEY].and(indexes[VALUE])?;
-            Some(Header { dialect: Dialect { delimiter, is_padded }, names, indexes })
-        })
+fn parse_ttl(ms: &str) -> Result<Option<Duration>, String> {
+    if ms.is_empty() {
+        return Ok(None);
     }
-
-    /// Whether a row repeats the header, as in files that were concatenated. With two columns it could be data.
-    fn is_repeated(&self, cells: &[Cell]) -> bool {
-        let is_same = |(cell, name): (&Cell, &String)| cell.text.len() < 100 && column_name(cell) == *name;
-        self.names.len() > 2 && cells.len() == self.names.len() && cells.iter().zip(&self.names).all(is_same)
-    }
-
-    fn check_shape(&self, cells: &[Cell]) -> Result<(), String> {
-        let is_unnamed = |index: usize| self.names.get(index).is_none_or(String::is_empty);
-        if let Some(index) = (0..cells.len()).find(|i| is_unnamed(*i) && !cells[*i].text.trim().is_empty()) {
-            let text = errors::abbreviate(&cells[index].text);
-            return Err(format!("cell {}, \"{text}\", has no column in the header", index + 1));
-        }
-        match [KEY, VALUE].into_iter().find(|column| self.indexes[*column] >= Some(cells.len())) {
-            Some(column) => Err(format!("the row ends before the column \"{}\"", COLUMNS[column])),
-            None => Ok(()),
-        }
-    }
-
-    fn record(&self, cells: &[Cell]) -> Result<Record, String> {
-        let cell = |index: Option<usize>| index.and_then(|i| cells.get(i));
-        let [key, value, type_name, ttl_ms, collection, key_base64] =
-            self.indexes.map(|index| cell(index).map_or("", |cell| unguarded(&cell.text)));
-        let key = match (key, key_base64.trim()) {
-            ("", "") if cell(self.indexes[KEY]).is_none_or(|cell| !cell.is_quoted) => {
-                return Err("the key is empty".to_owned());
-            }
-            (key, "") => key.into(),
-            ("", key) => from_base64("key_base64", key)?,
-            _ => return Err("the row has both a key and a key_base64".to_owned()),
-        };
-        let ttl = match ttl_ms.trim() {
-            "" => None,
-            ms => {
-                Some(ttl_from_ms(integer_text(ms).parse().map_err(|_| not_a("ttl_ms", ms, "whole number"))?)?)
-            }
-        };
-        let collection = match collection {
-            name if name.starts_with('"') => serde_json::from_str(name).unwrap_or_else(|_| name.to_owned()),
-            name => name.to_owned(),
-        };
-        let value = parse_value(value, &type_name.trim().to_ascii_lowercase())?;
-        Ok(Record { collection: Some(collection).filter(|name| !name.is_empty()), key, value, ttl })
-    }
+    ttl_from_ms(integer_text(ms).parse().map_err(|_| not_a("ttl_ms", ms, "whole number"))?).map(Some)
 }
 
 fn not_a(what: &str, text: &str, expected: &str) -> String {
@@ -197,55 +168,23 @@ pub(super) struct Parser {
 impl Parser {
     /// Skips to the header and reads it.
     pub(super) fn new(text: &mut Text<impl Read>) -> Result<Parser, ReadError> {
-        let (mut titles, mut first) = (0, None);
-        while titles <= TITLE_LINES_MAX {
-            let (number, mut line) = (text.line(), String::new());
-            if !text.append_line(&mut line, number)? {
-                break;
-            }
-            if line.trim().is_empty() {
-                continue;
-            }
-            if let Some(header) = Header::parse(&line) {
-                let count = |column: &str| header.names.iter().filter(|name| *name == column).count();
-                if let Some(column) = COLUMNS.into_iter().find(|column| count(column) > 1) {
-                    let cause = format!("the header has the column \"{column}\" more than once");
-                    return Err(ReadError::new(number, cause, "remove or rename the others"));
-                }
-                return Ok(Parser { header: Some(header) });
-            }
-            first.get_or_insert_with(|| (number, errors::abbreviate(line.trim())));
-            titles += 1;
-        }
-        let Some((number, line)) = first else { return Ok(Parser { header: None }) };
-        let cause = format!(
-            "there is no header with the columns \"key\" and \"value\"; the file starts with \"{line}\""
-        );
-        Err(ReadError::new(
-            number,
-            cause,
-            "start a CSV file with a line such as key,value and a JSON Lines file with '{'",
-        ))
+        Ok(Parser { header: Header::find(text)? })
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let names = self.header.iter().flat_map(|header| &header.names);
-        let ignored = names.filter(|name| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
-        let warning = |name: &String| format!("the column \"{}\" is not imported", errors::abbreviate(name));
-        ignored.take(NAMED_COLUMNS_MAX).map(warning).collect()
+        self.header.as_ref().map(Header::warnings).unwrap_or_default()
     }
 
     pub(super) fn read(&self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
         let Some(header) = &self.header else { return Ok(None) };
         while let Some((line, cells)) = Row::new(header.dialect).read(text)? {
-            if cells.iter().all(|cell| cell.text.trim().is_empty()) || header.is_repeated(&cells) {
-                continue;
+            if header.is_record(line, &cells)? {
+                let cells = header.select(&cells);
+                if header.is_export() {
+                    check_encoding(line, cells)?;
+                }
+                return Ok(Some((line, record(line, cells)?)));
             }
-            let fix = "give the row the cells of the header, and put quotes around a cell that contains the delimiter";
-            header.check_shape(&cells).map_err(|cause| ReadError::new(line, cause, fix))?;
-            let record =
-                header.record(&cells).map_err(|cause| ReadError::new(line, cause, "correct that cell"))?;
-            return Ok(Some((line, record)));
         }
         Ok(None)
     }

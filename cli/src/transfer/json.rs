@@ -1,10 +1,10 @@
-//! Records as JSON objects: JSON Lines, and the array that `consul kv export` writes.
+//! Records as JSON objects: JSON Lines, and the arrays of `consul kv export` and of Consul's `/v1/kv?recurse`.
 //!
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
 use super::record::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
-use super::value::{self, DEPTH_MAX};
+use super::value::{self, DEPTH_MAX, JsonError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Value;
@@ -14,6 +14,7 @@ use serde_json::Value as Json;
 use std::io::Read;
 
 const FIX: &str = r#"correct the record; the shortest one is {"key": "greeting", "value": "hello"}"#;
+pub(super) const BEFORE_JSON_FIX: &str = "remove everything but the records";
 
 /// A line of JSON Lines.
 pub(super) fn format(record: &Record) -> String {
@@ -39,8 +40,13 @@ pub(super) fn starts_like_json(text: &str) -> bool {
     text.starts_with('{') || text.strip_prefix('[').is_some_and(is_array)
 }
 
+/// Whether text starts like the output of `etcdctl get -w json`.
+fn starts_like_etcd(text: &str) -> bool {
+    text.strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with("\"header\""))
+}
+
 /// The members of a record in either format.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields {
     key: Option<String>,
@@ -54,8 +60,24 @@ struct Fields {
     /// `kvnode get -o json` has it.
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
-    /// Only Consul has it.
+    /// Only Consul has these.
     flags: Option<u64>,
+    namespace: Option<String>,
+    partition: Option<String>,
+}
+
+/// An element of the response of Consul's HTTP API. Its indexes and session are ignored.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulPair {
+    key: String,
+    flags: u64,
+    value: Json,
+    namespace: Option<String>,
+    partition: Option<String>,
+    /// Required, as a sign that Consul wrote the object.
+    #[serde(rename = "ModifyIndex")]
+    _modify_index: u64,
 }
 
 /// Tells a null from a missing member.
@@ -76,11 +98,15 @@ pub(super) struct Parser {
     position: Position,
     /// The number of Consul's keys with non-zero flags.
     flagged: u64,
+    /// Whether the last record of the current array was Consul's.
+    was_consul: Option<bool>,
+    /// The admin partition and namespace of Consul's first key.
+    scope: Option<String>,
 }
 
 impl Parser {
     pub(super) fn new(format: Option<FileFormat>) -> Parser {
-        Parser { format, position: Position::TopLevel, flagged: 0 }
+        Parser { format, position: Position::TopLevel, flagged: 0, was_consul: None, scope: None }
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
@@ -93,20 +119,53 @@ impl Parser {
             return Ok(None);
         }
         let line = text.line();
-        let fields: Fields = value::parse_json(&take_object(text)?)
+        if starts_like_etcd(text.peek()?) {
+            let cause = "this is the output of 'etcdctl get -w json', which lacks the TTLs of leases and may lack keys or values";
+            let fix = "copy the keys from the running etcd: kvnode copy --from etcd://HOST:2379 --to HOST";
+            return Err(ReadError::new(line, cause, fix));
+        }
+        let fields = Fields::parse(&take_object(text)?)
             .map_err(|e| ReadError::new(line + e.lines_before, e.cause, FIX))?;
-        let is_consul = match self.format {
-            Some(format) => format == FileFormat::Consul,
-            None if fields.flags.is_some() => true,
-            None if self.position == Position::TopLevel || fields.type_name.is_some() => false,
-            None => {
-                let cause = "a record in an array has neither Consul's \"flags\" nor a \"type\", so its value may or may not be base64";
-                let fix = "pass --format consul if the values are base64, and --format jsonl if not";
-                return Err(ReadError::new(line, cause, fix));
-            }
-        };
+        let is_consul = self.is_consul(line, &fields)?;
+        self.was_consul = Some(is_consul);
+        if is_consul {
+            self.check_scope(line, &fields)?;
+        }
         self.flagged += u64::from(fields.flags.is_some_and(|flags| flags != 0));
         fields.into_record(is_consul).map(|r| Some((line, r))).map_err(|e| ReadError::new(line, e, FIX))
+    }
+
+    fn is_consul(&self, line: u64, fields: &Fields) -> Result<bool, ReadError> {
+        match (self.format, self.was_consul) {
+            (Some(format), _) => Ok(format == FileFormat::Consul),
+            _ if fields.flags.is_some() => Ok(true),
+            _ if self.position == Position::TopLevel || fields.type_name.is_some() => Ok(false),
+            (None, Some(false)) => Ok(false),
+            (None, None) if !fields.may_be_consul() => Ok(false),
+            (None, _) => {
+                let cause = "a record in an array has neither Consul's \"flags\" nor a \"type\", so its value may or may not be base64";
+                let fix = "pass --format consul if the values are base64, and --format jsonl if not";
+                Err(ReadError::new(line, cause, fix))
+            }
+        }
+    }
+
+    /// Refuses to merge the keys of several namespaces.
+    fn check_scope(&mut self, line: u64, fields: &Fields) -> Result<(), ReadError> {
+        let scope = [&fields.partition, &fields.namespace]
+            .map(|name| name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default"))
+            .join("/");
+        let first = self.scope.get_or_insert_with(|| scope.clone());
+        if *first == scope {
+            return Ok(());
+        }
+        let (scope, first) = (errors::abbreviate(&scope), errors::abbreviate(first));
+        let cause = format!("the key is in Consul's namespace {scope}, but earlier keys are in {first}");
+        Err(ReadError::new(
+            line,
+            cause,
+            "export each namespace on its own, and import each with another --collection",
+        ))
     }
 
     /// Returns false at the end of the input.
@@ -127,8 +186,16 @@ impl Parser {
                     self.position = Position::AfterElement;
                     return Ok(true);
                 }
-                (Position::TopLevel, '[') | (Position::AfterElement, ',') => Position::BeforeElement,
+                (Position::TopLevel, '[') => {
+                    self.was_consul = None;
+                    Position::BeforeElement
+                }
+                (Position::AfterElement, ',') => Position::BeforeElement,
                 (Position::BeforeElement | Position::AfterElement, ']') => Position::TopLevel,
+                (_, '#' | '/') => {
+                    let cause = "this looks like a comment, and JSON has no comments";
+                    return Err(ReadError::new(text.line(), cause, BEFORE_JSON_FIX));
+                }
                 (position, _) => {
                     let expected = if position == Position::AfterElement { "',' or ']'" } else { "'{'" };
                     return Err(ReadError::new(
@@ -189,6 +256,22 @@ fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
 }
 
 impl Fields {
+    fn parse(object: &str) -> Result<Fields, JsonError> {
+        value::parse_json(object).or_else(|e| {
+            let ConsulPair { key, flags, value, namespace, partition, .. } =
+                value::parse_json(object).map_err(|_| e)?;
+            let (key, value, flags) = (Some(key), Some(value), Some(flags));
+            Ok(Fields { key, value, flags, namespace, partition, ..Fields::default() })
+        })
+    }
+
+    /// Whether it could be a record of Consul that lacks its flags.
+    fn may_be_consul(&self) -> bool {
+        let is_base64 =
+            |json: &Json| json.is_null() || json.as_str().is_some_and(|s| from_base64("", s).is_ok());
+        self.value.as_ref().is_some_and(is_base64) && self.ttl_ms.is_none() && self.collection.is_none()
+    }
+
     fn into_record(self, is_consul: bool) -> Result<Record, String> {
         let key = match (self.key, self.key_base64) {
             (Some(key), None) => key.into_bytes(),
@@ -204,6 +287,9 @@ impl Fields {
             (Json::Null, None) if is_consul => Value::string(""),
             _ if is_consul => return Err("a record of Consul has a value in base64, and no type".to_owned()),
             _ if self.flags.is_some() => return Err("only --format consul has \"flags\"".to_owned()),
+            _ if self.namespace.is_some() || self.partition.is_some() => {
+                return Err("only --format consul has \"namespace\" and \"partition\"".to_owned());
+            }
             (json, Some(type_name)) => value::from_typed_json(json, &type_name.to_ascii_lowercase())?,
             (json, None) => value::from_json(json)?,
         };

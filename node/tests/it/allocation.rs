@@ -148,6 +148,7 @@ fn imported_files_allocate_within_the_bound() {
             (r#"{"key":"k","value":"#, "[", ""),
             ("key,value,type\nk,\"[", "[[[[0]]]],", "0]\",list"),
             ("key,value\n", ",", ""),
+            ("\"", "a title\n", ""),
             ("key,value\nk,", "\u{1}", ""),
         ] {
             let file = format!("\0{before}{}{after}", part.repeat(bytes / part.len()));

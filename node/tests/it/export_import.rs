@@ -1,6 +1,8 @@
 //! `kvnode export` and `kvnode import`, against real nodes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod spreadsheets;
+
 use crate::common::launch::{self, kvnode, wait};
 use client::{Client, Condition, Data, Edit, Span, Value};
 use harness::process::Node;
@@ -131,7 +133,7 @@ async fn files_are_read_as_people_save_them() {
     let utf_16 =
         |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
     let consul = "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"S8O2bG4=\"\n\t},\n\t{\"key\":\"b\",\"flags\":0,\"value\":\"eCx5\"}\n]\n";
-    let files: [Vec<u8>; 12] = [
+    let files: [Vec<u8>; 19] = [
         "key,value\na,Köln\nb,\"x,y\"".into(),
         "\u{feff}Key;VALUE\r\na;Köln\r\n;\r\n\r\nb;x,y\r\n".into(),
         "sep=;\nSettings, \"March\n\nvalue;key;\nKöln;a;\nx,y;b;\n".into(),
@@ -142,6 +144,14 @@ async fn files_are_read_as_people_save_them() {
         utf_16("key,value\na,Köln\nb,\"x,y\"\n", u16::to_le_bytes),
         "\u{feff}{\"key\":\"a\",\"value\":\"Köln\"}\r\n\r\n{\n \"key\": \"b\",\n \"value\": \"x,y\"\n}".into(),
         r#"[{"key":"a","type":"string","value":"Köln","version":3},{"key":"b","type":"string","value":"x,y"}]"#.into(),
+        "key,value\na,Köln\nkey,value\nb,\"x,y\"\n".into(),
+        "\"key\",\"value\"\na,Köln\n\u{feff}\"Key\",\"Value\"\r\nb,\"x,y\"\n".into(),
+        r#"[{"key":"a","value":"Köln"},{"key":"b","value":"x,y"}]"#.into(),
+        consul.replace("\"flags\"", "\"namespace\":\"shop\",\"partition\":\"eu\",\"flags\"").into(),
+        consul.replacen("\"flags\"", "\"namespace\":\"default\",\"flags\"", 1).into(),
+        r#"[{"LockIndex":0,"Key":"a","Flags":0,"Value":"S8O2bG4=","CreateIndex":5,"ModifyIndex":5},
+            {"LockIndex":1,"Key":"b","Flags":0,"Value":"eCx5","Session":"adf4238a","CreateIndex":6,"ModifyIndex":7}]"#.into(),
+        "key,value\na,Köln\n  \n,\nb,\"x,y\"\n".into(),
         consul.into(),
         utf_16(&format!("\u{feff}{consul}"), u16::to_le_bytes),
     ];
@@ -172,13 +182,84 @@ async fn files_are_read_as_people_save_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn valid_csv_is_neither_trimmed_nor_dropped() {
+    let node = launch::node();
+    let kv = connect(&node).await;
+    for (file, key, value) in [
+        ("key,value,\"notes, misc\"\n a , 1 ,x\n", " a ", " 1 "),
+        ("\"first\nsecond\",key,value\nx,b,2\n", "b", "2"),
+        ("key,value,\"first\r\n\r\nsecond\"\r\nc,3,x\r\n", "c", "3"),
+        ("key,value\n\" \",\"  \"\n", " ", "  "),
+        ("key,value\n\"\",\"\"\n", "", ""),
+        ("key,value,type\nkey,value,string\n", "key", "value"),
+    ] {
+        assert_eq!(import(&node, &[], file).counts().1, [1, 0, 0, 0], "{file:?}");
+        assert_eq!(kv.get(key).await.unwrap().unwrap().value, Value::string(value), "{file:?}");
+    }
+    // The first value shows that the array is not Consul's, so the second is not base64.
+    let array = r#"[{"key":"visits","value":12000},{"key":"word","value":"abcd"}]"#;
+    assert_eq!(import(&node, &[], array).counts(), (0, [2, 0, 0, 0]));
+    assert_eq!(kv.get("word").await.unwrap().unwrap().value, Value::string("abcd"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_says_when_its_collection_or_its_name_is_wrong() {
+    let node = launch::node();
+    connect(&node).await.collection("jobs").put("a", &Value::int(1)).await.unwrap();
+    let missing = run(&node, &["export", "--collection", "nope"], b"");
+    assert!(missing.code == 8 && missing.err.contains("\"nope\" does not exist"), "{missing:?}");
+    assert_eq!(run(&node, &["export", "--collection", "jobs", "--prefix", "b"], b"").code, 0);
+
+    let folder = scratch("names");
+    let path = |name: &str| folder.join(name).display().to_string();
+    let workbook = run(&node, &["export", &path("out.XLSX")], b"");
+    assert!(workbook.code == 2 && workbook.err.contains(".csv"), "{workbook:?}");
+    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
+    let archive = run(&node, &["export", &path("out.gz")], b"");
+    assert!(archive.code == 0 && archive.err.contains("uncompressed JSON Lines"), "{archive:?}");
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_terminal_an_import_names_its_ring_and_asks_before_it_overwrites() {
+    let node = launch::node();
+    let kv = connect(&node).await;
+    let folder = scratch("terminal");
+    let file = folder.join("keys.csv");
+    std::fs::write(&file, "key,value\na,new\n").unwrap();
+    let ring = format!("ring {} at {}", kv.status().await.unwrap().ring, node.endpoint());
+    for (old, flag, answer, is_asked, expected) in [
+        ("old", "", "no\n", true, "old"),
+        ("old", "", "yes\n", true, "new"),
+        ("old", "--yes", "", false, "new"),
+        ("new", "", "", false, "new"),
+    ] {
+        kv.put("a", Value::string(old)).await.unwrap();
+        let (program, file, ip) = (env!("CARGO_BIN_EXE_kvnode"), file.display(), node.ip());
+        let line = format!("'{program}' import '{file}' --overwrite {flag} --endpoint {ip}");
+        let mut script = std::process::Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut terminal = script.spawn().unwrap();
+        terminal.stdin.take().unwrap().write_all(answer.as_bytes()).unwrap();
+        let screen = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
+        assert_eq!(
+            (screen.contains("Type 'yes'"), screen.contains(&ring)),
+            (is_asked, old == "old"),
+            "{screen}"
+        );
+        assert_eq!(kv.get("a").await.unwrap().unwrap().value, Value::string(expected), "{screen}");
+    }
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
     let node = launch::node();
     let good = "{\"key\":\"a\",\"value\":1}\n";
     let json =
         |rest: &str| format!("{good}{rest}\n{}", good.replace('a', "z").replace("vzl", "val")).into_bytes();
     let csv = |rest: &str| format!("key,value,type\r\na,\"1\n\",\r\n{rest}\r\n").into_bytes();
-    let cases: [(Vec<u8>, u64, &str); 22] = [
+    let cases: [(Vec<u8>, u64, &str); 31] = [
         (json(r#"{"key":"b","value":1"#), 2, "lacks a '}'"),
         (json(r#"{"key":"b","value":"x"#), 2, "string"),
         (json(r#"{"key":"b"}"#), 2, "no \"value\""),
@@ -192,6 +273,19 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
         (json(&format!(r#"{{"key":"b","value":[{}0]}}"#, r#"{"":0},"#.repeat(300_000))), 2, "256 MiB"),
         (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"\"},\n".to_vec(), 2, "ends inside an array"),
         (br#"[{"key":"a","value":"abcd"}]"#.to_vec(), 1, "may or may not be base64"),
+        ([b"# my keys\n", good.as_bytes()].concat(), 1, "JSON has no comments"),
+        (b"/* my\n keys */\n[\n{\"key\":\"a\",\"flags\":0,\"value\":\"\"}]".to_vec(), 1, "precedes the JSON on line 3"),
+        (json("// more keys"), 2, "JSON has no comments"),
+        (br#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"YQ=="}],"count":1}"#.to_vec(), 1, "etcdctl"),
+        (json(r#"{"key":"b","value":1,"namespace":"shop"}"#), 2, "only --format consul"),
+        (
+            b"[{\"key\":\"a\",\"flags\":0,\"value\":\"\"},\n{\"key\":\"b\",\"flags\":0,\"value\":\"\",\"namespace\":\"shop\"}]".to_vec(),
+            2,
+            "namespace default/shop",
+        ),
+        (csv("key,value"), 4, "header of another file"),
+        (b"key,value\na,1\nvalue,key\n2,b\n".to_vec(), 3, "header of another file"),
+        (csv(" , "), 4, "nothing but spaces"),
         (csv("b,\"x\r\nc,\"y\""), 4, "follows the closing quote"),
         (csv("b,\"x"), 4, "never closed"),
         (csv("b,1,string,extra"), 4, "has no column"),
@@ -280,7 +374,8 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     std::fs::remove_dir_all(folder).unwrap();
 }
 
-const SAMPLES: [&[u8]; 4] = [
+const SAMPLES: [&[u8]; 5] = [
+    b"key,\"a\nb\",value,type\n'007,,\"'1\r\n2\",string+guarded_key+guarded_value+lf+value_bytes=3\n",
     b"T\r\nkey;value;type;ttl_ms;collection;key_base64\r\n\"'=a\"\"\";-1.5e3;double;5;c;\n;\"[1,{}]\";json;;;/w==\nk;-7;integer\n",
     br#"{"key":"\u0000","ttl_ms":9,"collection":"\"c\"","value":[-1.0,{"$hex":"ff"},{"$encoded":"BwEA"},{"$double":"inf"}]}"#,
     br#"[{"key":"a","flags":1,"value":"/w=="},{"key":"b","type":"bytes","value":{"$bytes":""}}]"#,
@@ -289,7 +384,7 @@ const SAMPLES: [&[u8]; 4] = [
 
 proptest! {
     #[test]
-    fn whatever_is_imported_survives_both_formats(key in "[ a'=\"\\\\,;\r\n\0\u{a0}-]{0,5}", text in "(?s).{0,8}") {
+    fn whatever_is_imported_survives_both_formats(key in "[ a01.#'=\"\\\\,;\r\n\0\u{a0}-]{0,5}", text in "(?s).{0,8}") {
         for (key, text) in [(&key, &text), (&text, &key)] {
             cli::transfer::fuzz(format!("\0{}", json!({ "key": key, "collection": text, "value": key })).as_bytes());
             cli::transfer::fuzz(format!("\0key,value\n{key},{text}").as_bytes());

@@ -42,11 +42,13 @@ pub(super) struct Row {
     cells: Vec<Cell>,
     cell: Cell,
     state: State,
+    /// Whether a space outside quotes has followed a delimiter.
+    has_padding: bool,
 }
 
 impl Row {
     pub(super) fn new(dialect: Dialect) -> Row {
-        Row { dialect, cells: Vec::new(), cell: Cell::default(), state: State::CellStart }
+        Row { dialect, cells: Vec::new(), cell: Cell::default(), state: State::CellStart, has_padding: false }
     }
 
     /// Reads the next row, which may span lines, and returns its first line and its cells.
@@ -60,7 +62,7 @@ impl Row {
                 return if raw.is_empty() { Ok(None) } else { Err(unclosed) };
             }
             self.push_line(&raw[start..]).map_err(|cause| ReadError::new(line, cause, QUOTING))?;
-            if self.state != State::Quoted {
+            if !self.is_open() {
                 return Ok(Some((line, self.finish())));
             }
         }
@@ -82,7 +84,10 @@ impl Row {
                     self.end_cell();
                     State::CellStart
                 }
-                (State::CellStart, ' ') if self.dialect.is_padded => State::CellStart,
+                (State::CellStart, ' ') if self.dialect.is_padded => {
+                    self.has_padding |= !self.cells.is_empty();
+                    State::CellStart
+                }
                 (State::CellStart, '"') => {
                     self.cell.is_quoted = true;
                     State::Quoted
@@ -98,6 +103,16 @@ impl Row {
             };
         }
         Ok(())
+    }
+
+    /// Whether a quoted cell continues on the next line.
+    pub(super) fn is_open(&self) -> bool {
+        self.state == State::Quoted
+    }
+
+    /// The row's dialect, which is padded only if the row is.
+    pub(super) fn observed_dialect(&self) -> Dialect {
+        Dialect { is_padded: self.has_padding, ..self.dialect }
     }
 
     fn end_cell(&mut self) {

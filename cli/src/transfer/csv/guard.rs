@@ -1,0 +1,152 @@
+//! Protects cells from spreadsheets, which ignore quotes when they decide what a cell means.
+//!
+//! Invariants:
+//! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe, which reading removes.
+//! 2. A cell that a spreadsheet would reformat as a number, date or boolean also gets an apostrophe. The row says so with a mark
+//!    after its type, as in `string+guarded_value`, because in files without marks that apostrophe is data.
+//! 3. Where a mark shows that a cell was reformatted or cut off, the row is refused.
+
+use std::borrow::Cow;
+
+/// Precedes each mark.
+pub(super) const SEPARATOR: char = '+';
+/// The mark of a row whose cells contain line breaks. Those are LF, whatever an editor has made of them.
+const LF: &str = "lf";
+/// Excel cuts a cell off after 32,767 characters, and LibreOffice after 65,535. The length of a longer one is recorded.
+const CELL_BYTES_MAX: usize = 32_000;
+/// Excel shows longer numbers with an exponent, and saves what it shows.
+const NUMBER_CHARS_MAX: usize = 11;
+/// In English, German, French, Spanish, Italian, Portuguese and Dutch.
+const BOOLEANS: &str = "true false wahr falsch vrai faux verdadero falso vero verdadeiro waar onwaar";
+/// The words with which, or with whose abbreviations, a date starts in those languages.
+const DATE_WORDS: &str = "january february march april may june july august september october november december \
+    monday tuesday wednesday thursday friday saturday sunday januar februar mrz mai juni juli oktober dezember \
+    janvier mars avril juin juillet octobre novembre septembre enero febrero marzo abril mayo junio julio agosto septiembre \
+    octubre noviembre diciembre gennaio febbraio aprile maggio giugno luglio settembre ottobre dicembre janeiro fevereiro maio \
+    junho julho setembro outubro novembro dezembro januari februari maart mrt mei augustus";
+/// The characters of the bytes 0x80 to 0x9F in Windows-1252.
+const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+
+/// Whether a spreadsheet may evaluate a cell. Apostrophes are skipped, so that adding one does not change the answer.
+fn is_like_formula(text: &str) -> bool {
+    let first = text.chars().find(|c| *c != '\'' && (matches!(c, '\t' | '\r' | '\n') || !c.is_whitespace()));
+    first.is_some_and(|c| "=+-@\t\r\n＝＋－＠".contains(c))
+}
+
+/// Whether a spreadsheet may take text for a number, an amount, a date, a time, a boolean or an error value.
+fn is_like_value(text: &str) -> bool {
+    let text = text.trim();
+    if text.starts_with('#') || BOOLEANS.split(' ').any(|word| word.eq_ignore_ascii_case(text)) {
+        return true;
+    }
+    if text.starts_with(['{', '[', '"', '/', '_']) || !text.contains(char::is_numeric) {
+        return false;
+    }
+    let word = text.split(|c: char| !c.is_alphabetic()).next().unwrap_or_default();
+    let starts = |name: &str| name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
+    let is_currency =
+        matches!(word, "R" | "kr" | "Fr") || word.len() == 3 && !word.contains(char::is_lowercase);
+    word.is_empty() || !word.is_ascii() || is_currency || word.len() >= 3 && DATE_WORDS.split(' ').any(starts)
+}
+
+/// Whether text is a whole number that a spreadsheet saves as it is.
+fn is_short_integer(text: &str) -> bool {
+    text.len() <= NUMBER_CHARS_MAX && text.parse::<i64>().is_ok_and(|n| n.to_string() == text)
+}
+
+/// Whether a spreadsheet keeps the value of a number. With a decimal comma, it would read `1.234` as 1234.
+pub(super) fn is_stable_number(text: &str) -> bool {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let is_short = text.len() <= NUMBER_CHARS_MAX && fraction.len() <= 2;
+    is_short && is_short_integer(whole) && fraction.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Whether text is UTF-8 that a program has decoded as Windows-1252 or Latin-1, such as `KÃ¶ln`.
+pub(super) fn is_misdecoded(text: &str) -> bool {
+    let byte = |c: char| {
+        let in_windows_1252 = || (0x80..).zip(WINDOWS_1252.chars()).find(|(_, known)| *known == c);
+        u8::try_from(c).ok().or_else(|| in_windows_1252().map(|(byte, _)| byte))
+    };
+    let bytes = || text.chars().map(byte).collect::<Option<Vec<u8>>>();
+    !text.is_ascii() && bytes().is_some_and(|bytes| str::from_utf8(&bytes).is_ok())
+}
+
+/// Collects the marks of a row while its cells are written.
+#[derive(Default)]
+pub(super) struct Guards {
+    marks: Vec<String>,
+}
+
+impl Guards {
+    /// A cell with this text. It is always quoted, because a spreadsheet may also split at semicolons, tabs or spaces.
+    pub(super) fn cell(&mut self, column: &str, text: &str) -> String {
+        let is_formula = is_like_formula(text);
+        // A spreadsheet drops the quotes that tell the empty key from a missing one.
+        let is_fragile = is_like_value(text) && !is_short_integer(text) || text.is_empty() && column == "key";
+        if is_fragile && !is_formula {
+            self.marks.push(format!("guarded_{column}"));
+        }
+        if text.len() > CELL_BYTES_MAX {
+            self.marks.push(format!("{column}_bytes={}", text.len()));
+        }
+        if text.contains('\n') && !self.marks.iter().any(|mark| mark == LF) {
+            self.marks.push(LF.to_owned());
+        }
+        format!("\"{}{}\"", if is_formula || is_fragile { "'" } else { "" }, text.replace('"', "\"\""))
+    }
+
+    pub(super) fn type_cell(self, type_name: &str) -> String {
+        self.marks.iter().fold(type_name.to_owned(), |cell, mark| format!("{cell}{SEPARATOR}{mark}"))
+    }
+}
+
+/// The marks of a row that is being read: what follows the first [`SEPARATOR`] of its type, in lower case.
+#[derive(Clone, Copy)]
+pub(super) struct Marks<'a>(pub(super) &'a str);
+
+impl<'a> Marks<'a> {
+    fn iter(self) -> impl Iterator<Item = &'a str> {
+        self.0.split(SEPARATOR).filter(|mark| !mark.is_empty())
+    }
+
+    /// The first mark that is about none of these columns.
+    pub(super) fn unknown(self, columns: &[&str]) -> Option<&'a str> {
+        let is_about =
+            |mark: &str, column: &str| is_guard(mark, column) || recorded_bytes(mark, column).is_some();
+        self.iter().find(|mark| *mark != LF && !columns.iter().any(|column| is_about(mark, column)))
+    }
+
+    /// The text that was written to a cell, or why it is lost.
+    pub(super) fn text<'c>(self, column: &str, cell: &'c str) -> Result<Cow<'c, str>, String> {
+        let is_guarded = self.iter().any(|mark| is_guard(mark, column));
+        let text = match cell.strip_prefix('\'') {
+            Some(rest) if is_guarded || is_like_formula(rest) => rest,
+            None if is_guarded && is_like_value(cell) => {
+                return Err(format!(
+                    "the {column} \"{}\" has lost the apostrophe of guarded_{column}, so a spreadsheet may have reformatted it",
+                    errors::abbreviate(cell)
+                ));
+            }
+            Some(_) | None => cell,
+        };
+        let text = match text.contains('\r') && self.iter().any(|mark| mark == LF) {
+            true => Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n")),
+            false => Cow::Borrowed(text),
+        };
+        match self.iter().find_map(|mark| recorded_bytes(mark, column)) {
+            Some(bytes) if bytes != text.len() => Err(format!(
+                "the {column} has {} bytes, but the row says {column}_bytes={bytes}; spreadsheets cut long cells off",
+                text.len()
+            )),
+            Some(_) | None => Ok(text),
+        }
+    }
+}
+
+fn is_guard(mark: &str, column: &str) -> bool {
+    mark.strip_prefix("guarded_") == Some(column)
+}
+
+fn recorded_bytes(mark: &str, column: &str) -> Option<usize> {
+    mark.strip_prefix(column)?.strip_prefix("_bytes=")?.parse().ok()
+}
