@@ -11,7 +11,7 @@ metadata:
   labels: { app.kubernetes.io/name: kvnode-backup }
 spec:
   accessModes: [ReadWriteOnce]
-  # Fifteen backups of a full ring: the oldest is deleted only after the newest is stored.
+  # Fifteen backups of a full ring: the oldest is deleted only after the newest is stored. Those of an earlier ring stay until you delete them.
   resources: { requests: { storage: 12Gi } }
 ---
 apiVersion: batch/v1

@@ -31,6 +31,11 @@ pub(crate) fn time_text(unix_ms: u64) -> String {
     format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
 }
 
+/// A fact in the plain output.
+pub(crate) fn line(name: &str, text: &str) -> String {
+    format!("  {name:<10}  {text}")
+}
+
 /// What a backup holds, under a headline.
 pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     let Counts { keys, collection_keys, leases } = summary.counts;
@@ -79,7 +84,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         "collections": collections, "collections_complete": !summary.has_more_collections,
         "version_max": summary.version_max, "bytes": summary.file_bytes, "sha256": sha256,
     });
-    let lines: Vec<String> = fields.iter().map(|(name, text)| format!("  {name:<10}  {text}")).collect();
+    let lines: Vec<String> = fields.iter().map(|(name, text)| line(name, text)).collect();
     let table = rows(
         &["FACT", "VALUE"],
         fields.into_iter().map(|(name, text)| vec![name.to_owned(), text]).collect(),

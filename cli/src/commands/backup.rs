@@ -3,6 +3,7 @@
 //! Invariant: success is reported, to the user and to the ring's metric, only for a backup that was verified.
 
 mod destination;
+mod retention;
 
 use crate::backups::retry::Retry;
 use crate::backups::{file, report};
@@ -39,7 +40,8 @@ pub(crate) struct Backup {
     /// The file, a directory for a file named by its time, or - for standard output
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// With a directory: delete all but this many of its newest backups
+    /// With a directory: delete all but this many of the ring's newest backups.
+    /// Backups of other rings stay, and empty ones replace none with data
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     #[command(subcommand)]
@@ -126,10 +128,17 @@ async fn to_file(
         saved = attempts => saved?,
     };
     let mut output = finish(&client, &path, &summary, &format!("saved {}", path.display())).await;
-    if let Some(keep) = keep {
-        let deleted = destination.prune(&path, keep)?;
+    if let (Some(keep), Some(header)) = (keep, &summary.header) {
+        let retention::Pruned { deleted, foreign } = retention::prune(&path, header.ring, keep)?;
         output.notes.extend(deleted.iter().map(|name| format!("deleted {name}")));
+        if let Some(oldest) = foreign.first() {
+            output.notes.push(format!(
+                "--keep leaves the backups that are of other rings or unreadable: {}, the oldest of which is {oldest}",
+                foreign.len()
+            ));
+        }
         output.json["deleted"] = deleted.into();
+        output.json["foreign"] = foreign.into();
     }
     Ok(output)
 }

@@ -9,6 +9,7 @@ use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
+use crate::ring_name::ring_name;
 use backup::{FileError, Reader, Summary};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -118,7 +119,11 @@ impl Restore {
             Some(first) => format!("restored {name}; new versions start at {first}"),
             None => format!("finished an interrupted restore of {name}"),
         };
+        let ring = ring_name(&client, target).await;
+        let headline = format!("{headline}\n{}", report::line("target", &ring));
         let mut output = Output { has_changed: true, ..report::output(&headline, &self.file, &summary) };
+        output.table.push(vec!["target".to_owned(), ring.clone()]);
+        output.json["target"] = json!(ring);
         output.json["first_version"] = json!(first_version);
         Ok(output)
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod destinations;
+mod retention;
 mod secured;
 
 use crate::common::folder::Folder;
@@ -103,7 +104,10 @@ async fn everything_is_restored_into_a_ring_of_another_size() {
     assert!(jobs.get("later").await.unwrap().is_some());
 
     let (_, new) = (connect(&targets[0]).await, connect(&targets[1]).await);
-    let first = done(&targets[0], &["restore", &file])["first_version"].as_u64().unwrap();
+    let restored = done(&targets[0], &["restore", &file]);
+    let ring = done(&targets[0], &["status"])["ring"].as_str().unwrap().to_owned();
+    assert_eq!(restored["target"], format!("ring {ring} at {}", targets[0].endpoint()));
+    let first = restored["first_version"].as_u64().unwrap();
     assert!(first > later && first < 1 << 53);
     for (i, (value, version)) in values().into_iter().zip(versions).enumerate() {
         assert!(new.get(&format!("k{i}")).await.unwrap() == Some(client::Entry { value, version }), "k{i}");

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. The final name never refers to a partial or unverified file, even after a power cut.
 //! 2. Only its owner can read a backup, from its first byte on.
+//! 3. A backup that is named by its time replaces no other, not even one of the same second.
 
 use crate::backups::{file, report};
 use crate::output::Format;
@@ -10,12 +11,12 @@ use backup::Summary;
 use errors::Diagnostic;
 use std::fs::{self, File};
 use std::io;
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// The name of a backup in a directory, with 0 for any digit.
-const NAME_PATTERN: &str = "kvnode-00000000T000000Z.backup";
+/// The names of a backup in a directory, with 0 for any digit. The second is for further backups of the same second, and sorts later.
+const NAME_PATTERNS: [&str; 2] = ["kvnode-00000000T000000Z.backup", "kvnode-00000000T000000Z_000.backup"];
+const BACKUPS_PER_SECOND_MAX: u32 = 999;
 
 pub(super) struct Destination {
     directory: PathBuf,
@@ -38,9 +39,11 @@ pub(super) fn write_error(name: &str, error: &io::Error) -> Diagnostic {
     )
 }
 
-fn is_backup_name(name: &str) -> bool {
+pub(super) fn is_backup_name(name: &str) -> bool {
     let fits = |(found, wanted): (u8, u8)| found == wanted || (wanted == b'0' && found.is_ascii_digit());
-    name.len() == NAME_PATTERN.len() && name.bytes().zip(NAME_PATTERN.bytes()).all(fits)
+    NAME_PATTERNS
+        .iter()
+        .any(|pattern| name.len() == pattern.len() && name.bytes().zip(pattern.bytes()).all(fits))
 }
 
 impl Destination {
@@ -83,36 +86,29 @@ impl Destination {
         temporary.as_file().sync_all().map_err(|e| self.error(&e))?;
         let summary =
             file::verify(temporary.as_file(), "", format).map_err(|e| e.diagnose("the new backup"))?;
-        let path = self.file.clone().unwrap_or_else(|| {
-            let time = report::time_text(summary.header.as_ref().map_or(0, |header| header.time_ms));
-            self.directory.join(format!("kvnode-{}.backup", time.replace(['-', ':'], "")))
-        });
-        temporary.persist(&path).map_err(|e| self.error(&e.error))?;
+        let persisted = match &self.file {
+            Some(path) => temporary.persist(path).map(|_| path.clone()).map_err(|e| e.error),
+            None => {
+                self.persist_by_time(temporary, summary.header.as_ref().map_or(0, |header| header.time_ms))
+            }
+        };
+        let path = persisted.map_err(|e| self.error(&e))?;
         File::open(&self.directory).and_then(|directory| directory.sync_all()).map_err(|e| self.error(&e))?;
         Ok((path, summary))
     }
 
-    /// Deletes the oldest backups of a directory, and returns their names. `saved` stays even if a clock was wrong.
-    pub(super) fn prune(&self, saved: &Path, keep: NonZeroUsize) -> Result<Vec<String>, Diagnostic> {
-        let failed = |e: io::Error| {
-            let message = format!("{} was saved, but older backups cannot be deleted", saved.display());
-            Diagnostic::new(
-                errors::BACKUP_UNWRITABLE,
-                message,
-                e.to_string(),
-                "check the directory's permissions",
-            )
-        };
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&self.directory).map_err(failed)? {
-            let name = entry.map_err(failed)?.file_name();
-            if Some(name.as_os_str()) != saved.file_name() {
-                names.extend(name.into_string().ok().filter(|name| is_backup_name(name)));
+    fn persist_by_time(&self, mut temporary: NamedTempFile, time_ms: u64) -> io::Result<PathBuf> {
+        let time = report::time_text(time_ms).replace(['-', ':'], "");
+        for number in 1..=BACKUPS_PER_SECOND_MAX {
+            let suffix = if number == 1 { String::new() } else { format!("_{number:03}") };
+            let path = self.directory.join(format!("kvnode-{time}{suffix}.backup"));
+            match temporary.persist_noclobber(&path) {
+                Ok(_) => return Ok(path),
+                Err(e) if path.symlink_metadata().is_ok() => temporary = e.file,
+                // Some network file systems have neither hard links nor an exclusive rename.
+                Err(e) => return e.file.persist(&path).map(|_| path).map_err(|e| e.error),
             }
         }
-        names.sort();
-        names.truncate(names.len().saturating_sub(keep.get() - 1));
-        names.iter().try_for_each(|name| fs::remove_file(self.directory.join(name))).map_err(failed)?;
-        Ok(names)
+        Err(io::ErrorKind::AlreadyExists.into())
     }
 }
