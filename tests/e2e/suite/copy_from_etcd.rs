@@ -12,7 +12,11 @@ use programs::{Ctl, Etcd, Follower, TIMEOUT};
 use proto::etcd::etcdserverpb::PutRequest;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use serde_json::Value;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tonic::transport::Endpoint;
 
@@ -192,8 +196,61 @@ pub(crate) fn errors() -> Res<()> {
         cli::run(&["copy", "--from", &format!("etcd://{to}"), "--to", &etcd.address(), "--overwrite"])?;
     ensure(swapped.code != Some(0) && swapped.stderr.contains("of a kvnode"), || format!("{swapped:?}"))?;
     expect_error(&copy_once(&["--from", &to, "--to", &to, "--follow"], 2)?, "KV-CFG-001", "etcd://")?;
+    expect_error(
+        &copy_once(&["--from", &etcd.address(), "--to", &to], 2)?,
+        "KV-CFG-001",
+        &format!("--from {from}"),
+    )?;
     etcd.kill();
     expect_error(&copy_once(&ends, 6)?, "KV-CONN-001", "the source")
+}
+
+/// Relays connections to `target`. `largest` becomes the most bytes that it has sent in answer to one gRPC call.
+fn relay(listener: &TcpListener, target: &str, largest: &Arc<AtomicUsize>) -> std::io::Result<()> {
+    const DATA: u8 = 0;
+    loop {
+        let (mut client, mut server) = (listener.accept()?.0, TcpStream::connect(target)?);
+        let (mut requests, mut upstream, largest) =
+            (client.try_clone()?, server.try_clone()?, Arc::clone(largest));
+        client.set_nodelay(true).and(server.set_nodelay(true))?;
+        std::thread::spawn(move || std::io::copy(&mut requests, &mut upstream));
+        std::thread::spawn(move || -> std::io::Result<()> {
+            let mut streams = BTreeMap::<_, usize>::new();
+            loop {
+                // The head of an HTTP/2 frame: length, type, flags and stream.
+                let mut head = [0; 9];
+                server.read_exact(&mut head)?;
+                let [a, b, c, kind, _, stream @ ..] = head;
+                let mut payload = vec![0; usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c)];
+                server.read_exact(&mut payload)?;
+                let bytes = streams.entry(stream).or_default();
+                *bytes += if kind == DATA { payload.len() } else { 0 };
+                largest.fetch_max(*bytes, Ordering::Relaxed);
+                client.write_all(&[&head[..], &payload].concat())?;
+            }
+        });
+    }
+}
+
+/// Many small keys do not make the copy ask for all the large ones that follow them at once.
+pub(crate) fn pages() -> Res<()> {
+    const VALUE_BYTES: usize = 100_000;
+    let etcd = Etcd::cluster(&[loopback(12)], &[])?.remove(0);
+    let ring = start_ring(1)?;
+    let small = (0..2500).map(|n| (format!("/registry/events/{n}").into_bytes(), Vec::new()));
+    let large = (0..300).map(|n| (format!("/registry/secrets/{n}").into_bytes(), vec![b'x'; VALUE_BYTES]));
+    put_all(&etcd.address(), small.chain(large))?;
+
+    let listener = TcpListener::bind((loopback(13), 2379)).map_err(|e| e.to_string())?;
+    let (target, largest) = (etcd.address(), Arc::new(AtomicUsize::new(0)));
+    let measured = Arc::clone(&largest);
+    std::thread::spawn(move || relay(&listener, &target, &measured));
+    let (from, to) = (format!("etcd://{}", loopback(13)), ring[0].endpoint());
+    let result = copy_once(&["--from", &from, "--to", &to, "--timeout", "60s"], 0)?;
+    let largest = largest.load(Ordering::Relaxed);
+    ensure(result["verified"] == 2800 && (VALUE_BYTES..65 * VALUE_BYTES).contains(&largest), || {
+        format!("the largest response had {largest} bytes: {result}")
+    })
 }
 
 /// The source requires a client certificate and a login, and forgets the login when it restarts.

@@ -16,6 +16,7 @@ mod destination;
 mod diagnostics;
 mod leases;
 mod mirror;
+mod pager;
 
 use super::counts::keys_text;
 use super::rings;

@@ -1,17 +1,18 @@
 //! Reads the source and the destination side by side, in key order, a page at a time.
 
-use super::connection::{ALL, Connection};
+use super::connection::Connection;
 use super::diagnostics::key_text;
+use super::pager::Pager;
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::RangeRequest;
 use proto::etcd::mvccpb::KeyValue;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
-/// The first page is short. Later ones grow to these limits. etcd counts all remaining keys for each page, so pages are long.
-const FIRST_PAGE_KEYS: usize = 16;
-const PAGE_KEYS_MAX: usize = 5000;
-const PAGE_BYTES: usize = 4 << 20;
+/// The most keys in a page of etcd, which has no limit in bytes. With its default settings, they cannot exceed 96 MiB.
+const SOURCE_PAGE_KEYS_MAX: usize = 64;
+/// A ring ends a page early if it would be too large.
+const DESTINATION_PAGE_KEYS_MAX: usize = 1000;
 
 /// A cursor over all keys of one end.
 struct Scan {
@@ -19,33 +20,25 @@ struct Scan {
     /// 0 reads each page at the current revision.
     revision: i64,
     page: VecDeque<KeyValue>,
-    /// Where the next page starts; none after the last page.
-    next: Option<Vec<u8>>,
-    page_keys: usize,
+    pager: Pager,
 }
 
 impl Scan {
-    fn new(connection: &Connection, revision: i64) -> Scan {
-        let (page, next) = (VecDeque::new(), Some(ALL.to_vec()));
-        Scan { connection: connection.clone(), revision, page, next, page_keys: FIRST_PAGE_KEYS }
+    fn new(connection: &Connection, revision: i64, page_keys_max: usize) -> Scan {
+        Scan {
+            connection: connection.clone(),
+            revision,
+            page: VecDeque::new(),
+            pager: Pager::new(page_keys_max),
+        }
     }
 
     async fn peek(&mut self) -> Result<Option<&[u8]>, Diagnostic> {
-        if self.page.is_empty()
-            && let Some(from) = self.next.take()
+        while self.page.is_empty()
+            && let Some(request) = self.pager.request()
         {
-            let request = RangeRequest {
-                key: from.into(),
-                range_end: ALL.into(),
-                limit: i64::try_from(self.page_keys).unwrap_or(1),
-                revision: self.revision,
-                ..RangeRequest::default()
-            };
-            let page = self.connection.range(request).await?;
-            self.next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat());
-            let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-            let fitting = PAGE_BYTES * page.kvs.len() / bytes.max(1);
-            self.page_keys = fitting.clamp(1, PAGE_KEYS_MAX.min(self.page_keys * 4));
+            let page = self.connection.range(RangeRequest { revision: self.revision, ..request }).await?;
+            self.pager.advance(&page);
             self.page = page.kvs.into();
         }
         Ok(self.page.front().map(|kv| &kv.key[..]))
@@ -83,7 +76,10 @@ pub(super) struct Comparison {
 
 impl Comparison {
     pub(super) fn new(source: &Connection, revision: i64, destination: &Connection) -> Comparison {
-        Comparison { source: Scan::new(source, revision), destination: Scan::new(destination, 0) }
+        Comparison {
+            source: Scan::new(source, revision, SOURCE_PAGE_KEYS_MAX),
+            destination: Scan::new(destination, 0, DESTINATION_PAGE_KEYS_MAX),
+        }
     }
 
     pub(super) async fn is_past_destination(&mut self) -> Result<bool, Diagnostic> {

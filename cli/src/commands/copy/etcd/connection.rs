@@ -8,6 +8,7 @@ use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse, ResponseHeader};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -18,6 +19,8 @@ pub(super) const SOURCE: &str = "source";
 pub(super) const ALL: &[u8] = b"\0";
 /// Attempts within `--timeout`, so that there is time to fail over from a server that does not respond.
 const ATTEMPTS_PER_TIMEOUT: u32 = 3;
+/// A page may have failed for its size, so each attempt asks for this many times fewer keys.
+const RETRY_LIMIT_DIVISOR: i64 = 8;
 
 pub(super) struct Login {
     request: AuthenticateRequest,
@@ -180,7 +183,15 @@ impl Connection {
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Diagnostic> {
         let revision = request.revision;
-        let response = self.try_call(request, |c, r| async move { kv(c).range(r).await }).await?;
+        let limit = AtomicI64::new(request.limit);
+        let attempt = |channel, mut request: Request<RangeRequest>| {
+            let keys = limit.load(Ordering::Relaxed);
+            // A limit of 0 is none, so it must not be reached.
+            limit.store((keys + RETRY_LIMIT_DIVISOR - 1) / RETRY_LIMIT_DIVISOR, Ordering::Relaxed);
+            request.get_mut().limit = keys;
+            async move { kv(channel).range(request).await }
+        };
+        let response = self.try_call(request, attempt).await?;
         response.map_err(|status| match status.code() == Code::OutOfRange {
             true if status.message().contains("future") => diverged(
                 &format!("the revision of the {} has gone back", self.side),
