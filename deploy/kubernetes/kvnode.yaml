@@ -45,6 +45,9 @@ spec:
   replicas: 3
   # A restarted pod is ready only with a quorum, so under OrderedReady the second pod would never be created.
   podManagementPolicy: Parallel
+  # A rolling update would stop a second pod while one is down. The script update-pods beside this file replaces the pods instead.
+  # The null removes what Kubernetes has added to a StatefulSet that had no strategy.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: kvnode }

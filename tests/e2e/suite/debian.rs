@@ -269,6 +269,9 @@ pub(crate) fn secured() -> Res<()> {
         shell(machine, MEMORY_ONLY)?;
         shell(machine, "kvnode put config hello --collection etcd")?;
         is_refused(machine, "dpkg --remove kvnode", "only node of its ring")?;
+        // The temporary node must leave the Erlang port to the service.
+        let erlang = "echo 'erlang-listen = \"127.0.0.1\"' >>kvnode.toml; kvnode-restart";
+        restarts_with_data(machine, &format!("{erlang}; sed -i /^erlang-listen/d kvnode.toml"), READ)?;
         restarts_with_data(machine, &format!("{SECURE} kvnode-restart"), READ_SECURED)?;
         shell(machine, "test \"$(stat -c %a node-key.pem users.toml ca-key.pem | xargs)\" = '640 640 600'")?;
         is_refused(machine, "dpkg --remove kvnode", "only node of its ring")?;

@@ -1,5 +1,7 @@
 //! The Kubernetes manifest matches the schemas, and its commands and probes work against a node.
 
+pub(crate) mod update;
+
 use crate::deployment::Target;
 use crate::users_file::user;
 use harness::address::loopback;

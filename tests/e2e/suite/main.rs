@@ -110,6 +110,8 @@ enum Need {
     EtcdClients,
     /// A network with faults, kube-apiserver and curl.
     KubeApiserver,
+    /// The same, with `kube-controller-manager` and `kubectl`.
+    KubeControllers,
     /// The same, and the program of the last release.
     KubeApiserverAndPrevious,
     /// A network with faults, kube-apiserver, curl and etcd.
@@ -146,6 +148,7 @@ impl Need {
                 | Need::Systemd
                 | Need::SystemdAndPrevious
                 | Need::KubeApiserver
+                | Need::KubeControllers
                 | Need::KubeApiserverAndPrevious
                 | Need::KubeApiserverAndEtcd
                 | Need::AllLastingFaults
@@ -272,6 +275,11 @@ const CASES: &[Case] = &[
     ),
     case("copy_from_etcd::it_follows_through_faults", copy_from_etcd::follow, Need::EtcdAndEtcdctl),
     concurrent("copy_from_etcd::writers_and_compaction_end_it", copy_from_etcd::errors, Need::EtcdAndEtcdctl),
+    concurrent(
+        "copy_from_etcd::small_keys_before_large_ones_cause_no_large_page",
+        copy_from_etcd::pages,
+        Need::EtcdAndEtcdctl,
+    ),
     concurrent("copy_from_etcd::the_source_has_tls_and_users", copy_from_etcd::secured, Need::EtcdAndEtcdctl),
     concurrent("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
     concurrent("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
@@ -366,6 +374,11 @@ const CASES: &[Case] = &[
     concurrent("debian::the_backup_timer_saves_a_backup", debian::backup_timer, Need::Systemd),
     concurrent("kubernetes::the_cron_job_saves_a_backup", kubernetes::cron_job, Need::Manifests),
     concurrent("kubernetes::the_manifest_fits_its_schemas_and_a_node", kubernetes::manifest, Need::Manifests),
+    case(
+        "kubernetes::an_update_stops_no_second_pod",
+        kubernetes::update::keeps_a_quorum,
+        Need::KubeControllers,
+    ),
     concurrent("kubernetes::leave_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
     case("upgrade_paths::compose", upgrade_paths::compose, Need::UpgradePath(&Need::Compose)),
     case("upgrade_paths::debian", upgrade_paths::package, Need::UpgradePath(&Need::Systemd)),
@@ -403,6 +416,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::EtcdClients => {
             etcd::missing("etcdctl", "version").or_else(|| interpreter(etcd_suites::CLIENTS).err())
         }
+        Need::KubeControllers => kubernetes::update::missing(),
         Need::KubeApiserver => kube_apiserver::missing(),
         Need::KubeApiserverAndPrevious => {
             kube_apiserver::missing().or_else(|| release::previous_program().err())

@@ -4,7 +4,7 @@ use harness::Res;
 use harness::daemon::{Daemon, output};
 use harness::faults::{CA_FILE, Certificate, HOST, Ring};
 use harness::poll::until;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
@@ -99,6 +99,17 @@ impl ApiServer {
         let log = self.log();
         log.get(offset..).unwrap_or(&log).lines().filter(is_error).map(str::to_owned).collect()
     }
+}
+
+/// The configuration with which kubectl and the controllers reach the API.
+pub(crate) fn kubeconfig() -> Value {
+    let cluster = json!({ "server": format!("https://{HOST}:{PORT}"), "certificate-authority": CA_FILE });
+    json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "clusters": [{ "name": "test", "cluster": cluster }],
+        "users": [{ "name": "test", "user": { "token": TOKEN } }],
+        "contexts": [{ "name": "test", "context": { "cluster": "test", "user": "test" } }],
+    })
 }
 
 /// A curl command for a path of the API. It fails on an HTTP error.
