@@ -118,6 +118,7 @@ pub(crate) fn keeps_a_quorum() -> Res<()> {
         }
         ensure(!script.is_running(), || script.log())
     })?;
+    kubectl(&["wait", "statefulset/kvnode", "--for", "jsonpath={.status.readyReplicas}=3"])?;
     let updated = pods()?.iter().filter(|pod| pod.image == GOOD_IMAGE && pod.is_ready).count();
     ensure(updated == PODS && fewest_ready == PODS - 1 && script.log().contains("up to date"), || {
         script.explain(&format!("{updated} pods were updated, and at one time {fewest_ready} were ready"))
