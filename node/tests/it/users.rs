@@ -59,6 +59,18 @@ impl NodeWithUsers {
 }
 
 #[test]
+fn no_http_method_gets_a_grpc_call_past_authentication() {
+    let node = NodeWithUsers::start();
+    assert_eq!(node.client(&node.root, &["put", "k", "v"]).0, Some(0));
+    for method in ["POST", "OPTIONS", "GET", "HEAD", "PUT"] {
+        let (grpc, delete) = ([("content-type", "application/grpc")], "\0\0\0\0\u{3}\n\u{1}k");
+        let request = http1::request(node.node.client_addr(), method, "/kvnode.v1.Kv/Delete", &grpc, delete);
+        assert_eq!(http1::block_on(request).unwrap().header("grpc-status"), "16", "{method}");
+    }
+    assert_eq!(node.client(&node.root, &["get", "k"]), (Some(0), "v".to_owned()));
+}
+
+#[test]
 fn permissions_are_enforced_and_a_denial_does_not_reveal_whether_a_key_exists() {
     let ring = NodeWithUsers::start();
     assert_eq!(ring.client(&ring.root, &["put", "x/there", "v"]).0, Some(0));

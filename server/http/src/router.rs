@@ -92,7 +92,8 @@ impl Router {
                 "use a gRPC client; with 'curl', use the Scalaris JSON-RPC API (see docs/reference/scalaris.md)",
             ));
         }
-        if route.needs_auth && request.method() != Method::OPTIONS {
+        // Pages answer OPTIONS without running anything, but a gRPC service ignores the method.
+        if route.needs_auth && (request.method() != Method::OPTIONS || route.is_grpc_only) {
             self.access.authenticate(request.headers(), request.extensions())
         } else {
             Ok(Caller::UNAUTHENTICATED)
