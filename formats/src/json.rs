@@ -45,6 +45,11 @@ pub fn to_text(value: &Value) -> String {
     serde_json::to_string(&Streamed(value.view())).unwrap_or_default()
 }
 
+/// Writes the text of [`to_text`].
+pub fn write(value: &Value, out: impl std::io::Write) -> std::io::Result<()> {
+    Ok(serde_json::to_writer(out, &Streamed(value.view()))?)
+}
+
 struct Streamed<'a>(View<'a>);
 
 impl Serialize for Streamed<'_> {
@@ -64,7 +69,12 @@ impl Serialize for Streamed<'_> {
 
 /// Parses JSON text into a value.
 pub fn parse(text: &str) -> Result<Value, String> {
-    from_json(read(text)?, 0).map(|d| Value::encode(&d))
+    value_of(read(text)?)
+}
+
+/// Converts parsed JSON to a value.
+pub fn value_of(json: Json) -> Result<Value, String> {
+    from_json(json, 0).map(|d| Value::encode(&d))
 }
 
 /// Parses JSON text. The error points out look-alike characters such as typographic quotes.

@@ -12,6 +12,10 @@ use tonic_types::pb;
 /// The domain of every `google.rpc.ErrorInfo` of this program.
 pub const ERROR_DOMAIN: &str = "kvnode";
 
+/// The types of an error's details.
+const ERROR_INFO: &str = "google.rpc.ErrorInfo";
+const CONFLICT: &str = "kvnode.v1.Conflict";
+
 /// The size limit of an error's details. They are sent in the trailers, where base64 adds a third. Clients
 /// reject trailers above 8 KiB, and would then not learn that the operation was not applied.
 const DETAILS_BYTES_MAX: usize = 4096;
@@ -45,6 +49,32 @@ impl ApiError {
     /// The diagnostic: code, message, cause and fix.
     pub fn diagnostic(&self) -> &Diagnostic {
         &self.0.diagnostic
+    }
+
+    /// The state of the keys that caused it.
+    pub fn conflicts(&self) -> &[v1::Conflict] {
+        &self.0.conflicts
+    }
+
+    /// The error that a status was made from; `None` if it has no code of this release's catalogue.
+    pub fn from_status(status: &Status) -> Option<ApiError> {
+        let details = pb::Status::decode(status.details()).ok()?.details;
+        let of_type = |name| details.iter().filter(move |any| any.type_url.ends_with(name));
+        let info = pb::ErrorInfo::decode(of_type(ERROR_INFO).next()?.value.as_slice()).ok()?;
+        let mut metadata: BTreeMap<String, String> = info.metadata.into_iter().collect();
+        let [code, cause, fix, _] =
+            ["code", "cause", "fix", "outcome"].map(|name| metadata.remove(name).unwrap_or_default());
+        let message =
+            status.message().strip_prefix(&format!("{code}: "))?.strip_suffix(&format!(": {cause}"))?;
+        let diagnostic = Diagnostic {
+            code: errors::lookup(&code)?,
+            message: message.to_owned(),
+            cause,
+            fix,
+            details: metadata,
+        };
+        let conflicts = of_type(CONFLICT).filter_map(|any| v1::Conflict::decode(any.value.as_slice()).ok());
+        Some(ApiError::with_conflicts(diagnostic, conflicts.collect()))
     }
 
     fn metadata(&self) -> BTreeMap<String, String> {
@@ -92,10 +122,10 @@ impl From<ApiError> for Status {
             value: bytes,
         };
         let code = p.0.diagnostic.code.grpc;
-        let details = vec![any("google.rpc.ErrorInfo", info.encode_to_vec())];
+        let details = vec![any(ERROR_INFO, info.encode_to_vec())];
         let mut status = pb::Status { code: i32::from(code), message: p.message(), details };
         for c in &p.0.conflicts {
-            status.details.push(any("kvnode.v1.Conflict", c.encode_to_vec()));
+            status.details.push(any(CONFLICT, c.encode_to_vec()));
             if status.encoded_len() > DETAILS_BYTES_MAX {
                 // A later, smaller conflict may still fit.
                 status.details.pop();

@@ -1,6 +1,6 @@
 //! The allocation bound that the fuzzer asserts, checked with the inputs that expand most.
 
-use decoders::{ALL, GRPC_METHODS};
+use decoders::{ALL, GRPC_METHODS, JSON_PATHS};
 use proto::peer::put_traced_message;
 use scalaris::call::Page;
 use store::collection::{Op, Txn};
@@ -74,6 +74,10 @@ fn json_allocates_within_the_bound() {
     let page = Page::ALL.iter().position(|(_, page)| *page == Page::Tx).expect("the page of transactions");
     let page = char::from(u8::try_from(page).expect("there are few"));
     let write = format!(r#"{page}{{"id":0,"method":"write","params":["k",{{"type":"as_is","value":["#);
+    let native = |method: &str| {
+        let selector = JSON_PATHS.iter().position(|path| path.ends_with(method));
+        char::from(selector.and_then(|i| u8::try_from(i).ok()).expect("a method of that name"))
+    };
     let frames = [
         ("jsonrpc", format!("{page}["), "]"),
         ("jsonrpc", write, "]}]}"),
@@ -81,6 +85,10 @@ fn json_allocates_within_the_bound() {
         ("json", "[".to_owned(), "]"),
         ("gateway", r#"{"success":["#.to_owned(), "]}"),
         ("gateway", r#"{"unknown":["#.to_owned(), "]}"),
+        ("native-json", format!(r#"{}{{"value":["#, native("kv/put")), "]}"),
+        ("native-json", format!(r#"{}{{"key":["#, native("kv/put")), "]}"),
+        ("native-json", format!(r#"{}{{"add":["#, native("kv/add_del_on_list")), "]}"),
+        ("native-json", format!(r#"{}{{"operations":["#, native("transactions/execute")), "]}"),
     ];
     let ten = |operation: &str| format!(r#"{{"request_txn":{{"success":[{}]}}}}"#, [operation; 10].join(","));
     let txn = ten(&ten(r#"{"request_put":{"key":"aw=="}}"#));

@@ -54,6 +54,7 @@ fn tiny_frames_take_little_memory_on_every_kind_of_route() {
         ("a watch", [http2::call(1, "/etcdserverpb.Watch/Watch"), long_message].concat()),
         ("JSON-RPC", request("POST", "/api/tx.yaws")),
         ("etcd's gateway", request("POST", "/v3/kv/put")),
+        ("the JSON API", request("POST", "/kvnode/v1/kv/put")),
         ("the dashboard", request("POST", "/ui/api/put")),
     ];
     // A frame of an unknown type is ignored, but shares a read buffer with the byte before it.

@@ -14,11 +14,12 @@ const PUT: &str = r#"{"key":"k","value":{"type":"string","text":"v"}}"#;
 const FORM: &str = "type=addkey&key=k&value=v";
 
 /// The mutating routes: path, the content type that regular clients send, and a body.
-const MUTATING_ROUTES: [(&str, &str, &str); 6] = [
+const MUTATING_ROUTES: [(&str, &str, &str); 7] = [
     ("/api/tx.yaws", "application/json", WRITE),
     ("/jsonrpc.yaws", "application/x-www-form-urlencoded", WRITE),
     ("/ui/api/put", "application/json", PUT),
     ("/index.yaws", "application/x-www-form-urlencoded", FORM),
+    ("/kvnode/v1/kv/delete", "application/json", r#"{"key":"k"}"#),
     ("/kvnode.v1.Kv/Delete", "application/grpc", DELETE),
     ("/kvnode.v1.Cluster/Leave", "application/grpc", "\0\0\0\0\0"),
 ];
@@ -62,7 +63,7 @@ async fn cross_site_requests_are_rejected_on_every_route() {
 #[tokio::test]
 async fn non_browser_clients_are_served_on_every_route() {
     let node = fake_node().await;
-    for (i, (path, kind, body)) in (1..).zip(&MUTATING_ROUTES[..5]) {
+    for (i, (path, kind, body)) in (1..).zip(&MUTATING_ROUTES[..6]) {
         // Any `Host` is accepted, because DNS rebinding only affects browsers.
         let response = post(node.addr, path, &[("host", "kv.example"), ("content-type", kind)], body).await;
         assert_eq!(response.status, 200, "{path}: {response:?}");

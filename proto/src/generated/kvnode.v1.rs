@@ -4796,6 +4796,56 @@ pub struct Lease {
     #[prost(string, repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Waits for a lock.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The lock's name. Its queue is all keys that begin with the name and "/".
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The lease that will hold the lock. It has one place in the queue, so use a
+    /// lease of its own for each thread that competes.
+    #[prost(int64, tag = "3")]
+    pub lease: i64,
+    /// The value of the lease's key, such as the holder's address. If unset, it is
+    /// the empty string.
+    #[prost(message, optional, tag = "4")]
+    pub value: ::core::option::Option<Value>,
+}
+/// The lease holds the lock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockResponse {
+    /// The lease's key in the queue. The lock is held for as long as it exists.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The fencing token, which is higher than that of every earlier holder. It is
+    /// the revision that created the key, so an edit with the condition that the
+    /// key's "created" equals it is applied only while the lock is held.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+}
+/// Releases a lock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlockRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The lock's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The lease that holds the lock or waits for it.
+    #[prost(int64, tag = "3")]
+    pub lease: i64,
+}
+/// The lease neither holds the lock nor waits for it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlockResponse {
+    /// Whether it did before.
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+}
 /// Watches keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
@@ -5147,6 +5197,56 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Leases"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Queues a lease for a lock, and responds when it holds the lock. Waiters are
+        /// served in order, together with those of "kvnode lock" and the Rust client.
+        /// Keep renewing the lease while the call waits.
+        ///
+        /// The lease keeps its place until Unlock or its own end, even if the call fails
+        /// or is cancelled. So repeat the call at any node to go on waiting, and call
+        /// Unlock or Revoke to give up. Returns NOT_FOUND if the place is lost.
+        pub async fn lock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LockRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/Lock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "Lock"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Releases a lock, or leaves its queue. The lease stays.
+        pub async fn unlock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UnlockRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/Unlock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "Unlock"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Streams every revision that changes a key in a span: complete, exactly once
         /// and in order. The stream ends with OUT_OF_RANGE if undelivered revisions are
         /// compacted, which can happen to a watcher that reads too slowly.
@@ -5274,6 +5374,22 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::LeasesRequest>,
         ) -> std::result::Result<tonic::Response<super::LeasesResponse>, tonic::Status>;
+        /// Queues a lease for a lock, and responds when it holds the lock. Waiters are
+        /// served in order, together with those of "kvnode lock" and the Rust client.
+        /// Keep renewing the lease while the call waits.
+        ///
+        /// The lease keeps its place until Unlock or its own end, even if the call fails
+        /// or is cancelled. So repeat the call at any node to go on waiting, and call
+        /// Unlock or Revoke to give up. Returns NOT_FOUND if the place is lost.
+        async fn lock(
+            &self,
+            request: tonic::Request<super::LockRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status>;
+        /// Releases a lock, or leaves its queue. The lease stays.
+        async fn unlock(
+            &self,
+            request: tonic::Request<super::UnlockRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
@@ -5679,6 +5795,94 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeasesSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/Lock" => {
+                    #[allow(non_camel_case_types)]
+                    struct LockSvc<T: Collections>(pub Arc<T>);
+                    impl<T: Collections> tonic::server::UnaryService<super::LockRequest>
+                    for LockSvc<T> {
+                        type Response = super::LockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::lock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LockSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/Unlock" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnlockSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::UnlockRequest>
+                    for UnlockSvc<T> {
+                        type Response = super::UnlockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UnlockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::unlock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnlockSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

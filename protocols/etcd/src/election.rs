@@ -1,7 +1,7 @@
 //! Server-side elections: `v3electionpb.Election`.
 
 use super::errors::to_status;
-use super::queue::{WaitQueueEntry, bytes, queue, with_unknown_code};
+use super::queue::{bytes, with_unknown_code};
 use super::responses::{key_value, to_i64};
 use super::{Etcd, request};
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use proto::etcd::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use runtime::task;
+use service::collections::QueueEntry;
 use store::collection::CollectionItem;
 use store::{Key, LeaseId};
 use tokio::sync::mpsc;
@@ -26,10 +27,10 @@ const BUFFERED_RESPONSES_MAX: usize = 16;
 type LeaderSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 
 /// The queue entry that a `LeaderKey` refers to.
-fn queue_entry(leader: Option<LeaderKey>) -> Result<WaitQueueEntry, Status> {
+fn queue_entry(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(|| Status::unknown(NO_LEADER_KEY))?;
     let created = u64::try_from(rev).unwrap_or(0);
-    Ok(WaitQueueEntry { key: Key::new(&key), lease: LeaseId(lease), create_revision: created })
+    Ok(QueueEntry { key: Key::new(&key), lease: LeaseId(lease), create_revision: created })
 }
 
 impl Etcd {
@@ -45,16 +46,17 @@ impl Etcd {
 
     /// Streams each new leader, and each value that a leader proclaims.
     async fn observe_into(&self, name: &Bytes, responses: &LeaderSender) -> Result<(), Status> {
-        let (mut owner, began) = self.owner(name, 0).await?;
+        let (mut owner, began) = self.queue(name).owner(0).await.map_err(to_status)?;
         if let Some(item) = &owner {
             self.send_leader(item, began, responses).await?;
         }
-        let watch = self.collections().watch(&self.collection, queue(name), Some(began + 1), false).await;
+        let watch =
+            self.collections().watch(&self.collection, self.queue(name).span(), Some(began + 1), false).await;
         let mut watch = watch.map_err(to_status)?;
         loop {
             let batch = watch.next().await.map_err(to_status)?;
             for revision in batch.revisions {
-                let (now, _) = self.owner(name, revision.revision).await?;
+                let (now, _) = self.queue(name).owner(revision.revision).await.map_err(to_status)?;
                 if let Some(item) = now.as_ref().filter(|_| now != owner) {
                     self.send_leader(item, revision.revision, responses).await?;
                 }
@@ -91,7 +93,8 @@ impl Election for Etcd {
     }
 
     async fn leader(&self, r: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let (owner, revision) = self.owner(&r.get_ref().name, 0).await.map_err(with_unknown_code)?;
+        let owner = self.queue(&r.get_ref().name).owner(0).await;
+        let (owner, revision) = owner.map_err(to_status).map_err(with_unknown_code)?;
         let owner = owner.ok_or_else(|| Status::unknown(NO_LEADER))?;
         Ok(Response::new(LeaderResponse {
             header: self.header(revision).await?,

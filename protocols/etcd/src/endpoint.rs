@@ -2,6 +2,7 @@
 
 use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY};
 use super::gateway::{self, JsonGateway};
+use super::health::Check;
 use super::leadership::requires_leader;
 use super::limits::request_check;
 use super::watch::WATCH_PATH;
@@ -59,7 +60,7 @@ impl EtcdEndpoint {
     /// Handles a request whose path this API serves.
     pub(crate) async fn handle(&self, mut request: Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
-        let is_public = PUBLIC_PATHS.iter().any(|p| path.ends_with(p));
+        let is_public = PUBLIC_PATHS.iter().any(|p| path.ends_with(p)) || Check::at(path).is_some();
         let is_service = is_service(path);
         let caller = match self.caller(request.headers(), request.extensions()) {
             Ok(caller) => caller,

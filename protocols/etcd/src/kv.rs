@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 /// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it stays with one
 /// member, so these prefer a current answer.
-const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
+pub(super) const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
 
 /// How stale the response to a range may be.
 pub(super) fn staleness(r: &RangeRequest) -> Option<Staleness> {

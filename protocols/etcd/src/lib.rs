@@ -14,6 +14,7 @@ mod endpoint;
 mod errors;
 mod fast_path;
 mod gateway;
+mod health;
 mod keep_alive;
 mod kv;
 mod leadership;
@@ -25,11 +26,10 @@ mod outbox;
 mod port;
 mod queue;
 mod request;
-mod response_reader;
 mod responses;
 mod watch;
 
-pub use gateway::encode as encode_json;
+pub use gateway::{encode as encode_json, transcoder};
 pub use limits::admit;
 pub use port::protocol;
 

@@ -28,8 +28,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-/// The etcd version that this API reports. Clients disable features that older versions lack.
-pub(super) const VERSION: &str = "3.5.13";
+/// The etcd version that this API reports. kubeadm refuses an older one, and kube-apiserver requests watch progress only from
+/// 3.5.13 on. A later minor version would promise fields and calls that are not served.
+pub(super) const VERSION: &str = "3.5.24";
 /// Clients accept a snapshot as complete if it is a multiple of this size, followed by a checksum.
 const SNAPSHOT_BLOCK: usize = 512;
 const CHECKSUM_BYTES: u64 = 32;

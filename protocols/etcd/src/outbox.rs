@@ -222,9 +222,9 @@ impl Drop for OutboxBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response_reader::ResponseReader;
     use http::Response;
     use proto::etcd::mvccpb::{Event, KeyValue};
+    use transcoder::ResponseReader;
 
     fn outbox(all: &Arc<AtomicUsize>) -> (Arc<Outbox>, OutboxBody) {
         let outbox = Arc::new(Outbox::new(all));

@@ -164,6 +164,14 @@ impl Service for GrpcApi {
         Ok(Response::new(v1::LeasesResponse { leases }))
     }
 
+    async fn lock(&self, r: Request<v1::LockRequest>) -> Result<Response<v1::LockResponse>, Status> {
+        Ok(Response::new(self.acquire_lock(r.into_inner()).await?))
+    }
+
+    async fn unlock(&self, r: Request<v1::UnlockRequest>) -> Result<Response<v1::UnlockResponse>, Status> {
+        Ok(Response::new(self.release_lock(r.into_inner()).await?))
+    }
+
     type WatchStream = ReceiverStream<Result<v1::WatchResponse, Status>>;
 
     async fn watch(&self, r: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

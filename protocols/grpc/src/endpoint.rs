@@ -2,14 +2,16 @@
 
 use crate::GrpcApi;
 use crate::fast_path::KvMethod;
+use crate::json::response::report_response;
+use crate::json::{self, JsonMethods};
 use crate::limits::request_check;
 use auth::Caller;
 use core::convert::Infallible;
 use errors::Diagnostic;
 use http::{HeaderValue, Request, Response};
-use http_server::body::ClientBody;
+use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
-use http_server::pages::unknown_method;
+use http_server::pages::{self, unknown_method};
 use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::unary::UnaryCall;
 use proto::error::ApiError;
@@ -23,6 +25,7 @@ use runtime::{offload, task};
 use service::limits::TRANSACTION_BYTES_MAX;
 use service::readiness::Health;
 use std::io;
+use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -31,9 +34,10 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 use tower_service::Service;
 
-type Handler = Box<dyn Fn(GrpcApi, Request<GrpcRequestBody>) -> ResponseFuture + Send + Sync>;
+type Handler = Arc<dyn Fn(GrpcApi, Request<Body>) -> ResponseFuture + Send + Sync>;
 
 /// A gRPC service.
+#[derive(Clone)]
 struct GrpcService {
     /// The path prefix of its methods.
     prefix: &'static str,
@@ -52,21 +56,27 @@ impl GrpcService {
         create: impl Fn(GrpcApi) -> S + Send + Sync + 'static,
     ) -> GrpcService
     where
-        S: Service<Request<GrpcRequestBody>, Response = Response<Body>, Error = Infallible>,
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
         S::Future: Send + 'static,
     {
-        let handler: Handler = Box::new(move |api, request| Box::pin(create(api).call(request)));
+        let handler: Handler = Arc::new(move |api, request| Box::pin(create(api).call(request)));
         GrpcService { prefix, route, message_bytes_max, handler }
+    }
+
+    fn call(&self, api: GrpcApi, request: Request<Body>) -> ResponseFuture {
+        let (answer, limit) = ((self.handler)(api, request), self.message_bytes_max);
+        Box::pin(async move { answer.await.map(|response| explain_size_error(response, limit)) })
     }
 }
 
 struct GrpcEndpoint {
     api: GrpcApi,
     services: Vec<GrpcService>,
+    json: JsonMethods,
     request_check: RequestCheck,
 }
 
-/// The native gRPC API on a node's client port.
+/// The native API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -109,32 +119,67 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
         GrpcService::new("/grpc.reflection.v1alpha.ServerReflection/", public, max, move |_| v1alpha.clone()),
     ];
     let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED));
-    Ok(Box::new(GrpcEndpoint { request_check: request_check(api.info()), api, services }))
+    Ok(Box::new(GrpcEndpoint {
+        request_check: request_check(api.info()),
+        api,
+        services,
+        json: JsonMethods::new()?,
+    }))
 }
 
 impl GrpcEndpoint {
     fn service(&self, path: &str) -> Option<&GrpcService> {
         self.services.iter().find(|service| path.starts_with(service.prefix))
     }
-}
 
-impl Protocol for GrpcEndpoint {
-    fn route(&self, path: &str) -> Option<Route> {
+    fn grpc_route(&self, path: &str) -> Option<Route> {
         let route = self.service(path)?.route;
         // Its client repeats the call on the same connection until the handover is complete.
         let draining = if path == "/kvnode.v1.Cluster/Leave" { Draining::Keep } else { route.draining };
         Some(Route { draining, ..route })
     }
 
+    fn call_json(&self, api: GrpcApi, request: Request<ClientBody>) -> ResponseFuture {
+        let path = request.uri().path();
+        let found =
+            self.json.get(path).and_then(|m| Some((Arc::clone(m), self.service(m.grpc_uri.path())?.clone())));
+        let Some((method, service)) = found else {
+            let answer = report_response(&self.json.unknown(path));
+            return Box::pin(core::future::ready(Ok(drain_request(answer, request.into_body()))));
+        };
+        Box::pin(offload::run_call(async move {
+            let call = |request| service.call(api.clone(), request);
+            Ok(method.answer(request, call, service.message_bytes_max, &api.info().memory_budget).await)
+        }))
+    }
+}
+
+impl Protocol for GrpcEndpoint {
+    fn route(&self, path: &str) -> Option<Route> {
+        if !path.starts_with(json::PREFIX) {
+            return self.grpc_route(path);
+        }
+        let Some(method) = self.json.get(path) else { return Some(Route::default()) };
+        let route = self.grpc_route(method.grpc_uri.path())?;
+        Some(Route { is_grpc_only: false, is_transcoded: true, ..route })
+    }
+
     fn call(&self, caller: Caller, mut request: Request<ClientBody>) -> ResponseFuture {
+        request.extensions_mut().insert(self.request_check.clone());
+        let api = GrpcApi(self.api.on_behalf_of(caller));
+        if request.uri().path().starts_with(json::PREFIX) {
+            return self.call_json(api, request);
+        }
         let Some(service) = self.service(request.uri().path()) else {
             return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
         };
-        request.extensions_mut().insert(self.request_check.clone());
-        let answer =
-            (service.handler)(GrpcApi(self.api.on_behalf_of(caller)), request.map(GrpcRequestBody::new));
-        let limit = service.message_bytes_max;
-        Box::pin(offload::run_call(async move { answer.await.map(|r| explain_size_error(r, limit)) }))
+        Box::pin(offload::run_call(
+            service.call(api, request.map(|body| Body::new(GrpcRequestBody::new(body)))),
+        ))
+    }
+
+    fn error_response(&self, path: &str, report: &Diagnostic) -> Response<Body> {
+        if path.starts_with(json::PREFIX) { report_response(report) } else { pages::error_response(report) }
     }
 
     fn fast_path(&self, path: &str) -> Option<FastPath> {

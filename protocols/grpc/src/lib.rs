@@ -1,4 +1,4 @@
-//! The gRPC services of package `kvnode.v1`, with health checks and reflection.
+//! The gRPC services of package `kvnode.v1`, with their JSON form, health checks and reflection.
 //!
 //! A call is converted to a core request and submitted to the event loop, and the reply is converted to a
 //! response or a status. If the client disconnects, the future is dropped and the core still completes the
@@ -9,13 +9,16 @@ mod cluster;
 mod collections;
 mod endpoint;
 mod fast_path;
+mod json;
 mod kv;
 mod large_get;
 mod limits;
+mod locks;
 mod plain_keys;
 mod transactions;
 
 pub use endpoint::protocol;
+pub use json::{JsonMethod, JsonMethods};
 pub use limits::admit;
 
 use core::ops::Deref;

@@ -94,11 +94,9 @@ fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
     Ok(Some(CommitId { session: CommitSessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
 }
 
-fn over_connection_limit(limit: OverConnectionLimit, r: &ExecuteRequest) -> ApiError {
-    if r.repeated_commit {
-        return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
-    }
-    limit.diagnostic().into()
+/// Refuses a request without running it. For a retried commit the outcome is unknown: the first attempt may have committed.
+pub(super) fn refusal_of_unread(is_repeated_commit: bool, report: Diagnostic) -> ApiError {
+    if is_repeated_commit { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { report.into() }
 }
 
 /// The one field of an `ExecuteRequest` that decides how it is refused.
@@ -108,12 +106,9 @@ struct RetryFlag {
     repeated_commit: bool,
 }
 
-/// Refuses an encoded `ExecuteRequest`. For a retried commit the outcome is unknown: the first attempt may have committed.
+/// Refuses an encoded `ExecuteRequest`.
 pub(super) fn refusal_before_decoding(message: &[u8], report: Diagnostic) -> ApiError {
-    if RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit) {
-        return failure(&Failure::Unknown { waited: Duration::ZERO }, "");
-    }
-    report.into()
+    refusal_of_unread(RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit), report)
 }
 
 fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
@@ -220,7 +215,7 @@ impl GrpcApi {
 impl Transactions for GrpcApi {
     async fn execute(&self, r: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
-            return Err(over_connection_limit(*over_limit, r.get_ref()).into());
+            return Err(refusal_of_unread(r.get_ref().repeated_commit, over_limit.diagnostic()).into());
         }
         Ok(Response::new(self.transact(self.parent(&r), r.into_inner()).await?))
     }

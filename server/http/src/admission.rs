@@ -5,11 +5,8 @@
 //!
 //! When all slots are taken, the connection that has been idle longest is evicted for a new one.
 
-use crate::protocol::OverConnectionLimit;
 use core::time::Duration;
-use http::Response;
 use parking_lot::Mutex;
-use proto::error::ApiError;
 use runtime::memory_budget::ConnectionQuota;
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
@@ -17,8 +14,6 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
-use tonic::body::Body;
 
 /// Over-limit connections that may be open at once to receive a rejection.
 const REFUSALS_MAX: usize = 64;
@@ -168,11 +163,6 @@ impl ConnectionAdmission {
         }
         Some(ConnectionPermit { is_served, number, served: Arc::clone(&self.served), _permit: permit })
     }
-}
-
-/// The response to a call on an over-limit connection.
-pub(super) fn refusal(limit: usize) -> Response<Body> {
-    Status::from(ApiError::from(OverConnectionLimit(limit).diagnostic())).into_http()
 }
 
 #[cfg(test)]

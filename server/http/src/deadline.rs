@@ -31,14 +31,18 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// Awaits the response, or returns a deadline error after `limit`.
-pub(super) async fn with_deadline<F>(limit: Duration, answer: F) -> Result<Response<Body>, Infallible>
+/// Awaits the response, and after `limit` returns `late`, or else gRPC's deadline error.
+pub(super) async fn with_deadline<F>(
+    limit: Duration,
+    answer: F,
+    late: Option<Response<Body>>,
+) -> Result<Response<Body>, Infallible>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     match tokio::time::timeout(limit, answer).await {
         Ok(answer) => answer,
-        Err(_) => Ok(Status::from(deadline_exceeded(limit)).into_http()),
+        Err(_) => Ok(late.unwrap_or_else(|| Status::from(deadline_exceeded(limit)).into_http())),
     }
 }
 
@@ -67,7 +71,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_expired_deadline_reports_deadline_exceeded() {
         let never = core::future::pending();
-        let Ok(answer) = with_deadline(Duration::from_millis(20), never).await;
+        let Ok(answer) = with_deadline(Duration::from_millis(20), never, None).await;
         let status = Status::from_header_map(answer.headers()).expect("a status");
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
         assert!(status.message().contains("20"), "{status:?}");

@@ -85,7 +85,7 @@ fn answer(request: &Request<Incoming>, identity: &ClientIdentity, percent: u64) 
     let progress = format!("reading the data directory: {percent}%");
     let report = match request.uri().path() {
         _ if *identity == ClientIdentity::RejectedPlaintext => tls_required(),
-        "/livez" => return respond(StatusCode::OK, TEXT, "ok\n"),
+        "/livez" | "/livez/serializable_read" => return respond(StatusCode::OK, TEXT, "ok\n"),
         "/readyz" => {
             let text = format!("loaded: not ok: {progress}\nnot ready\n");
             return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);

@@ -88,7 +88,7 @@ pub(super) fn respond(code: StatusCode, kind: &'static str, text: impl Into<Stri
 }
 
 /// An error as a plain-text response.
-pub(super) fn error_response(report: &Diagnostic) -> Response<Body> {
+pub fn error_response(report: &Diagnostic) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     respond(code, TEXT, format!("{report}\n"))
 }
@@ -100,7 +100,7 @@ fn unknown_path(path: &str) -> Diagnostic {
         errors::PATH_UNKNOWN,
         format!("nothing is served at {excerpt}"),
         "this port serves gRPC (kvnode.v1.Kv, kvnode.v1.Transactions, kvnode.v1.Collections, kvnode.v1.Cluster, kvnode.v1.Backups, \
-         grpc.health.v1.Health, reflection), Scalaris' JSON-RPC (/jsonrpc.yaws, /api/tx.yaws and others), Consul's catalog (/v1/) and the \
+         grpc.health.v1.Health, reflection), the same as JSON (/kvnode/v1/), Scalaris' JSON-RPC (/jsonrpc.yaws, /api/tx.yaws and others), Consul's catalog (/v1/) and the \
          pages /, /metrics, /livez and /readyz",
         "open / in a browser, or list the services with 'grpcurl -plaintext ADDRESS list'",
     )

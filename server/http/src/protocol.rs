@@ -94,6 +94,8 @@ pub struct Route {
     pub needs_auth: bool,
     /// The router refuses requests without the gRPC content type.
     pub is_grpc_only: bool,
+    /// The requests are gRPC calls in JSON, so the connection limit applies to them too.
+    pub is_transcoded: bool,
     /// The router enforces the `grpc-timeout` header.
     pub has_deadline: bool,
     /// gRPC calls beyond the connection limit reach the protocol, marked with [`OverConnectionLimit`].

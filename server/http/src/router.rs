@@ -3,9 +3,9 @@
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
 use crate::client_identity::{ClientIdentity, tls_required};
+use crate::deadline;
 use crate::pages::{self, ProbePages};
 use crate::protocol::{OverConnectionLimit, Protocol, ResponseFuture, Route, is_grpc};
-use crate::{admission, deadline};
 use auth::{AccessControl, Caller};
 use core::convert::Infallible;
 use core::future::ready;
@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use proto::error::ApiError;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::request_budget;
+use service::error::deadline_exceeded;
 use service::readiness::Readiness;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -89,7 +90,7 @@ impl Router {
                 errors::NOT_GRPC,
                 format!("{} accepts only gRPC calls; nothing was applied", request.uri().path()),
                 "the request's content type is not application/grpc",
-                "use a gRPC client; with 'curl', use the Scalaris JSON-RPC API (see docs/reference/scalaris.md)",
+                "use a gRPC client; with 'curl', use the JSON API at /kvnode/v1/ (see docs/guide/http.md)",
             ));
         }
         // Pages answer OPTIONS without running anything, but a gRPC service ignores the method.
@@ -134,21 +135,27 @@ impl Router {
             Err(report) => return Box::pin(ready(Ok(refuse(protocol, request, report)))),
         };
         if let Some(limit) = self.exceeded_connection_limit
-            && is_grpc(&request)
+            && (is_grpc(&request) || route.is_transcoded)
         {
             if !route.refuses_over_limit_itself {
-                return Box::pin(ready(Ok(admission::refusal(limit))));
+                return Box::pin(ready(Ok(refuse(
+                    protocol,
+                    request,
+                    OverConnectionLimit(limit).diagnostic(),
+                ))));
             }
             request.extensions_mut().insert(OverConnectionLimit(limit));
         }
         if let Some(protocol) = protocol {
-            let deadline = deadline::from_headers(request.headers()).filter(|_| route.has_deadline);
-            let answer = protocol.call(caller, request);
-            // The deadline also covers the wait for an offload permit.
-            return match deadline {
-                Some(limit) => Box::pin(deadline::with_deadline(limit, answer)),
-                None => answer,
+            let Some(limit) = deadline::from_headers(request.headers()).filter(|_| route.has_deadline) else {
+                return protocol.call(caller, request);
             };
+            // Other clients would take gRPC's error, whose HTTP status is 200, for a success.
+            let late = (!is_grpc(&request)).then(|| {
+                protocol.error_response(request.uri().path(), deadline_exceeded(limit).diagnostic())
+            });
+            // The deadline also covers the wait for an offload permit.
+            return Box::pin(deadline::with_deadline(limit, protocol.call(caller, request), late));
         }
         if is_grpc(&request) {
             return Box::pin(ready(Ok(pages::unknown_method(request.uri().path()))));

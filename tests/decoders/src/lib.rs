@@ -9,10 +9,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
 use config::{Layers, SETTINGS, Settings, parse_file, parse_scalaris_file};
 use formats::json;
+use grpc::JsonMethods;
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use prost::Message;
-use prost_reflect::{DescriptorPool, MessageDescriptor};
+use prost_reflect::MessageDescriptor;
 use proto::client_api::{list_from_wire, value_from_wire, value_to_wire};
 use proto::collections::edit_from_wire;
 use proto::etcd::etcdserverpb::{MemberAddRequest, TxnRequest};
@@ -30,6 +31,7 @@ use std::sync::LazyLock;
 use storage::codec;
 use store::Value;
 use text::trimmed;
+use transcoder::Transcoder;
 
 /// Accepts any bytes. Panics only if the decoder under test panics or violates its contract.
 pub type Decoder = fn(&[u8]);
@@ -49,7 +51,7 @@ const OPERATIONS_MAX: usize = 1000;
 pub fn allocation_bytes_max(name: &str, input_bytes: usize) -> u64 {
     let factor = match name {
         // A `Vec` that doubles briefly holds its old and its new buffer, which is half as much again as is reserved for it.
-        "grpc" | "gateway" | "json" | "jsonrpc" | "erlang" => 2 * BUDGET_FACTOR,
+        "grpc" | "gateway" | "native-json" | "json" | "jsonrpc" | "erlang" => 2 * BUDGET_FACTOR,
         // Only the elements are charged here, and not the spare capacity or the boxes.
         "messages" => 4 * BUDGET_FACTOR,
         // These read an operator's files and commands, or build trees in order to compare them.
@@ -62,13 +64,15 @@ pub fn allocation_bytes_max(name: &str, input_bytes: usize) -> u64 {
 pub fn prepare() {
     Schema::get();
     LazyLock::force(&TXN_REQUEST);
+    LazyLock::force(&NATIVE_METHODS);
     settings(&[0]);
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 15] = [
+pub const ALL: [(&str, Decoder); 16] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
+    ("native-json", native_json),
     ("json", dashboard_json),
     ("jsonrpc", json_rpc),
     ("values", values),
@@ -97,10 +101,21 @@ pub const GRPC_METHODS: [(&str, Decoder); 7] = [
     ("/etcdserverpb.Cluster/MemberAdd", |m| drop(MemberAddRequest::decode(m))),
 ];
 
-static TXN_REQUEST: LazyLock<MessageDescriptor> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(proto::etcd::FILE_DESCRIPTOR_SET).ok();
-    pool.and_then(|p| p.get_message_by_name("etcdserverpb.TxnRequest"))
-        .expect("the descriptors are generated")
+/// The methods of the native JSON API whose requests have values or lists.
+pub const JSON_PATHS: [&str; 4] = [
+    "/kvnode/v1/kv/put",
+    "/kvnode/v1/kv/add_del_on_list",
+    "/kvnode/v1/transactions/execute",
+    "/kvnode/v1/collections/edit",
+];
+
+static NATIVE_METHODS: LazyLock<JsonMethods> =
+    LazyLock::new(|| JsonMethods::new().expect("the descriptors are generated"));
+
+static TXN_REQUEST: LazyLock<(Transcoder, MessageDescriptor)> = LazyLock::new(|| {
+    let transcoder = etcd::transcoder().expect("the descriptors are generated");
+    let kind = transcoder.descriptors().get_message_by_name("etcdserverpb.TxnRequest");
+    (transcoder, kind.expect("etcd has transactions"))
 });
 
 fn budgeted<T>(input: &[u8], decode: impl FnOnce() -> T) -> T {
@@ -124,7 +139,15 @@ fn grpc_request(bytes: &[u8]) {
 
 /// A transaction in the format of etcd's JSON gateway.
 fn gateway(bytes: &[u8]) {
-    let _ = budgeted(bytes, || etcd::encode_json(bytes, &TXN_REQUEST));
+    let _ = budgeted(bytes, || etcd::encode_json(&TXN_REQUEST.0, bytes, &TXN_REQUEST.1));
+}
+
+/// A request of the native API as JSON, preceded by a byte that selects the method.
+fn native_json(bytes: &[u8]) {
+    let Some((selector, body)) = bytes.split_first() else { return };
+    let path = JSON_PATHS[usize::from(*selector) % JSON_PATHS.len()];
+    let method = NATIVE_METHODS.get(path).expect("the path names a method");
+    let _ = budgeted(bytes, || method.encode(body));
 }
 
 /// A JSON value as the dashboard accepts it.

@@ -161,7 +161,7 @@ pub(crate) fn stored_values() -> Res<()> {
     client.put_value("short", short).map_err(|status| status.message().to_owned())?;
     let conflict = nested(&[1, 4], &[field(1, b"short"), field(2, &NULL), field(3, &NULL)].concat());
     post(&node, "/kvnode.v1.Kv/Batch", GRPC, &conflict.repeat(1000), NO_MEMORY_FOR_ANSWER)?;
-    // A hundred ranges over a thousand short keys are 2 MB of protobuf, and a hundred times that as the gateway's trees.
+    // A hundred ranges over a thousand short keys are 2 MB of protobuf, and would be a hundred times that as trees.
     let put = |n: usize| {
         nested(&[3, 1], &[field(1, format!("s{n}").as_bytes()), field(2, &field(1, b"v"))].concat())
     };
@@ -173,8 +173,12 @@ pub(crate) fn stored_values() -> Res<()> {
             vec![r#"{"request_range":{"key":"cw==","range_end":"dA=="}}"#; n].join(",")
         )
     };
-    post(&node, "/v3/kv/txn", JSON, ranges(1).as_bytes(), r#""count":"1000""#)?;
-    post(&node, "/v3/kv/txn", JSON, ranges(100).as_bytes(), NO_MEMORY_FOR_ANSWER)?;
+    post(&node, "/v3/kv/txn", JSON, ranges(100).as_bytes(), r#""count":"1000""#)?;
+    // A control character takes six bytes as JSON.
+    let escaped = Value { kind: Some(Kind::StringValue("\u{1}".repeat(1 << 20))) };
+    client.put_value("escaped", escaped).map_err(|status| status.message().to_owned())?;
+    let gets = format!(r#"{{"operations":[{}]}}"#, [r#"{"get":{"key":"escaped"}}"#; 30].join(","));
+    post(&node, "/kvnode/v1/kv/batch", JSON, gets.as_bytes(), NO_MEMORY_FOR_ANSWER)?;
     let is_complete =
         matches!(client.value("k")?, Some(Kind::ListValue(list)) if list.values.len() == OBJECTS);
     ensure(is_complete, || "Get does not return the list".to_owned())?;

@@ -1,7 +1,9 @@
 //! What clients see at a node that has lost its quorum, has left the or belongs to a new ring.
 
 use super::{TIMEOUT, Watch, channel, everything, kv, put, watch_everything, with_metadata};
-use crate::common::launch::{self, Requests, wait};
+use crate::common::folder::Folder;
+use crate::common::launch::{self, Requests, wait, wait_for};
+use harness::address::address;
 use harness::process::Node;
 use proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -63,6 +65,11 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     assert_eq!(stale.kvs[0].value, "before");
     assert!(node.http_get("/health").is_some_and(|r| r.body.contains("RAFT NO LEADER")));
     assert_eq!(node.http_get("/health?serializable=true").unwrap().status, 200);
+    let failed = node.http_get("/readyz/linearizable_read").unwrap();
+    assert_eq!((failed.status, failed.body), (503, format!("[-]linearizable_read failed: {NO_LEADER}\n")));
+    for path in ["/livez/serializable_read", "/readyz/serializable_read", "/readyz/non_learner"] {
+        assert_eq!(node.http_get(path).unwrap().status, 200, "{path}");
+    }
     let (read, watch) = tokio::join!(kv.range(everything()), Watch::open(node, watch_everything(), &[]));
     for status in [read.unwrap_err(), watch.err().unwrap(), write.await.unwrap()] {
         assert_unavailable(&status, "etcdserver: request timed out");
@@ -149,4 +156,27 @@ async fn a_watch_does_not_continue_across_a_salvage() {
     let resumed = WatchCreateRequest { start_revision: response.compact_revision, ..watch_everything() };
     let (mut watch, _) = Watch::open(&nodes[0], resumed, &[]).await.unwrap();
     assert_eq!(watch.next().await.unwrap().events[0].kv.as_ref().unwrap().value, "after");
+}
+
+#[test]
+fn single_health_checks_need_no_login_and_a_node_outside_a_ring_is_only_live() {
+    const READY: [&str; 3] = ["serializable_read", "linearizable_read", "non_learner"];
+    let folder = Folder::new("etcd-checks");
+    folder.user(&["add", "root", "--write", ""]);
+    let member = launch::node_with(&["--users", folder.path("users.toml").to_str().unwrap()]);
+    let page = |node: &Node, path: &str| {
+        wait_for(path, || node.http_get(path).map(|r| (r.status, r.body)).ok_or_else(String::new))
+    };
+    for name in READY.iter().chain(&["data_corruption"]) {
+        assert_eq!(page(&member, &format!("/readyz/{name}")), (200, "ok\n".to_owned()));
+        assert_eq!(page(&member, &format!("/readyz/{name}?verbose")).1, format!("[+]{name} ok\nok\n"));
+    }
+    assert_eq!(page(&member, "/livez/linearizable_read").0, 404);
+
+    let joining = launch::spawn(address(), &[address()], &[]);
+    assert_eq!(page(&joining, "/livez/serializable_read").0, 200);
+    for name in READY {
+        let (status, text) = page(&joining, &format!("/readyz/{name}"));
+        assert!(status == 503 && text.starts_with(&format!("[-]{name} failed: ")), "{status} {text}");
+    }
 }

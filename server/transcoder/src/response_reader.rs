@@ -8,7 +8,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 /// Reads the messages of one response.
-pub(super) struct ResponseReader {
+#[derive(Debug)]
+pub struct ResponseReader {
     /// The final status. A trailers-only response has it in its headers.
     status: Option<Status>,
     body: Body,
@@ -16,13 +17,14 @@ pub(super) struct ResponseReader {
 }
 
 impl ResponseReader {
-    pub(super) fn new(answer: Response<Body>) -> ResponseReader {
+    /// Starts to read a response.
+    pub fn new(answer: Response<Body>) -> ResponseReader {
         let status = Status::from_header_map(answer.headers());
         ResponseReader { status, body: answer.into_body(), buffer: BytesMut::new() }
     }
 
     /// The next message, or `None` after the last. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = take_message(&mut self.buffer) {
                 return Ok(Some(message));
@@ -32,6 +34,8 @@ impl ResponseReader {
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             match frame?.into_data() {
+                // A frame usually holds whole messages, which are then not copied.
+                Ok(data) if self.buffer.is_empty() => self.buffer = data.into(),
                 Ok(data) => self.buffer.extend_from_slice(&data),
                 Err(frame) => self.status = frame.trailers_ref().and_then(Status::from_header_map),
             }

@@ -1,0 +1,108 @@
+//! etcd's HTTP health checks: `/health`, and the single checks below `/livez` and `/readyz`.
+//!
+//! Source: etcd's `api/etcdhttp/health.go`, for the paths, the query parameters, the reasons and their order.
+
+use super::Etcd;
+use super::errors::{NO_LEADER, to_status};
+use super::kv::SERIALIZABLE;
+use messages::api::{NodeStatus, Phase};
+use service::collections::Collections;
+use service::readiness::Readiness;
+
+/// A check with a path of its own.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Check {
+    /// A node may hold no replica of the collection, and a restart would not help it to reach one. So liveness reads no key.
+    Live,
+    SerializableRead,
+    LinearizableRead,
+    DataCorruption,
+    NonLearner,
+}
+
+impl Check {
+    pub(super) fn at(path: &str) -> Option<Check> {
+        match path {
+            "/livez/serializable_read" => Some(Check::Live),
+            "/readyz/serializable_read" => Some(Check::SerializableRead),
+            "/readyz/linearizable_read" => Some(Check::LinearizableRead),
+            "/readyz/data_corruption" => Some(Check::DataCorruption),
+            "/readyz/non_learner" => Some(Check::NonLearner),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a query has a parameter, such as `serializable=true`.
+fn has(query: &str, parameter: &str) -> bool {
+    query.split('&').any(|p| p == parameter)
+}
+
+fn check_intact(status: &NodeStatus) -> Result<(), String> {
+    let stopped = status.availability.stopped.iter().filter(|(_, node)| node.id == status.node.id).count();
+    match (status.durability.partitions_damaged, stopped) {
+        (0, 0) => Ok(()),
+        (damaged, _) => {
+            Err(format!("replicas with a damaged snapshot: {damaged}; stopped replicas: {stopped}"))
+        }
+    }
+}
+
+impl Etcd {
+    /// Why the node is unhealthy, if it is. `serializable=true` in the query makes this a liveness check that needs no quorum,
+    /// and `exclude=NOSPACE` ignores that alarm.
+    pub(super) async fn unhealthy(&self, readiness: &Readiness, query: &str) -> Option<String> {
+        let checks = readiness.checks().await;
+        let mut failed = checks.into_iter().filter(|check| !check.is_ok);
+        if let Some(check) = failed.clone().find(|check| matches!(check.name, "loop" | "joined")) {
+            return Some(check.reason);
+        }
+        if !has(query, "exclude=NOSPACE") && self.alarms().await.is_ok_and(|alarms| !alarms.is_empty()) {
+            return Some("ALARM NOSPACE".to_owned());
+        }
+        if has(query, "serializable=true") {
+            return None;
+        }
+        if self.leadership.is_missing() {
+            return Some("RAFT NO LEADER".to_owned());
+        }
+        failed.next().map(|check| check.reason)
+    }
+
+    /// The text of a check's page, which is the error if the check fails.
+    pub(super) async fn check_page(
+        &self,
+        readiness: &Readiness,
+        check: Check,
+        name: &str,
+        query: &str,
+    ) -> Result<String, String> {
+        if has(query, &format!("exclude={name}")) {
+            return Ok("ok\n".to_owned());
+        }
+        self.run_check(readiness, check).await.map_err(|reason| format!("[-]{name} failed: {reason}\n"))?;
+        let is_verbose = query.split('&').any(|p| p == "verbose" || p.starts_with("verbose="));
+        Ok(if is_verbose { format!("[+]{name} ok\nok\n") } else { "ok\n".to_owned() })
+    }
+
+    async fn run_check(&self, readiness: &Readiness, check: Check) -> Result<(), String> {
+        let status = readiness.status().await.ok_or("the event loop does not respond")?;
+        // The checks need no login, so the node reads on its own behalf.
+        let read = async |staleness| {
+            let collections = Collections::new(self.node.clone()).with_staleness(staleness);
+            let revision = collections.revision(&self.collection).await;
+            revision.map(drop).map_err(|e| to_status(e).message().to_owned())
+        };
+        match check {
+            Check::Live => Ok(()),
+            Check::SerializableRead => read(Some(SERIALIZABLE)).await,
+            Check::LinearizableRead => tokio::select! {
+                read = read(None) => read,
+                () = self.leadership.missing() => Err(NO_LEADER.to_owned()),
+            },
+            Check::DataCorruption => check_intact(&status),
+            Check::NonLearner if status.phase == Phase::Member => Ok(()),
+            Check::NonLearner => Err("the node is not a member of a ring".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! `kvnode.v1` as JSON over HTTP: `POST /kvnode/v1/SERVICE/METHOD`, with both names in snake case.
+//!
+//! A request is transcoded and passed to the gRPC service, so that both forms share their checks and limits.
+
+pub(crate) mod response;
+
+use crate::transactions::{EXECUTE, refusal_of_unread};
+use bytes::{Bytes, BytesMut};
+use errors::{Diagnostic, abbreviate, duration_text, size_text};
+use http::header::ALLOW;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body_util::{Full, LengthLimitError};
+use http_server::body::{ClientBody, drain_request, read_to_end};
+use http_server::protocol::ResponseFuture;
+use http_server::{BODY_TIME_MAX, BoxError};
+use prost_reflect::MethodDescriptor;
+use proto::error::ApiError;
+use response::{JSON, JSON_LINES, report_response, respond};
+use runtime::memory_budget::MemoryBudget;
+use runtime::{offload, request_budget};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use tonic::Status;
+use tonic::body::Body;
+use transcoder::{Options, StreamFormat, Transcoder};
+
+/// The start of every path.
+pub(crate) const PREFIX: &str = "/kvnode/v1/";
+/// A body may be this many times as long as the largest message, which leaves room for base64 and escapes.
+const TEXT_FACTOR: usize = 2;
+/// A misspelt condition must not make a write unconditional.
+const OPTIONS: Options = Options { ignores_unknown_fields: false, writes_defaults: true };
+const STREAM_FORMAT: StreamFormat = StreamFormat {
+    envelope: ["", "\n"],
+    error_line: |transcoder, status| response::describe(transcoder, status).1,
+};
+
+/// A method in its JSON form.
+#[derive(Debug)]
+pub struct JsonMethod {
+    transcoder: Transcoder,
+    descriptor: MethodDescriptor,
+    /// The path of its gRPC form.
+    pub(crate) grpc_uri: Uri,
+}
+
+/// All methods, by path.
+#[derive(Debug)]
+pub struct JsonMethods(BTreeMap<String, Arc<JsonMethod>>);
+
+impl JsonMethods {
+    /// Reads the methods from the descriptors of `kvnode.v1`.
+    pub fn new() -> io::Result<JsonMethods> {
+        let transcoder = Transcoder::new(proto::v1::FILE_DESCRIPTOR_SET, OPTIONS)?;
+        let mut methods = BTreeMap::new();
+        for service in transcoder.descriptors().services() {
+            for descriptor in service.methods() {
+                let path =
+                    format!("{PREFIX}{}/{}", snake_case(service.name()), snake_case(descriptor.name()));
+                let grpc_path = format!("/{}/{}", service.full_name(), descriptor.name());
+                let grpc_uri = grpc_path.parse().map_err(io::Error::other)?;
+                methods.insert(
+                    path,
+                    Arc::new(JsonMethod { transcoder: transcoder.clone(), descriptor, grpc_uri }),
+                );
+            }
+        }
+        Ok(JsonMethods(methods))
+    }
+
+    /// The method at a path.
+    pub fn get(&self, path: &str) -> Option<&Arc<JsonMethod>> {
+        self.0.get(path)
+    }
+
+    /// The error for a path without a method. It lists the methods of the path's service, or else all of them.
+    pub(crate) fn unknown(&self, path: &str) -> Diagnostic {
+        let service =
+            |path: &str| path.trim_start_matches(PREFIX).split('/').next().map(str::to_ascii_lowercase);
+        let is_known_service = self.0.keys().any(|known| service(known) == service(path));
+        let paths = self.0.keys().filter(|known| !is_known_service || service(known) == service(path));
+        let names: Vec<&str> = paths.map(|path| path.trim_start_matches(PREFIX)).collect();
+        Diagnostic::new(
+            errors::PATH_UNKNOWN,
+            format!("nothing is served at {}", abbreviate(path)),
+            "the path names no method of kvnode.v1",
+            format!("use {PREFIX} followed by one of {}", names.join(", ")),
+        )
+    }
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
+}
+
+impl JsonMethod {
+    /// Answers a request. `service` is the method's gRPC service, whose messages have at most `message_bytes_max`.
+    pub(crate) async fn answer(
+        &self,
+        request: Request<ClientBody>,
+        service: impl FnOnce(Request<Body>) -> ResponseFuture,
+        message_bytes_max: usize,
+        budget: &Arc<MemoryBudget>,
+    ) -> Response<Body> {
+        let (mut head, mut body) = request.into_parts();
+        // A link on another site passes the CSRF check, and the router does not authenticate OPTIONS.
+        if head.method != Method::POST {
+            return drain_request(method_not_allowed(&head.method, head.uri.path()), body);
+        }
+        let answer = async {
+            if let Some(query) = head.uri.query().filter(|query| !query.is_empty()) {
+                let cause = format!("the URL has the query \"{}\"", abbreviate(query));
+                return Err(ApiError::from(self.malformed(cause)).into());
+            }
+            let text = read_body(&mut body, TEXT_FACTOR * message_bytes_max).await?;
+            offload::charge(text.len()).await;
+            let message = self.encode(&text)?;
+            drop(text);
+            head.uri = self.grpc_uri.clone();
+            head.headers.remove("grpc-encoding");
+            let Ok(response) = service(Request::from_parts(head, Body::new(Full::new(message)))).await;
+            let output = self.descriptor.output();
+            Ok::<_, Status>(if self.descriptor.is_server_streaming() {
+                respond(
+                    StatusCode::OK,
+                    JSON_LINES,
+                    self.transcoder.stream(output, response, STREAM_FORMAT, budget).await?,
+                )
+            } else {
+                let text = self.transcoder.unary(&output, response, "\n").await?;
+                respond(StatusCode::OK, JSON, Body::new(Full::new(text)))
+            })
+        };
+        let answer =
+            answer.await.unwrap_or_else(|status| response::status_response(&self.transcoder, &status));
+        drain_request(answer, body)
+    }
+
+    /// Converts a body to a message with gRPC's prefix, within the current call's memory budget. An empty body is `{}`.
+    pub fn encode(&self, body: &[u8]) -> Result<Bytes, ApiError> {
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+        let (tree_bytes, _) = request_budget::scan_json(body, |_| false);
+        request_budget::reserve_text(body.len())
+            .and_then(|()| request_budget::reserve(tree_bytes))
+            .map_err(|report| self.refusal(body, report))?;
+        let text =
+            core::str::from_utf8(body).map_err(|e| self.malformed(format!("the body is not UTF-8: {e}")))?;
+        let json = match text.trim_ascii() {
+            "" => json!({}),
+            _ => {
+                formats::json::read(text).map_err(|e| self.malformed(format!("the body is not JSON: {e}")))?
+            }
+        };
+        let mut message = BytesMut::new();
+        self.transcoder
+            .read(&self.descriptor.input(), json, &mut message)
+            .map_err(|e| self.malformed(e.to_string()))?;
+        Ok(message.freeze())
+    }
+
+    /// The error for a body that is too large to parse.
+    fn refusal(&self, body: &[u8], report: Diagnostic) -> ApiError {
+        #[derive(serde::Deserialize)]
+        struct RetryFlag {
+            #[serde(alias = "repeatedCommit")]
+            repeated_commit: bool,
+        }
+        let is_repeated = || serde_json::from_slice(body).is_ok_and(|flag: RetryFlag| flag.repeated_commit);
+        refusal_of_unread(self.grpc_uri.path() == EXECUTE && is_repeated(), report)
+    }
+
+    fn malformed(&self, cause: String) -> Diagnostic {
+        let input = self.descriptor.input();
+        let fix = format!(
+            "send one JSON object in the body: {} of proto/{}",
+            input.name(),
+            input.parent_file().name()
+        );
+        Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "the request is malformed; nothing was applied",
+            cause,
+            fix,
+        )
+    }
+}
+
+async fn read_body(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Status> {
+    let incomplete = |cause: String| {
+        let message = "the request is incomplete; nothing was applied";
+        ApiError::from(Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "send it again")).into()
+    };
+    let failed = |e: BoxError| match e.downcast::<Status>() {
+        Ok(over_budget) => *over_budget,
+        Err(e) if e.is::<LengthLimitError>() => ApiError::from(Diagnostic::new(
+            errors::VALUE_TOO_LONG,
+            "the request is too long; nothing was applied",
+            format!(
+                "the limit on a JSON body is {}",
+                size_text(u64::try_from(bytes_max).unwrap_or(u64::MAX))
+            ),
+            "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
+        ))
+        .into(),
+        Err(e) => incomplete(e.to_string()),
+    };
+    match tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, bytes_max)).await {
+        Ok(read) => read.map_err(failed),
+        Err(_) => Err(incomplete(format!("its body did not arrive within {}", duration_text(BODY_TIME_MAX)))),
+    }
+}
+
+fn method_not_allowed(method: &Method, path: &str) -> Response<Body> {
+    let mut response = report_response(&Diagnostic::new(
+        errors::PATH_UNKNOWN,
+        format!("{path} does not support the method {}", abbreviate(method.as_str())),
+        "every call is a POST with a JSON body",
+        "use POST, as curl does with -d '{}'",
+    ));
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
+    response
+}

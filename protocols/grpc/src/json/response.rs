@@ -1,0 +1,70 @@
+//! The HTTP responses of the JSON API. An error has the fields that the command line prints, and its code's HTTP status.
+
+use bytes::Bytes;
+use errors::Diagnostic;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Response, StatusCode};
+use http_body_util::Full;
+use prost::Message;
+use proto::error::ApiError;
+use proto::v1;
+use serde_json::{Value as Json, json};
+use tonic::Status;
+use tonic::body::Body;
+use transcoder::Transcoder;
+
+pub(super) const JSON: &str = "application/json";
+pub(super) const JSON_LINES: &str = "application/x-ndjson";
+
+pub(super) fn respond(code: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    let headers = [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
+
+/// The response for an error.
+pub(crate) fn report_response(report: &Diagnostic) -> Response<Body> {
+    error_response(error_line(report, &[]))
+}
+
+/// The same for an error of a gRPC service.
+pub(super) fn status_response(transcoder: &Transcoder, status: &Status) -> Response<Body> {
+    error_response(describe(transcoder, status))
+}
+
+fn error_response((code, line): (StatusCode, String)) -> Response<Body> {
+    let mut response = respond(code, JSON, Body::new(Full::new(Bytes::from(line))));
+    if code == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+/// The HTTP status and the line of JSON for an error of a gRPC service.
+pub(super) fn describe(transcoder: &Transcoder, status: &Status) -> (StatusCode, String) {
+    let error = ApiError::from_status(status).unwrap_or_else(|| {
+        let fix = "please report this with the node's log";
+        Diagnostic::new(errors::INTERNAL, "the call failed", status.message(), fix).into()
+    });
+    let conflict = |conflict: &v1::Conflict| {
+        let kind = transcoder.descriptors().get_message_by_name("kvnode.v1.Conflict")?;
+        // The details of a status have a few kilobytes at most.
+        let text = transcoder.write(&kind, conflict.encode_to_vec().into(), ["", ""], &|_| Ok(())).ok()?;
+        serde_json::from_slice(&text).ok()
+    };
+    error_line(error.diagnostic(), &error.conflicts().iter().filter_map(conflict).collect::<Vec<Json>>())
+}
+
+fn error_line(r: &Diagnostic, conflicts: &[Json]) -> (StatusCode, String) {
+    let mut error = json!({
+        "code": r.code.code, "reason": r.code.reason, "message": r.message, "cause": r.cause, "fix": r.fix,
+        "outcome": r.code.outcome.as_str(), "facts": r.details,
+    });
+    if !conflicts.is_empty() {
+        error["conflicts"] = json!(conflicts);
+    }
+    let code = StatusCode::from_u16(r.code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    (code, format!("{}\n", json!({ "error": error })))
+}

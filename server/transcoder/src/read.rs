@@ -1,0 +1,183 @@
+//! From JSON to protobuf.
+
+use crate::{Transcoder, VALUE};
+use bytes::{Bytes, BytesMut};
+use core::fmt;
+use errors::abbreviate;
+use prost::Message;
+use prost::encoding::bytes::encode as encode_bytes;
+use prost_reflect::{DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
+use proto::framing::put_prefix;
+use proto::v1;
+use serde_json::Value as Json;
+use serde_value::Value as Plain;
+use std::collections::BTreeMap;
+
+/// Why some JSON is not the expected message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidField {
+    /// Where it is, as in `then[0].put.lease`. Empty for the message itself.
+    path: String,
+    reason: String,
+}
+
+impl InvalidField {
+    fn new(reason: impl Into<String>) -> InvalidField {
+        InvalidField { path: String::new(), reason: reason.into() }
+    }
+
+    fn inside(self, outer: &str) -> InvalidField {
+        let dot = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
+        InvalidField { path: format!("{outer}{dot}{}", self.path), ..self }
+    }
+}
+
+impl fmt::Display for InvalidField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.path.as_str() {
+            "" => f.write_str(&self.reason),
+            path => write!(f, "{path}: {}", self.reason),
+        }
+    }
+}
+
+impl std::error::Error for InvalidField {}
+
+impl Transcoder {
+    /// Appends `json` to `messages` as a message of this kind, with gRPC's prefix.
+    pub fn read(
+        &self,
+        kind: &MessageDescriptor,
+        json: Json,
+        messages: &mut BytesMut,
+    ) -> Result<(), InvalidField> {
+        let message = self.read_message(kind, json)?;
+        put_prefix(messages, message.len());
+        messages.extend_from_slice(&message);
+        Ok(())
+    }
+
+    fn read_message(&self, kind: &MessageDescriptor, json: Json) -> Result<Vec<u8>, InvalidField> {
+        if kind.full_name() == VALUE {
+            let value = formats::json::value_of(json).map_err(|e| InvalidField::new(abbreviate(&e)))?;
+            let encoded = v1::value::Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()));
+            return Ok(v1::Value { kind: Some(encoded) }.encode_to_vec());
+        }
+        let Json::Object(members) = json else {
+            return Err(InvalidField::new(format!("expected an object with {}", field_names(kind))));
+        };
+        let (mut message, mut given) = (Vec::new(), Vec::<FieldDescriptor>::new());
+        for (name, json) in members {
+            let Some(field) = kind.get_field_by_name(&name).or_else(|| kind.get_field_by_json_name(&name))
+            else {
+                if self.options.ignores_unknown_fields {
+                    continue;
+                }
+                let reason = format!("unknown field; {} has {}", kind.name(), field_names(kind));
+                return Err(InvalidField::new(reason).inside(&abbreviate(&name)));
+            };
+            let is_value =
+                !field.is_list() && field.kind().as_message().is_some_and(|m| m.full_name() == VALUE);
+            if json.is_null() && !is_value {
+                continue;
+            }
+            if let Some(other) = given.iter().find(|other| excludes(other, &field)) {
+                return Err(InvalidField::new(format!("{} is already set", other.name())).inside(&name));
+            }
+            self.read_field(&field, json, &mut message).map_err(|e| e.inside(&name))?;
+            given.push(field);
+        }
+        Ok(message)
+    }
+
+    /// Appends the encoding of one field to `message`.
+    fn read_field(
+        &self,
+        field: &FieldDescriptor,
+        json: Json,
+        message: &mut Vec<u8>,
+    ) -> Result<(), InvalidField> {
+        let kind = field.kind();
+        let Some(nested) = kind.as_message().filter(|_| !field.is_map()) else {
+            return self.read_scalars(field, json, message);
+        };
+        let mut add =
+            |json| self.read_message(nested, json).map(|m| encode_bytes(field.number(), &m, message));
+        if !field.is_list() {
+            return add(json);
+        }
+        let Json::Array(elements) = json else { return Err(InvalidField::new("expected a list")) };
+        (0..)
+            .zip(elements)
+            .try_for_each(|(i, json): (u64, _)| add(json).map_err(|e| e.inside(&format!("[{i}]"))))
+    }
+
+    /// The same for a field without nested messages, which the library converts.
+    fn read_scalars(
+        &self,
+        field: &FieldDescriptor,
+        json: Json,
+        message: &mut Vec<u8>,
+    ) -> Result<(), InvalidField> {
+        let member = BTreeMap::from([(Plain::String(field.name().to_owned()), with_native_numbers(json))]);
+        let options = DeserializeOptions::new().deny_unknown_fields(!self.options.ignores_unknown_fields);
+        let parent = field.parent_message().clone();
+        // The library's error would quote the whole input.
+        let read = DynamicMessage::deserialize_with_options(parent, Plain::Map(member), &options)
+            .map_err(|_| InvalidField::new(format!("expected {}", expectation(field))))?;
+        message.extend_from_slice(&read.encode_to_vec());
+        Ok(())
+    }
+}
+
+/// Whether two fields cannot both be set: they are the same, under its two names, or belong to one `oneof`.
+fn excludes(a: &FieldDescriptor, b: &FieldDescriptor) -> bool {
+    a == b || a.containing_oneof().is_some_and(|oneof| Some(oneof) == b.containing_oneof())
+}
+
+fn field_names(kind: &MessageDescriptor) -> String {
+    let names: Vec<String> = kind.fields().map(|field| field.name().to_owned()).collect();
+    match names.as_slice() {
+        [] => "no fields".to_owned(),
+        [name] => format!("the field {name}"),
+        _ => format!("the fields {}", names.join(", ")),
+    }
+}
+
+fn expectation(field: &FieldDescriptor) -> String {
+    let one = match field.kind() {
+        Kind::Double | Kind::Float => "a number".to_owned(),
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => "an integer of 32 bits".to_owned(),
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => "an integer of 64 bits".to_owned(),
+        Kind::Uint32 | Kind::Fixed32 => "an unsigned integer of 32 bits".to_owned(),
+        Kind::Uint64 | Kind::Fixed64 => "an unsigned integer of 64 bits".to_owned(),
+        Kind::Bool => "true or false".to_owned(),
+        Kind::String => "a string".to_owned(),
+        Kind::Bytes => "a string in base64".to_owned(),
+        Kind::Message(_) => "an object".to_owned(),
+        Kind::Enum(kind) => {
+            let names: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
+            format!("one of {}", names.join(", "))
+        }
+    };
+    if field.is_list() { format!("a list, with each element {one}") } else { one }
+}
+
+/// Converts JSON to a tree with native numbers. This build of `serde_json` keeps numbers as text to avoid
+/// rounding.
+fn with_native_numbers(json: Json) -> Plain {
+    match json {
+        Json::Null => Plain::Unit,
+        Json::Bool(b) => Plain::Bool(b),
+        Json::Number(n) => match (n.as_i64(), n.as_u64()) {
+            (Some(n), _) => Plain::I64(n),
+            (None, Some(n)) => Plain::U64(n),
+            (None, None) => Plain::F64(n.as_f64().unwrap_or(f64::NAN)),
+        },
+        Json::String(s) => Plain::String(s),
+        Json::Array(all) => Plain::Seq(all.into_iter().map(with_native_numbers).collect()),
+        Json::Object(all) => {
+            Plain::Map(all.into_iter().map(|(k, v)| (Plain::String(k), with_native_numbers(v))).collect())
+        }
+    }
+}
