@@ -16,8 +16,8 @@ pub struct Packages {
 
 /// Packages for a gRPC client.
 pub const GRPC: Packages = Packages {
-    names: &["grpcio", "grpcio-reflection", "grpcio-tools"],
-    modules: "grpc, grpc_tools, grpc_reflection.v1alpha.reflection_pb2",
+    names: &["grpcio", "grpcio-reflection", "grpcio-status", "grpcio-tools"],
+    modules: "grpc, grpc_status, grpc_tools, grpc_reflection.v1alpha.reflection_pb2",
 };
 /// Packages that drive a browser and check accessibility.
 pub const BROWSER: Packages = Packages {

@@ -4,6 +4,7 @@
 
 pub(crate) const CASES: &[&str] = &[
     // Protocols, with their real clients.
+    "languages::the_python_examples_survive_the_loss_of_their_node",
     "scalaris::the_suites_of_its_clients_pass",
     "erlang::erl_calls_every_function",
     "etcd::random_calls_are_answered_as_etcd_does",

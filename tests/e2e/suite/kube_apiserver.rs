@@ -1,10 +1,11 @@
 //! An unmodified kube-apiserver that stores its objects in a ring with TLS and users.
 //!
-//! `kube-apiserver` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it with 1 GiB of
+//! `kube-apiserver`, `kubeadm` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it with 1 GiB of
 //! secrets instead of 70 MB, which takes about 10 GiB of memory:
 //!
 //!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test --test e2e kube_apiserver::it_restarts
 
+pub(crate) mod kubeadm;
 pub(crate) mod moving;
 pub(crate) mod server;
 pub(crate) mod workload;

@@ -27,6 +27,7 @@ mod expansion;
 mod gate;
 mod kube_apiserver;
 mod kubernetes;
+mod languages;
 mod lasting_faults;
 mod leases;
 mod life_cycle;
@@ -92,6 +93,8 @@ enum Need {
     SystemdAndPrevious,
     /// Python with the gRPC packages.
     Python,
+    /// Go with its gRPC library and generators.
+    Go,
     /// Python with the schemas of Kubernetes.
     Manifests,
     /// A browser, and Python that drives it.
@@ -212,6 +215,14 @@ const CASES: &[Case] = &[
     concurrent("scalaris::shutdown_vm_stops_the_process", scalaris::shutdown_vm, Need::Nothing),
     quick("scalaris::the_example_transfers_atomically", scalaris::example, Need::Nothing),
     concurrent("scalaris::the_grpc_example_transfers_atomically", scalaris::grpc_example, Need::Python),
+    concurrent(
+        "languages::the_python_examples_survive_the_loss_of_their_node",
+        languages::python,
+        Need::Python,
+    ),
+    // It compiles gRPC, which would starve other cases.
+    case("languages::the_go_examples_survive_the_loss_of_their_node", languages::go, Need::Go),
+    quick("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),
     concurrent("reflection::a_client_discovers_the_api", reflection::learns, Need::Python),
     case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
     concurrent("observability::an_idle_ring_writes_no_log", observability::quiet, Need::Nothing),
@@ -322,6 +333,11 @@ const CASES: &[Case] = &[
     case("etcd::the_tests_of_its_client_in_rust_pass", etcd_suites::rust_client, Need::Protoc),
     case("kube_apiserver::it_stays_correct_through_faults", kube_apiserver::faults, Need::KubeApiserver),
     case("kube_apiserver::restarts_of_nodes_cause_no_error", kube_apiserver::graceful, Need::KubeApiserver),
+    concurrent(
+        "kube_apiserver::kubeadm_accepts_the_ring",
+        kube_apiserver::kubeadm::preflight,
+        Need::KubeApiserver,
+    ),
     case("kube_apiserver::it_is_restored_into_a_larger_ring", kube_apiserver::restored, Need::KubeApiserver),
     case(
         "kube_apiserver::it_moves_in_from_etcd",
@@ -405,6 +421,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Systemd => machines::systemd_missing(),
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
+        Need::Go => languages::go_missing(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Browser => browser::missing().or_else(|| interpreter(BROWSER).err()),
         Need::Prometheus => monitoring::missing(),

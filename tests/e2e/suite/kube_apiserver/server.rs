@@ -13,7 +13,7 @@ use std::time::Duration;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 const PORT: u16 = 6443;
-const USER: &str = "kube-apiserver";
+pub(super) const USER: &str = "kube-apiserver";
 const SERVING_CERTIFICATE: &str = "serving";
 const TOKEN: &str = "test-token";
 const TOKEN_FILE: &str = "/run/kube-tokens.csv";
