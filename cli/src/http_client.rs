@@ -1,4 +1,4 @@
-//! One HTTP/1.1 GET over an open connection, for health checks.
+//! One HTTP/1.1 GET over an open connection, for health checks and Docker's API.
 
 use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use http::{Request, StatusCode};
@@ -9,7 +9,6 @@ use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinSet;
 
@@ -23,7 +22,11 @@ pub(super) struct Response {
 }
 
 /// Sends `GET path` with `host` as the Host header. It has no timeout of its own and follows no redirect.
-pub(super) async fn get(stream: MaybeTlsStream, host: &str, path: &str) -> io::Result<Response> {
+pub(super) async fn get(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    host: &str,
+    path: &str,
+) -> io::Result<Response> {
     let request = Request::get(path)
         .header(HOST, host)
         .header(USER_AGENT, concat!("kvnode/", env!("CARGO_PKG_VERSION")))
@@ -54,12 +57,19 @@ impl Response {
     /// Reads the body to its end, so that the server sees no broken pipe, and returns the first `bytes_max` bytes.
     pub(super) async fn body(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut kept = Vec::new();
-        while let Some(frame) = self.body.frame().await {
-            if let Some(data) = frame.map_err(io_error)?.data_ref() {
-                kept.extend(data.iter().take(bytes_max - kept.len()));
-            }
+        while self.read_into(&mut kept).await? {
+            kept.truncate(bytes_max);
         }
         Ok(kept)
+    }
+
+    /// Appends the next part of the body, and returns whether there was one. Cancel safe.
+    pub(super) async fn read_into(&mut self, buffer: &mut Vec<u8>) -> io::Result<bool> {
+        let Some(frame) = self.body.frame().await else { return Ok(false) };
+        if let Some(data) = frame.map_err(io_error)?.data_ref() {
+            buffer.extend_from_slice(data);
+        }
+        Ok(true)
     }
 }
 
@@ -79,13 +89,13 @@ fn io_error(e: hyper::Error) -> io::Error {
 
 /// Delays reading until the request is being written. Minimal servers such as `nc -l` answer as soon as they accept, and
 /// hyper fails on a response that arrives before its request.
-struct WriteFirst {
-    stream: MaybeTlsStream,
+struct WriteFirst<S> {
+    stream: S,
     has_written: bool,
     reader: Option<Waker>,
 }
 
-impl AsyncRead for WriteFirst {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteFirst<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -99,7 +109,7 @@ impl AsyncRead for WriteFirst {
     }
 }
 
-impl AsyncWrite for WriteFirst {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteFirst<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         self.has_written = true;
@@ -138,7 +148,7 @@ mod tests {
         server.write_all(b"HTTP/1.0 200 OK\n\nall is well").await.unwrap();
         server.shutdown().await.unwrap();
         client.readable().await.unwrap();
-        let response = get(MaybeTlsStream::Plain(client), "web", "/").await.unwrap();
+        let response = get(client, "web", "/").await.unwrap();
         assert_eq!(response.status, StatusCode::OK);
         assert_eq!(response.body(3).await.unwrap(), b"all");
     }

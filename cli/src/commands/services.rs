@@ -1,5 +1,6 @@
 //! `register` and `services`: service discovery by name.
 
+mod docker;
 mod grpc_health;
 mod health;
 mod registration;
@@ -12,6 +13,7 @@ use crate::output::{Output, rows};
 use crate::stale::StaleFlags;
 use clap::{Args, value_parser};
 use client::{Error, Span, Stale, Value};
+use docker::Engine;
 use errors::{Diagnostic, Exit, abbreviate, key_text};
 use formats::discovery::{
     COLLECTION, DETAILS_BYTES_MAX, Details, check_name, instance_of, key_of, parse_meta, parse_tag,
@@ -34,13 +36,26 @@ use tokio::time::sleep;
     forwarded to it and its exit code is returned.\n\n\
     Examples:\n  kvnode register web 10.2.1.7:80 --health http://10.2.1.7/healthz\n  \
     kvnode register db 10.2.1.7:5432 --health tcp://10.2.1.7:5432 --tag primary\n  \
-    kvnode register web 10.2.1.7:8080 -- python3 -m http.server 8080")]
+    kvnode register web 10.2.1.7:8080 -- python3 -m http.server 8080\n  \
+    kvnode register --docker")]
 pub(crate) struct Register {
     /// The service's name: lowercase letters, digits and hyphens
-    name: String,
+    #[arg(required_unless_present = "docker")]
+    name: Option<String>,
     /// Where clients reach it, such as 10.2.1.7:80
-    #[arg(value_name = "ADDRESS:PORT")]
-    address: SocketAddr,
+    #[arg(value_name = "ADDRESS:PORT", required_unless_present = "docker")]
+    address: Option<SocketAddr>,
+    /// Register the healthy containers of a Docker engine that have the label kvnode.service
+    #[arg(long, conflicts_with_all = [
+        "name", "address", "tags", "meta", "health", "interval", "failure_threshold", "success_threshold", "command",
+    ])]
+    docker: bool,
+    /// The engine, as unix://PATH or tcp://HOST:PORT [env: DOCKER_HOST] [default: unix:///var/run/docker.sock]
+    #[arg(long, value_name = "URL", requires = "docker", conflicts_with = "name", value_parser = Engine::parse)]
+    docker_host: Option<Engine>,
+    /// The network whose address is registered, for containers without the label kvnode.network [default: the overlay network]
+    #[arg(long, value_name = "NAME", requires = "docker", conflicts_with = "name")]
+    network: Option<String>,
     /// A tag, by which clients select instances as TAG.NAME.service.kvnode; may be repeated
     #[arg(long = "tag", value_name = "TAG", value_parser = parse_tag)]
     tags: Vec<String>,
@@ -70,15 +85,18 @@ pub(crate) struct Register {
 
 impl Register {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
-        check_name(&self.name).map_err(|cause| {
-            let message = format!("\"{}\" is not a valid service name", key_text(&self.name));
+        let (Some(name), Some(address)) = (&self.name, self.address) else {
+            return self.run_for_containers(target).await;
+        };
+        check_name(name).map_err(|cause| {
+            let message = format!("\"{}\" is not a valid service name", key_text(name));
             Diagnostic::new(errors::USAGE, message, cause, "choose a name such as web or mail-2")
         })?;
         let value = self.value()?;
         let registration = Registration::new(
             target.connect().await?.collection(COLLECTION),
-            format!("{} at {}", self.name, self.address),
-            key_of(&self.name, self.address),
+            format!("{name} at {address}"),
+            key_of(name, address),
             value,
             self.ttl,
         );
@@ -87,6 +105,15 @@ impl Register {
         } else {
             self.supervise(registration, &target.files).await
         }
+    }
+
+    async fn run_for_containers(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
+        let from_env = || Engine::parse(&std::env::var("DOCKER_HOST").unwrap_or_default());
+        let engine = self.docker_host.map_or_else(from_env, Ok).map_err(|cause| {
+            let fix = "name the engine with --docker-host";
+            Diagnostic::new(errors::SETTING_INVALID, "the variable DOCKER_HOST is not valid", cause, fix)
+        })?;
+        docker::run(engine, self.network, target.connect().await?.collection(COLLECTION), self.ttl).await
     }
 
     /// The value of the instance's key.

@@ -39,6 +39,7 @@ mod peers;
 mod plain_keys;
 mod processes;
 mod register;
+mod register_docker;
 mod remove_and_upgrade;
 mod routing;
 mod scalaris;

@@ -136,6 +136,11 @@ impl Composed {
         Ok(composed)
     }
 
+    /// The engine's name for one of the project's networks.
+    pub fn network(&self, name: &str) -> String {
+        format!("{}_{name}", self.project)
+    }
+
     /// Deletes one of the project's volumes.
     pub fn remove_volume(&self, name: &str) -> Res<()> {
         docker(&["volume", "rm", &format!("{}_{name}", self.project)]).map(drop)

@@ -28,6 +28,7 @@ pub(crate) const CASES: &[&str] = &[
     "manual::the_examples_run_as_written",
     // Deployments.
     "containers::compose_makes_a_durable_ring_with_tls",
+    "container_discovery::compose_registers_labelled_containers",
     "manual::the_production_guide_runs_as_written",
     "kubernetes::the_manifest_fits_its_schemas_and_a_node",
     "archive::it_is_reproducible_and_runs",

@@ -11,6 +11,7 @@ mod browser;
 mod clocks;
 mod connections;
 mod consul;
+mod container_discovery;
 mod containers;
 mod copy_command;
 mod copy_from_etcd;
@@ -376,6 +377,16 @@ const CASES: &[Case] = &[
     concurrent("containers::one_without_settings_is_usable", containers::lone, Need::Engine),
     case("containers::one_without_ipv6_serves_ipv4", containers::without_ipv6, Need::Engine),
     case("containers::compose_makes_a_durable_ring_with_tls", containers::composed_with_tls, Need::Compose),
+    case(
+        "container_discovery::compose_registers_labelled_containers",
+        container_discovery::composed,
+        Need::Compose,
+    ),
+    case(
+        "container_discovery::a_container_is_found_from_another_host",
+        container_discovery::on_three_hosts,
+        Need::Engines,
+    ),
     case("multi_host::a_ring_survives_the_loss_of_any_host", multi_host::by_run, Need::Engines),
     case("multi_host::nine_nodes_lose_any_one_of_three_hosts", multi_host::nine_nodes, Need::Engines),
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),

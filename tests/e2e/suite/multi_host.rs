@@ -39,7 +39,7 @@ impl Drop for Site {
 
 impl Site {
     /// Three machines; the first has the image, as if it had compiled it.
-    fn start() -> Res<Site> {
+    pub(crate) fn start() -> Res<Site> {
         Site::of(&HOSTS, &docker::arguments_to_build("kvnode")?)
     }
 
@@ -95,7 +95,7 @@ impl Site {
     }
 
     /// Waits for a new ring, and writes the greeting.
-    fn greet(&self) -> Res<()> {
+    pub(crate) fn greet(&self) -> Res<()> {
         self.node(0).wait_fully_replicated()?;
         self.node(0).succeeds(&["put", "greeting", "hello"])?;
         self.wait_durable()

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// The shortest time between two writes of the entry. It paces retries, and writes that compete with another writer.
-const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long deregistration may delay an exit. Container engines kill a process ten seconds after SIGTERM.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -167,7 +167,7 @@ impl Registration {
 }
 
 /// Whether retrying is futile, as with a wrong token. An overloaded node rejects requests too, but only for a while.
-fn is_refusal(e: &Error) -> bool {
+pub(super) fn is_refusal(e: &Error) -> bool {
     let exit = e.detail().and_then(|d| errors::lookup(&d.code)).map(|code| code.exit);
     matches!(e, Error::Rejected(_)) && exit != Some(errors::Exit::Timeout)
 }

@@ -1,0 +1,165 @@
+//! `register --docker`: keeps the labelled containers of one Docker engine registered.
+//!
+//! Invariants:
+//! 1. What is registered follows from the engine's list of containers. An event only says when to read that list, so a
+//!    missed event, or a restart of either side, leaves nothing wrong for long.
+//! 2. A container with invalid labels is reported once, and affects no other.
+
+mod engine;
+mod entries;
+mod labels;
+
+pub(super) use engine::Engine;
+
+use crate::client_error::diagnose;
+use crate::output::print_stderr;
+use client::Collection;
+use engine::{Event, Events};
+use entries::{Entries, Instances};
+use errors::{Diagnostic, Exit, key_text};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The list is read this often without an event, which also shows whether the engine still answers.
+const LIST_INTERVAL: Duration = Duration::from_secs(5);
+/// An engine may send an event before its list shows the change, so the list is read again this long after.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// Events that arrive within this time share one reading of the list.
+const BATCH_TIME: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A container that still runs this long after its stop signal has ignored it, and is registered again.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// Registers the engine's containers until this process is stopped. `network` is for containers without a network label.
+pub(super) async fn run(
+    engine: Engine,
+    network: Option<String>,
+    services: Collection,
+    ttl: Duration,
+) -> Result<Exit, Diagnostic> {
+    let mut signals = crate::process::stop_signals()?;
+    let mut follower = Follower { engine, network, stopping: BTreeMap::new(), problems: BTreeSet::new() };
+    let instances = follower.list().await.map_err(|e| {
+        Diagnostic::new(
+            errors::CANNOT_CONNECT,
+            format!("cannot read the containers of the Docker engine at {}", follower.engine),
+            e.to_string(),
+            "start the engine, or name it with --docker-host; a container needs the engine's socket, and a user that may open it",
+        )
+    })?;
+    let (sender, wanted) = watch::channel(instances);
+    let mut entries = Entries::new(services, ttl);
+    tokio::select! {
+        _ = signals.next() => {}
+        never = follower.follow(sender, ttl) => match never {},
+        refusal = entries.follow(wanted) => return Err(diagnose(refusal)),
+    }
+    entries.leave_to_expire();
+    Ok(Exit::Done)
+}
+
+/// Turns the state of an engine into service instances.
+struct Follower {
+    engine: Engine,
+    network: Option<String>,
+    /// The containers that have received their stop signal, by id, and when.
+    stopping: BTreeMap<String, Instant>,
+    /// The problems that the last list had, which are already reported.
+    problems: BTreeSet<String>,
+}
+
+impl Follower {
+    /// Publishes every change. The instances outlast a silent engine by `ttl`, because containers can survive its restart.
+    async fn follow(&mut self, instances: watch::Sender<Instances>, ttl: Duration) -> Infallible {
+        let (mut listed_at, mut reported_at) = (Instant::now(), None);
+        loop {
+            let Err(e) = self.follow_events(&instances, &mut listed_at).await;
+            if reported_at.replace(listed_at) != Some(listed_at) {
+                print_stderr(format!("cannot follow the Docker engine at {}, retrying: {e}", self.engine));
+            }
+            if listed_at.elapsed() >= ttl + LIST_INTERVAL {
+                publish(&instances, Instances::new());
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn follow_events(
+        &mut self,
+        instances: &watch::Sender<Instances>,
+        listed_at: &mut Instant,
+    ) -> io::Result<Infallible> {
+        let mut events = self.engine.events().await?;
+        // The events that end these states may have been missed.
+        self.stopping.clear();
+        let mut pause = SETTLE_TIME;
+        loop {
+            publish(instances, self.list().await?);
+            *listed_at = Instant::now();
+            pause = match timeout(pause, events.next()).await {
+                Ok(event) => {
+                    self.handle_batch(event?, &mut events).await?;
+                    SETTLE_TIME
+                }
+                Err(_) => LIST_INTERVAL,
+            };
+        }
+    }
+
+    async fn handle_batch(&mut self, first: Event, events: &mut Events) -> io::Result<()> {
+        let end = Instant::now() + BATCH_TIME;
+        self.handle(first).await?;
+        while let Some(rest) = end.checked_duration_since(Instant::now())
+            && let Ok(event) = timeout(rest, events.next()).await
+        {
+            self.handle(event?).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes which containers are stopping, so that clients no longer find them while they drain.
+    async fn handle(&mut self, event: Event) -> io::Result<()> {
+        match event {
+            Event::Signalled { container, signal } => {
+                if self.engine.stop_signal(&container).await? == Some(signal) {
+                    self.stopping.insert(container, Instant::now());
+                }
+            }
+            Event::StartedOrEnded { container } => drop(self.stopping.remove(&container)),
+            Event::Other => {}
+        }
+        Ok(())
+    }
+
+    async fn list(&mut self) -> io::Result<Instances> {
+        let mut containers = self.engine.healthy_containers().await?;
+        let overlays = self.engine.overlay_networks().await?;
+        self.stopping.retain(|_, since| since.elapsed() < DRAIN_TIME_MAX);
+        containers.retain(|container| !self.stopping.contains_key(&container.id));
+        // Of two containers that claim one address, the same one always gets it.
+        containers.sort_by(|a, b| a.id.cmp(&b.id));
+        let (mut instances, mut problems) = (Instances::new(), BTreeSet::new());
+        for container in &containers {
+            match labels::entry(container, self.network.as_deref(), &overlays) {
+                Ok((key, value)) => drop(instances.entry(key).or_insert(value)),
+                Err(cause) => {
+                    let name = key_text(container.name());
+                    problems.insert(format!("the container {name} is not registered: {cause}"));
+                }
+            }
+        }
+        problems.difference(&self.problems).for_each(print_stderr);
+        self.problems = problems;
+        Ok(instances)
+    }
+}
+
+fn publish(instances: &watch::Sender<Instances>, new: Instances) {
+    if *instances.borrow() != new {
+        instances.send_replace(new);
+    }
+}

@@ -1,0 +1,146 @@
+//! Keeps a changing set of entries in the ring, all on one lease.
+//!
+//! Invariants:
+//! 1. An entry that is deleted, altered or lost in an outage is restored, unless another lease has taken it.
+//! 2. An entry is deleted only while it is on one of these leases. Its address may by now belong to a container on another host.
+//! 3. A lease that could not be renewed is revoked only after all entries have moved to a new one.
+
+use crate::commands::services::registration::{WRITE_INTERVAL, is_refusal};
+use crate::output::print_stderr;
+use client::{Collection, Compare, Edit, Error, Lease, Revision, Span, Value, Watch};
+use proto::v1::compare::{Relation, Target};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+/// The values of entries, by key.
+pub(super) type Instances = BTreeMap<String, Value>;
+
+/// The entries of one process.
+pub(super) struct Entries {
+    services: Collection,
+    ttl: Duration,
+    lease: Option<Lease>,
+    /// A lost lease to which entries may still be attached.
+    superseded: Option<Lease>,
+    /// The keys that this process may have written, with the value if the entry needs no write.
+    written: BTreeMap<String, Option<Value>>,
+    has_registered: bool,
+    /// The last failure, which is already reported.
+    problem: Option<String>,
+}
+
+impl Entries {
+    pub(super) fn new(services: Collection, ttl: Duration) -> Entries {
+        let written = BTreeMap::new();
+        Entries {
+            services,
+            ttl,
+            lease: None,
+            superseded: None,
+            written,
+            has_registered: false,
+            problem: None,
+        }
+    }
+
+    /// Follows `wanted` until this is dropped. It returns only if the ring refuses the first registration.
+    pub(super) async fn follow(&mut self, mut wanted: watch::Receiver<Instances>) -> Error {
+        loop {
+            let next_attempt = Instant::now() + WRITE_INTERVAL;
+            match self.maintain(&mut wanted).await {
+                Ok(()) => print_stderr("registering all containers again: their lease has ended"),
+                Err(e) if !self.has_registered && is_refusal(&e) => return e,
+                Err(e) => {
+                    // The lease has ended before its renewal noticed.
+                    self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
+                    if self.problem.replace(e.to_string()) != self.problem {
+                        print_stderr(format!("cannot register containers, retrying: {e}"));
+                    }
+                }
+            }
+            sleep_until(next_attempt).await;
+        }
+    }
+
+    /// Ends without deleting the entries, so that a successor that starts within the TTL takes them over without a gap.
+    pub(super) fn leave_to_expire(self) {
+        // Dropping a lease would revoke it.
+        std::mem::forget((self.lease, self.superseded));
+    }
+
+    /// Writes all entries, and then each change, until the lease is lost.
+    async fn maintain(&mut self, wanted: &mut watch::Receiver<Instances>) -> Result<(), Error> {
+        if let Some(lost) = self.lease.take_if(|lease| lease.is_lost()) {
+            self.superseded.get_or_insert(lost);
+        }
+        let lease = match &self.lease {
+            Some(lease) => lease.id(),
+            None => self.lease.insert(self.services.lease(self.ttl).await?).id(),
+        };
+        let mut changes = self.services.watch(Span::all(), None).await?;
+        self.written.values_mut().for_each(|value| *value = None);
+        loop {
+            let instances = wanted.borrow_and_update().clone();
+            self.write(&instances, lease).await?;
+            (self.superseded, self.has_registered, self.problem) = (None, true, None);
+            let Some(current) = &self.lease else { return Ok(()) };
+            let damaged = tokio::select! {
+                () = current.lost() => return Ok(()),
+                Ok(()) = wanted.changed() => BTreeSet::new(),
+                damaged = next_damage(&mut changes, &instances, lease) => damaged?,
+            };
+            self.written.extend(damaged.into_iter().map(|key| (key, None)));
+        }
+    }
+
+    async fn write(&mut self, instances: &Instances, lease: i64) -> Result<(), Error> {
+        let gone: Vec<String> =
+            self.written.keys().filter(|key| !instances.contains_key(*key)).cloned().collect();
+        for key in gone {
+            self.written.insert(key.clone(), None);
+            let is_ours = Compare::new(Span::key(&key), Relation::Equal, Target::Lease(lease));
+            self.services.edit(Edit::new().when(is_ours).delete(Span::key(&key))).await?;
+            self.written.remove(&key);
+            print_stderr(format!("deregistered {}", describe(&key)));
+        }
+        for (key, value) in instances {
+            let written = self.written.entry(key.clone()).or_default();
+            if written.as_ref() != Some(value) {
+                *written = None;
+                self.services.edit(Edit::new().put_with(key, value, lease)).await?;
+                *written = Some(value.clone());
+                print_stderr(format!("registered {}", describe(key)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Waits for a revision that deletes or alters some of the instances, and returns their keys. Cancel safe.
+async fn next_damage(
+    changes: &mut Watch,
+    instances: &Instances,
+    lease: i64,
+) -> Result<BTreeSet<String>, Error> {
+    loop {
+        let Revision { events, .. } = changes.next().await?;
+        let damaged: BTreeSet<String> = events
+            .into_iter()
+            .map(|event| event.item)
+            .filter(|item| {
+                let Some(value) = instances.get(&item.key) else { return false };
+                item.lease == 0 || item.lease == lease && item.value.as_ref() != Some(value)
+            })
+            .map(|item| item.key)
+            .collect();
+        if !damaged.is_empty() {
+            return Ok(damaged);
+        }
+    }
+}
+
+fn describe(key: &str) -> String {
+    key.replacen('/', " at ", 1)
+}
