@@ -2,7 +2,7 @@
 
 use crate::output::{Format, Output, rows};
 use backup::{Counts, FORMAT, Summary};
-use errors::{abbreviate, key_text};
+use errors::{abbreviate, count_text, key_text, rounded_size_text};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value as Json, json};
 use std::path::Path;
@@ -59,19 +59,32 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     };
     let mut fields = vec![
         ("source", source),
-        ("holds", format!("{keys} plain keys, {collection_keys} keys in collections, {leases} leases")),
+        (
+            "holds",
+            format!(
+                "{}, {} in collections, {}",
+                count_text(keys, "plain key"),
+                count_text(collection_keys, "key"),
+                count_text(leases, "lease")
+            ),
+        ),
     ];
     for (name, counts) in names().take(COLLECTIONS_SHOWN) {
         fields.push((
             "collection",
-            format!("{}: {} keys, {} leases", key_text(&name), counts.collection_keys, counts.leases),
+            format!(
+                "{}: {}, {}",
+                key_text(&name),
+                count_text(counts.collection_keys, "key"),
+                count_text(counts.leases, "lease")
+            ),
         ));
     }
     if summary.has_more_collections || summary.collections.len() > COLLECTIONS_SHOWN {
         fields.push(("collection", "and others; -o json lists up to 1000".to_owned()));
     }
     fields.push(("versions", format!("up to {}", summary.version_max)));
-    fields.push(("size", format!("{} bytes", summary.file_bytes)));
+    fields.push(("size", rounded_size_text(summary.file_bytes)));
     fields.push(("sha256", sha256.clone()));
 
     let collections: Vec<Json> = names()

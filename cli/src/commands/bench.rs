@@ -135,8 +135,12 @@ impl Bench {
             "UNKNOWN",
         ];
         let table = rows(&head, vec![stats_row(reads, "reads", took), stats_row(writes, "writes", took)]);
-        let all =
-            format!("{} clients, {} keys, values of {} bytes", self.clients, self.keys, self.value_size);
+        let all = format!(
+            "{}, {}, values of {}",
+            errors::count_text(self.clients, "client"),
+            errors::count_text(self.keys, "key"),
+            errors::count_text(self.value_size, "byte")
+        );
         let plain = format!("{all}, {:.1} s\n{}", took.as_secs_f64(), crate::output::columns(&table));
         let json = json!({
             "clients": self.clients, "keys": self.keys, "value_size": self.value_size, "ratio": self.ratio,

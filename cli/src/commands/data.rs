@@ -98,7 +98,11 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
     let dir = DataDir::open(Arc::new(OsDisk), path).map_err(|e| diagnose(&e))?;
     let survey = Survey::read(&dir)?;
     let node = survey.check_recoverable()?.id;
-    let kept = format!("{} keys in {} replicas", survey.summary.keys, survey.summary.replicas);
+    let kept = format!(
+        "{} in {}",
+        errors::count_text(survey.summary.keys, "key"),
+        errors::count_text(survey.summary.replicas, "replica")
+    );
     if !is_confirmed {
         confirm(&format!("{kept} are readable. {RECOVERY_WARNING}"))?;
     }

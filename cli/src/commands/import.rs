@@ -114,8 +114,8 @@ impl Import {
             Err(e) if self.dry_run => Err(e),
             Err(e) => Err(Diagnostic {
                 message: format!(
-                    "the import stopped after {} keys were written: {}",
-                    counts.written(),
+                    "the import stopped after writing {}: {}",
+                    errors::count_text(counts.written(), "key"),
                     e.message
                 ),
                 fix: format!("{}; then run the same command again to resume", e.fix),

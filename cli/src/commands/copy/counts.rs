@@ -16,5 +16,5 @@ pub(super) struct Counts {
 
 /// "1 key", or "2 keys".
 pub(super) fn keys_text(n: usize) -> String {
-    if n == 1 { "1 key".to_owned() } else { format!("{n} keys") }
+    errors::count_text(n, "key")
 }

@@ -63,7 +63,10 @@ impl Survey {
             ));
         }
         if !summary.truncated.is_empty() {
-            let what = format!("the logs of {} replicas end early, at a gap", summary.truncated.len());
+            let what = format!(
+                "the log ends early, at a gap, in {}",
+                errors::count_text(summary.truncated.len(), "replica")
+            );
             log_damage.push(Damage { location: None, what });
         }
         Ok(Survey { replay, summary, report, log_damage })
