@@ -58,7 +58,10 @@ pub(super) fn explain(report: Diagnostic, target: &ClientOptions) -> Diagnostic 
     if report.code == errors::NODE_NOT_READY {
         // The first finding of a node outside a ring says what it waits for.
         let waiting = |s: &v1::StatusResponse| {
-            s.findings.first().filter(|finding| finding.starts_with(&report.cause)).cloned()
+            s.findings
+                .first()
+                .filter(|_| matches!(s.phase(), v1::Phase::Joining | v1::Phase::Probation))
+                .cloned()
         };
         let Ok(Some(cause)) = block_on(false, find_in_status(target, waiting)) else { return report };
         return Diagnostic { cause, ..report };
@@ -92,27 +95,18 @@ fn with_outage(report: Diagnostic, outage: &Outage) -> Diagnostic {
     if report.code == errors::TOO_STALE {
         cause = format!("{}; {cause}", report.cause);
     }
+    let missing: Vec<&str> =
+        outage.missing.iter().take(NAMED_MAX).map(|n| n.overlay_address.as_str()).collect();
     let repair = outage.advice.first().map_or("", String::as_str);
-    let fix = match report.fix.as_str() {
-        errors::UNAVAILABLE_FIX => {
-            format!(
-                "{repair}; reads with --stale still work, and 'kvnode status' says how to recover from a loss"
-            )
-        }
-        own => format!("{own}; to end the outage, {repair}"),
+    let fix = match report.fix.strip_prefix(errors::UNAVAILABLE_FIX) {
+        Some(rest) => format!(
+            "{repair}{rest}; reads with --stale still work, and 'kvnode status' says how to recover from a loss"
+        ),
+        None => format!("{repair}; {}", report.fix),
     };
     Diagnostic { details: report.details, ..Diagnostic::new(code, message, cause, fix) }
         .with("partitions_without_quorum", outage.partitions_without_quorum)
-        .with(
-            "missing",
-            outage
-                .missing
-                .iter()
-                .take(NAMED_MAX)
-                .map(|n| n.overlay_address.as_str())
-                .collect::<Vec<_>>()
-                .join(","),
-        )
+        .with("missing", missing.join(","))
 }
 
 /// A warning for a command that answers from one node's knowledge, and so succeeds in an outage.

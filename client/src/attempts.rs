@@ -24,11 +24,12 @@ pub(crate) enum Effect {
 pub(crate) struct Failures {
     effect: Effect,
     reported: Option<Error>,
+    lacked_quorum: bool,
 }
 
 impl Failures {
     pub(crate) fn new(effect: Effect) -> Failures {
-        Failures { effect, reported: None }
+        Failures { effect, reported: None, lacked_quorum: false }
     }
 
     fn rank(&self, error: &Error) -> u8 {
@@ -44,6 +45,7 @@ impl Failures {
 
     /// Records a failed attempt. Of two equally telling ones, the later counts.
     pub(crate) fn record(&mut self, error: Error) {
+        self.lacked_quorum |= error.is_no_quorum();
         if self.reported.as_ref().is_none_or(|reported| self.rank(reported) <= self.rank(&error)) {
             self.reported = Some(error);
         }
@@ -51,7 +53,12 @@ impl Failures {
 
     /// The error of the call.
     pub(crate) fn into_error(self) -> Error {
-        let error = self.reported.unwrap_or(Error::CannotConnect { tried: Vec::new() });
+        let mut error = self.reported.unwrap_or(Error::CannotConnect { tried: Vec::new() });
+        if self.lacked_quorum
+            && let Error::Unknown(detail) = &mut error
+        {
+            detail.message = format!("no quorum: {}", detail.message);
+        }
         if self.effect == Effect::Read { error.of_read() } else { error }
     }
 }
@@ -80,6 +87,7 @@ mod tests {
             let mut failures = Failures::new(effect);
             errors.into_iter().cloned().for_each(|error| failures.record(error));
             let error = failures.into_error();
+            assert_eq!(error.to_string().starts_with("no quorum"), errors.contains(&&no_quorum), "{error}");
             assert_eq!(
                 (error.detail().unwrap().code.as_str(), error.outcome()),
                 (code, outcome),

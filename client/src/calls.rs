@@ -152,13 +152,13 @@ impl Client {
     /// Returns one node's status and its view of the ring.
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
         let call = |c| async move { ClusterClient::new(c).status(v1::StatusRequest {}).await };
-        Ok(self.run(None, true, call).await?.0.into_inner())
+        self.ask_any(call).await
     }
 
     /// Lists the members of the ring.
     pub async fn members(&self) -> Result<Vec<v1::Member>, Error> {
         let call = |c| async move { ClusterClient::new(c).members(v1::MembersRequest {}).await };
-        Ok(self.run(None, true, call).await?.0.into_inner().members)
+        Ok(self.ask_any(call).await?.members)
     }
 
     /// Returns the ranges of the key space and the node that owns each.
@@ -166,7 +166,7 @@ impl Client {
         let call = |c| async move {
             ClusterClient::new(c).max_decoding_message_size(usize::MAX).ring(v1::RingRequest {}).await
         };
-        Ok(self.run(None, true, call).await?.0.into_inner())
+        self.ask_any(call).await
     }
 
     /// Returns the location of the replicas of `key`, whether or not the key exists.

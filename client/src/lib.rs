@@ -325,6 +325,17 @@ impl Client {
         self.run_within(self.attempt_max(key, effect), key, effect, call).await
     }
 
+    /// Reads what a node knows about its ring. Every node answers at once, so a silent one is skipped if there is another.
+    async fn ask_any<T, F, A>(&self, call: F) -> Result<T, Error>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
+        let endpoints = u32::try_from(self.0.configured.len()).unwrap_or(u32::MAX);
+        let attempt_max = self.0.config.deadline / endpoints.clamp(1, 4);
+        Ok(self.run_within(attempt_max, None, Effect::Read, call).await?.0.into_inner())
+    }
+
     fn attempt_max(&self, key: Option<&str>, effect: Effect) -> Duration {
         let is_brief = key.is_some() && effect != Effect::Write;
         if is_brief { self.attempt_timeout() } else { self.0.config.deadline }
@@ -402,14 +413,15 @@ impl Client {
             let wait = if is_untried { Duration::ZERO } else { jittered(pause) };
             // Waiting cannot fix a certificate error, but an untried node may accept the connection.
             let is_permanent = !is_untried && failed.error.is_tls_failure();
-            if !failed.is_safe_to_retry || is_permanent {
+            let is_last = !failed.is_safe_to_retry || is_permanent;
+            if is_last && failed.error.outcome() == Outcome::NotDone {
                 return Err(failed.error);
             }
             if failed.error.is_no_quorum() {
                 refusal_took = Some(sent.elapsed());
             }
             failures.record(failed.error);
-            if Instant::now() + wait >= deadline {
+            if is_last || Instant::now() + wait >= deadline {
                 return Err(failures.into_error());
             }
             if !is_untried {

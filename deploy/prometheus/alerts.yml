@@ -23,8 +23,9 @@ groups:
         annotations:
           summary: 'The ring cannot tolerate a node failure'
           description: 'Add nodes, or wait if kvnode status shows that lost replicas are being replaced.'
+      # A node that waits to join reports 0, and must not hide what the members see.
       - alert: KvnodeNoQuorum
-        expr: 'min by (job) (kvnode_partitions_without_quorum) > 0'
+        expr: 'min by (job) (kvnode_partitions_without_quorum unless kvnode_member == 0) > 0'
         for: 30s
         labels: {severity: critical}
         annotations:

@@ -355,6 +355,10 @@ tests:
   - name: KvnodeNoQuorum fires
     interval: 1m
     input_series:
+      - series: 'kvnode_partitions_without_quorum{instance="joining",job="kvnode"}'
+        values: '0x15'
+      - series: 'kvnode_member{instance="joining",job="kvnode"}'
+        values: '0x15'
       - series: 'kvnode_partitions_without_quorum{instance="a",job="kvnode"}'
         values: '3x15'
       - series: 'kvnode_partitions_without_quorum{instance="b",job="kvnode"}'

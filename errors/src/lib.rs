@@ -196,7 +196,7 @@ catalogue! {
     MEMORY_FULL = "KV-OP-004", ResourceExhausted, 507, Timeout, NotDone;
     /// The replicas that a stale read reached are older than its limit, and no quorum responded.
     TOO_STALE = "KV-OP-005", Unavailable, 503, Timeout, NotDone;
-    /// A read got no response: it timed out, or its connection was lost.
+    /// A read, or the request of `kvnode lock`, timed out or lost its connection.
     NO_RESPONSE = "KV-OP-006", Unavailable, 503, Timeout, NotDone;
     /// The node is not in a ring.
     NODE_NOT_READY = "KV-NODE-001", Unavailable, 503, Timeout, NotDone;

@@ -127,7 +127,7 @@ pub fn report(s: &v1::StatusResponse) -> Vec<Line> {
 
 /// What the ring survives, in one sentence; `None` if the node is in no ring or too old to say.
 pub fn durability_summary(s: &v1::StatusResponse) -> Option<String> {
-    let d = s.durability.as_ref().filter(|_| !s.ring.is_empty())?;
+    let d = s.durability.as_ref().filter(|_| !s.ring.is_empty() && s.phase() != v1::Phase::Probation)?;
     let durable = count_text(d.members_durable, "durable node");
     let impaired = s.availability.iter().flat_map(|a| &a.impaired);
     let gone = impaired.filter(|m| m.impairment() == v1::Impairment::DiskGone).count();

@@ -2,6 +2,7 @@
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
+use crate::outage;
 use crate::output::{Output, columns, rows};
 use clap::Args;
 use errors::Diagnostic;
@@ -28,7 +29,8 @@ impl Locate {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         // A collection is placed like the plain key that has its name.
         let name = self.collection.as_ref().or(self.key.as_ref()).map_or("", String::as_str);
-        let location = target.connect().await?.locate(name).await.map_err(diagnose)?;
+        let client = target.connect().await?;
+        let location = client.locate(name).await.map_err(diagnose)?;
         let partition = location.partition.map_or_else(|| "-".to_owned(), |partition| partition.to_string());
         let row = |replica: &v1::Replica| {
             let (owner, role) =
@@ -48,6 +50,8 @@ impl Locate {
             object
                 .extend([("key".to_owned(), json!(self.key)), ("collection".to_owned(), json!(collection))]);
         }
-        Ok(Output::new(columns(&table), json, table))
+        let mut output = Output::new(columns(&table), json, table);
+        output.warnings.extend(outage::warning(&client).await);
+        Ok(output)
     }
 }

@@ -60,6 +60,16 @@ enum Loss {
 }
 
 impl Lock {
+    /// An unanswered request leaves no doubt here: the command has not run, and a place in the queue expires with its lease.
+    fn not_acquired(&self, report: Diagnostic) -> Diagnostic {
+        if report.code != errors::OUTCOME_UNKNOWN {
+            return report;
+        }
+        let message =
+            format!("the lock \"{}\" was not acquired, and the command has not run", key_text(&self.name));
+        Diagnostic { code: errors::NO_RESPONSE, message, fix: errors::UNAVAILABLE_FIX.to_owned(), ..report }
+    }
+
     /// Who wants the lock: "ann@web-1, pid 4711: backup.sh". The command's arguments may hold secrets, and are left out.
     fn owner(&self, env: &BTreeMap<String, String>) -> String {
         let variable = |name| env_value(env, name).map(str::to_owned);
@@ -78,7 +88,10 @@ impl Lock {
     ) -> Result<Exit, Diagnostic> {
         let acquire = async {
             let collection = target.connect().await?.collection(&self.collection);
-            collection.lock_as(&self.name, &self.owner(env), self.ttl).await.map_err(diagnose)
+            collection
+                .lock_as(&self.name, &self.owner(env), self.ttl)
+                .await
+                .map_err(|e| self.not_acquired(diagnose(e)))
         };
         let lock = tokio::select! {
             biased;

@@ -43,8 +43,10 @@ fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
     let (node, [own, second, third]) = survivor(&folder);
     let names_both = |text: &str| [&second, &third].iter().all(|ip| text.contains(&format!("{ip}:14195")));
 
-    let reads: [&[&str]; 6] = [
+    let reads: [&[&str]; 8] = [
         &["get", "k"],
+        &["ls", ""],
+        &["get", "k", "--prefix"],
         &["ls", "--collection", "jobs"],
         &["services"],
         &["watch", "--collection", "jobs"],
@@ -73,9 +75,9 @@ fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
             }
         }
     });
-    for command in ["members", "ring", "ls"] {
+    for args in [["members"].as_slice(), &["ring"], &["ls"], &["locate", "k"]] {
         wait("it warns", || {
-            let (code, text) = cli(&folder, &own, &[command]);
+            let (code, text) = cli(&folder, &own, args);
             code == Some(0)
                 && text.lines().any(|line| line.starts_with("warning: no quorum") && names_both(line))
         });
@@ -108,6 +110,14 @@ fn a_first_start_that_waits_for_a_node_names_it_and_the_way_out() {
             code == Some(exit) && is_helpful(&text)
         });
     }
+}
+
+#[tokio::test]
+async fn the_status_comes_from_the_next_endpoint_if_the_first_is_silent() {
+    let (node, silent) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let builder = Client::builder([silent.local_addr().unwrap().to_string(), node.addr.to_string()]);
+    let kv = builder.deadline(Duration::from_secs(4)).route_to_leader(false).connect().await.unwrap();
+    assert_eq!(kv.status().await.unwrap().members_alive, 1);
 }
 
 #[tokio::test]

@@ -49,6 +49,14 @@ fn severity(severity: Severity) -> v1::Severity {
 }
 
 fn last_member_error(own: &NodeStatus) -> Diagnostic {
+    if own.partitions_without_quorum > 0 {
+        return Diagnostic::new(
+            errors::LEAVE_REFUSED,
+            "no quorum: the node did not leave, and its data would be lost",
+            format!("no other member responds to take over its {}", contents(own.keys, own.leases)),
+            "bring back the nodes that 'kvnode status' names, and then try again",
+        );
+    }
     let alternative = if own.node.id.is_durable() {
         "to stop the node and keep the data in its directory, send it SIGTERM"
     } else {

@@ -54,13 +54,13 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::Unavailable { waited } => no_quorum("key", key, *waited),
         Failure::TooStale { age, age_max } => r(
             errors::TOO_STALE,
-            format!("no replica of key \"{}\" is recent enough, and there is no quorum", key_text(key)),
+            format!("no quorum, and no replica of key \"{}\" is recent enough", key_text(key)),
             format!(
                 "the limit is {}, and the age of the most recent reachable replica is {}",
                 duration_text(*age_max),
                 age.map_or_else(|| "unknown".to_owned(), duration_text)
             ),
-            "raise or omit the limit (--max-age), or use another node; 'kvnode status' shows missing nodes".into(),
+            "raise or omit the limit (--max-age), or use another node".into(),
         ),
         Failure::Busy => r(
             errors::NODE_BUSY,

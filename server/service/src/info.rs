@@ -135,7 +135,7 @@ impl ServerInfo {
     pub(crate) fn phase_sentence(&self, phase: Phase) -> String {
         match (phase, &*self.join_obstacle.borrow()) {
             (Phase::Joining | Phase::Probation, Some(obstacle)) => {
-                format!("the node is {}: {obstacle}", phase_text(phase))
+                format!("the node is in no ring yet: {obstacle}")
             }
             _ => format!("the node is {}", phase_text(phase)),
         }

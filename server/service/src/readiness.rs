@@ -61,6 +61,9 @@ fn cannot_get(status: &NodeStatus, replicas: usize) -> bool {
 fn serving_check(status: &NodeStatus) -> Check {
     let with_quorum = status.partitions.saturating_sub(status.partitions_without_quorum);
     let (is_ok, reason) = match status.availability.partitions_unserved {
+        _ if matches!(status.phase, Phase::Idle | Phase::Joining | Phase::Probation) => {
+            (false, "the node is in no ring yet".to_owned())
+        }
         _ if with_quorum == 0 => (false, "no partition has a quorum".to_owned()),
         0 => (
             true,

@@ -11,6 +11,7 @@
 use crate::bulk::listing::{Expiry, KeyScanner, ListedKey, Listing, listed_keys};
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
+use crate::outage;
 use crate::transfer::Record;
 use client::v1::{HeldRequest, RingResponse};
 use client::{Client, Entry, Error, Operation};
@@ -29,6 +30,7 @@ const RANGE_BYTES: usize = 4 << 20;
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// How long the listing is retried while replicas move, as a multiple of `--timeout`, and the pause between attempts.
+/// Without a quorum, it is retried for one timeout.
 const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -85,7 +87,11 @@ impl<'a> PlainKeys<'a> {
                 Ok(()) => failing_since = None,
                 Err(e) => {
                     let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
-                    if e.code.exit == Exit::Auth || failing_for >= self.retry_window {
+                    if e.code.exit == Exit::Auth
+                        || failing_for >= self.retry_window
+                        || failing_for >= self.retry_window / RETRY_TIMEOUTS
+                            && outage::warning(self.client).await.is_some()
+                    {
                         return Err(e);
                     }
                     sleep(PAUSE).await;
