@@ -7,6 +7,7 @@ use config::{Layers, Settings};
 use errors::{Diagnostic, size_text};
 use formats::json;
 use runtime::json_scan::tree_bytes;
+use serde::de::IgnoredAny;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -32,14 +33,36 @@ fn check_size(text: &str) -> Result<(), String> {
     Err(format!("its lists and objects would take {bytes} of memory, and the limit here is {bytes_max}"))
 }
 
+/// What people and other programs write, but JSON does not allow.
+const NOT_JSON: [(&[&str], &str); 4] = [
+    (&["//", "/*", "#"], "JSON has no comments"),
+    (&["```"], "remove the Markdown fence"),
+    (&["NaN", "Infinity"], "JSON has only finite numbers"),
+    (&["'"], "strings need double quotes"),
+];
+
+/// Adds to a syntax error what is at its position, if that is a common mistake.
+fn with_reason(error: String, text: &str) -> String {
+    if text.trim().is_empty() {
+        return "it is empty".to_owned();
+    }
+    let Err(syntax) = serde_json::from_str::<IgnoredAny>(text) else { return error };
+    let line = text.lines().nth(syntax.line().saturating_sub(1));
+    let rest = line.and_then(|line| line.get(syntax.column().saturating_sub(1)..)).unwrap_or_default();
+    match NOT_JSON.iter().find(|(starts, _)| starts.iter().any(|start| rest.starts_with(start))) {
+        Some((_, reason)) => format!("{error}; {reason}"),
+        None => error,
+    }
+}
+
 /// Parses JSON text into a value.
 pub(crate) fn parse_json(text: &str) -> Result<Value, String> {
-    check_size(text).and_then(|()| json::parse(text))
+    check_size(text).and_then(|()| json::parse(text).map_err(|e| with_reason(e, text)))
 }
 
 /// Parses JSON text into a tree.
 pub(crate) fn read_json(text: &str) -> Result<Json, String> {
-    check_size(text).and_then(|()| json::read(text))
+    check_size(text).and_then(|()| json::read(text).map_err(|e| with_reason(e, text)))
 }
 
 /// Reads a file, or stdin if the path is `-`.

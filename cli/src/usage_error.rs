@@ -104,6 +104,10 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     let is_unknown = |word: &str| unknown.is_some_and(|flag| word.starts_with(&flag.to_string()));
     let (at, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).max_by_key(|(at, _)| *at))
         .or_else(|| hyphenated().find(|(at, word)| is_unknown(word) || parses_with(*at, 0, "--")))?;
+    // A flag that is followed by its value is meant as a flag.
+    if takes_value(value) && words.get(at + 1).is_some_and(|next| !next.starts_with('-')) {
+        return None;
+    }
     // An unknown word of this form is a mistaken flag, unless it stands where a required argument is missing.
     if value.starts_with("--") && is_unknown(value) {
         let mut without = args.to_vec();

@@ -385,6 +385,7 @@ async fn a_value_that_is_taken_for_a_flag_gets_an_error_that_names_the_separator
         "del --prefix",
         "del --recursive a",
         "incr --collection c k",
+        "cas k --collection c",
     ];
     for line in ["get", "status --verbos", "get k --timeout 0"].into_iter().chain(mistaken_flags) {
         let r = on(&node, &line.split(' ').collect::<Vec<_>>()).await;

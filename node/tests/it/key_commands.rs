@@ -143,6 +143,21 @@ fn a_piped_value_is_stored_exactly_and_an_empty_pipe_erases_nothing() {
 }
 
 #[test]
+fn text_that_is_almost_json_is_refused_with_its_cause() {
+    for (text, cause) in [
+        ("// saved by hand\r\n{}", "no comments"),
+        ("```json\n{}\n```", "Markdown"),
+        ("{\r\n  \"a\": NaN\r\n}", "finite numbers"),
+        ("{'a': 1}", "double quotes"),
+        ("\r\n", "it is empty"),
+    ] {
+        let out = kvnode().args(["patch", "k", text]).output().unwrap();
+        let said = String::from_utf8(out.stderr).unwrap();
+        assert!(out.status.code() == Some(2) && said.contains(cause), "{text}: {said}");
+    }
+}
+
+#[test]
 fn cas_works_in_a_collection() {
     let node = launch::node();
     let sh = Shell::of(&node);
