@@ -1,9 +1,12 @@
 //! Consul's API on a real node: blocking queries, tokens and errors. `tests/e2e/suite/consul` compares it with Consul.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::folder::Folder;
 use crate::common::http1::{self, Headers, Response};
-use crate::common::launch::{self, Requests, kvnode, wait};
+use crate::common::launch::{self, Requests, kvnode, wait, wait_for};
+use harness::address::address;
 use harness::process::Node;
+use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +16,20 @@ fn request(node: &Node, method: &str, path: &str, headers: Headers<'_>) -> Respo
 
 fn get(node: &Node, path: &str) -> Response {
     request(node, "GET", path, &[])
+}
+
+fn index(response: &Response) -> u64 {
+    response.header("x-consul-index").parse().unwrap_or_else(|_| panic!("{response:?}"))
+}
+
+fn durable_node(folder: &Folder, ips: [Ipv4Addr; 3], i: usize) -> Node {
+    launch::spawn_program(folder.kvnode(), ips[i], &ips, &["--data-dir", &format!("data-{i}")])
+}
+
+fn durable_ring(folder: &Folder, ips: [Ipv4Addr; 3]) -> [Node; 3] {
+    let nodes = [0, 1, 2].map(|i| durable_node(folder, ips, i)).map(launch::ready);
+    launch::wait_fully_replicated(&nodes);
+    nodes
 }
 
 fn edit(node: &Node, args: &[&str]) {
@@ -100,4 +117,39 @@ fn a_first_request_without_a_quorum_is_answered_from_a_replica() {
     wait("it reports the lost leader", || {
         get(&first, "/v1/catalog/services?stale").header("x-consul-knownleader") == "false"
     });
+    let cached = get(&first, "/v1/catalog/services?cached");
+    assert_eq!((cached.status, &cached.body, cached.header("x-cache")), (200, &stale.body, "HIT"));
+}
+
+#[test]
+fn the_index_does_not_go_backwards_at_a_node_that_has_loaded_the_catalog_earlier() {
+    let [early, late] = launch::ring();
+    edit(&early, &["put", "web/10.2.1.7:80", ""]);
+    get(&early, "/v1/health/service/web");
+    edit(&early, &["put", "db/10.2.1.8:5432", ""]);
+    let seen = index(&get(&late, "/v1/health/service/web"));
+    assert_eq!(index(&get(&early, "/v1/health/service/web")), seen);
+    edit(&early, &["del", "db/10.2.1.8:5432"]);
+    for node in [&early, &late] {
+        assert_eq!(index(&get(node, &format!("/v1/health/service/web?stale&index={seen}&wait=50ms"))), seen);
+    }
+}
+
+#[test]
+fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
+    let folder = Folder::new("consul-restart");
+    let ips = [address(), address(), address()];
+    let [first, second, third] = durable_ring(&folder, ips);
+    edit(&first, &["put", "web/10.2.1.7:80", ""]);
+    // A replica logs a decision with its next vote.
+    edit(&first, &["put", "other", ""]);
+    edit(&first, &["del", "other"]);
+    drop((second, third, first));
+    let first = durable_node(&folder, ips, 0);
+    let stale = wait_for("it answers", || {
+        let response = first.http_get("/v1/catalog/services?stale").ok_or("no response")?;
+        if response.status == 200 { Ok(response) } else { Err(response.body) }
+    });
+    assert_eq!((&*stale.body, stale.header("x-consul-knownleader")), (r#"{"web":[]}"#, "false"));
+    assert_eq!(stale.header("x-consul-lastcontact"), "9223372036854");
 }

@@ -81,8 +81,8 @@ impl Endpoint {
 }
 
 impl Selection {
-    /// The value of `X-Consul-Index`. It rises whenever the response changes, and is never 0.
-    pub(crate) fn index(&self, snapshot: &Snapshot) -> u64 {
+    /// A revision since which the response has not changed. It is later at a node that has loaded its catalog later, and never 0.
+    pub(crate) fn changed_at(&self, snapshot: &Snapshot) -> u64 {
         let index = match &self.scope {
             Scope::Service(name) => snapshot.index_of(&stored_name(snapshot, name)),
             Scope::All | Scope::Node(_) | Scope::Nothing => snapshot.revision(),

@@ -1,7 +1,7 @@
 //! The read side of Consul's HTTP API, under `/v1/` on the client port (`docs/reference/consul.md`).
 //!
 //! Invariants:
-//! 1. A request without `stale` is linearizable.
+//! 1. A request without `stale` or `cached` is linearizable.
 //! 2. Every route needs read permission on the collection `services`, and a blocking query checks it again before it answers.
 //! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an ignored filter for a match.
 //!
@@ -71,7 +71,9 @@ async fn answer(api: &Api, head: &Parts) -> Result<Response<Body>, Error> {
     let caller = authenticate(api, head, &params)?;
     authorize(&caller)?;
     let datacenter = api.info().datacenter.as_str();
-    if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter)) {
+    if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
+        && !matches!(endpoint, Endpoint::AgentSelf | Endpoint::Datacenters)
+    {
         return Err(Error::unknown_datacenter(other, datacenter));
     }
     match endpoint {
@@ -80,7 +82,11 @@ async fn answer(api: &Api, head: &Parts) -> Result<Response<Body>, Error> {
             let instances = selection.instances(&view.snapshot, &params);
             offload::charge(instances.iter().copied().map(Instance::size_bytes).sum()).await;
             let mut response = catalog::render(&selection, &instances, datacenter, &params)?;
-            response::add_query_headers(&mut response, selection.index(&view.snapshot), &view, &params);
+            let index = read::index(&selection, &view.snapshot, &params);
+            response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
+            if params.is_cached {
+                response::add_cache_headers(&mut response, view.age);
+            }
             Ok(response)
         }
         Endpoint::Datacenters => response::json(&[datacenter], &params),

@@ -33,6 +33,8 @@ pub(crate) struct Params {
     pub(crate) datacenter: Option<String>,
     pub(crate) token: Option<String>,
     pub(crate) is_pretty: bool,
+    /// The client accepts an answer from the cache of a Consul agent. The catalog is that cache.
+    pub(crate) is_cached: bool,
 }
 
 impl Params {
@@ -45,22 +47,23 @@ impl Params {
             let invalid = |expected: &str| {
                 malformed(format!("{name} is \"{}\", which is not {expected}", abbreviate(&value)))
             };
-            let duration = || config::duration(&value).map_err(|_| invalid("a duration such as 30s"));
+            let duration = || parse_duration(&value).ok_or_else(|| invalid("a duration such as 30s"));
             match (name.as_str(), value.as_str()) {
                 // A flag counts whatever its value.
                 ("stale", _) => is_stale = true,
                 ("consistent", _) => is_consistent = true,
                 ("pretty", _) => params.is_pretty = true,
+                ("cached", _) => params.is_cached = true,
+                ("tag", _) if params.tags.len() == TAGS_MAX => {
+                    return Err(invalid(&format!("among the first {TAGS_MAX} tags")));
+                }
+                ("tag", _) => params.tags.push(value),
                 (_, "") | ("ns" | "partition", "default") => {}
                 ("index", _) => params.index = value.parse().map_err(|_| invalid("a number"))?,
                 ("wait", _) => params.wait = duration()?.min(WAIT_MAX),
                 ("max_stale", _) => age_max = duration()?,
                 // Every registered instance is passing.
                 ("passing", _) if !is_boolean(&value) => return Err(invalid("true or false")),
-                ("tag", _) if params.tags.len() == TAGS_MAX => {
-                    return Err(invalid(&format!("among the first {TAGS_MAX} tags")));
-                }
-                ("tag", _) => params.tags.push(value),
                 ("node-meta", _) => params.has_node_meta = true,
                 ("dc", _) => params.datacenter = Some(value),
                 ("token", _) => params.token = Some(value),
@@ -84,12 +87,31 @@ impl Params {
         }
         params.consistency = match (is_stale || !age_max.is_zero(), is_consistent) {
             (true, true) => return Err(malformed("stale and consistent exclude each other".to_owned())),
+            (false, true) if params.is_cached => {
+                return Err(malformed("cached and consistent exclude each other".to_owned()));
+            }
             (true, false) if age_max.is_zero() => Consistency::Stale(Duration::MAX),
             (true, false) => Consistency::Stale(age_max),
             (false, true) => Consistency::Consistent,
             (false, false) => Consistency::Default,
         };
         Ok(params)
+    }
+
+    /// The consistency of a read of the catalog. As in Consul, other routes ignore `cached`.
+    pub(crate) fn catalog_consistency(&self) -> Consistency {
+        match self.consistency {
+            Consistency::Default if self.is_cached => Consistency::Stale(Duration::MAX),
+            Consistency::Default | Consistency::Consistent | Consistency::Stale(_) => self.consistency,
+        }
+    }
+}
+
+/// A duration as Go writes it.
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
+    match text.strip_suffix("ns") {
+        Some(number) => number.parse().ok().map(Duration::from_nanos),
+        None => config::duration(text).ok(),
     }
 }
 
@@ -117,9 +139,14 @@ mod tests {
             (params.consistency, params.tags),
             (Consistency::Stale(Duration::MAX), vec!["a=b c".into(), "d".into()])
         );
-        for (query, wait_s) in
-            [("", 300), ("wait=0s", 300), ("wait=15.0s", 15), ("wait=1m30s", 90), ("wait=2h", 600)]
-        {
+        for (query, wait_s) in [
+            ("", 300),
+            ("wait=0s", 300),
+            ("wait=15.0s", 15),
+            ("wait=1m30s", 90),
+            ("wait=2h", 600),
+            ("wait=2000000000ns", 2),
+        ] {
             assert_eq!(Params::parse(query).unwrap().wait, Duration::from_secs(wait_s), "{query}");
         }
         assert_eq!(
@@ -131,7 +158,9 @@ mod tests {
     #[test]
     fn invalid_and_unsupported_parameters_are_errors() {
         let status = |query: &str| Params::parse(query).unwrap_err().code.http;
-        for query in ["index=-1", "wait=5", "passing=x", "stale&consistent", &"tag=a&".repeat(65)] {
+        for query in
+            ["index=-1", "wait=5", "passing=x", "stale&consistent", "cached&consistent", &"tag=a&".repeat(65)]
+        {
             assert_eq!(status(query), 400, "{query}");
         }
         for query in ["filter=Service.Port==80", "ns=team", "peer=other"] {

@@ -1,6 +1,9 @@
-//! Consistency modes and blocking queries.
+//! Consistency modes and blocking queries of the catalog.
 //!
 //! A blocking query waits for the node's catalog to change, so it costs the ring nothing while it waits.
+//!
+//! Invariant: the index of a response is a revision at which its content was current. It is the latest, or the client's own if nothing has
+//! changed since. The revision of the last change would not do: a node that has loaded its catalog later does not know it.
 
 use crate::authorize;
 use crate::endpoint::Selection;
@@ -10,11 +13,19 @@ use auth::Caller;
 use core::pin::pin;
 use core::time::Duration;
 use service::Api;
-use service::discovery::View;
-use tokio::time::sleep;
+use service::discovery::{Snapshot, View};
+use tokio::time::{sleep, timeout};
 
 /// How often a waiting query checks that its caller still has access, and that the catalog is still recent enough for it.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a stale query waits for the catalog to reach an index that the client has from another node.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The value of `X-Consul-Index`.
+pub(crate) fn index(selection: &Selection, snapshot: &Snapshot, params: &Params) -> u64 {
+    let revision = snapshot.revision().max(1);
+    if (selection.changed_at(snapshot)..=revision).contains(&params.index) { params.index } else { revision }
+}
 
 /// The services for a request, after waiting for a change if it asks for that.
 pub(crate) async fn read(
@@ -23,18 +34,25 @@ pub(crate) async fn read(
     selection: &Selection,
     params: &Params,
 ) -> Result<View, Error> {
-    let view = view_for(api, params.consistency).await?;
-    let index = selection.index(&view.snapshot);
-    if index > params.index {
+    let consistency = params.catalog_consistency();
+    let mut view = view_for(api, consistency).await?;
+    if params.index > view.snapshot.revision()
+        && !view.is_stale()
+        && let Ok(Ok(current)) = timeout(CATCH_UP_TIMEOUT, api.catalog().sync()).await
+    {
+        view = complete(current)?;
+    }
+    let changed_at = selection.changed_at(&view.snapshot);
+    if changed_at > params.index {
         return Ok(view);
     }
     // A waiting query must not keep an old snapshot in memory.
     drop(view);
     let catalog = api.catalog();
-    // Any other index ends the wait, so a client whose index is from an earlier ring sees the next change.
-    let mut changed = pin!(catalog.wait_for(|snapshot| selection.index(snapshot) != index));
+    // Any change ends the wait, so a client whose index is from an earlier ring sees the next change.
+    let mut changed = pin!(catalog.wait_for(|snapshot| selection.changed_at(snapshot) != changed_at));
     let mut expired = pin!(sleep(params.wait));
-    let is_usable = |view: &View| match params.consistency {
+    let is_usable = |view: &View| match consistency {
         Consistency::Stale(age_max) => view.age <= age_max,
         Consistency::Default | Consistency::Consistent => !view.is_stale(),
     };
@@ -50,7 +68,7 @@ pub(crate) async fn read(
         match catalog.last_known().filter(is_usable) {
             Some(view) if has_ended => return complete(view),
             Some(_) => {}
-            None => return view_for(api, params.consistency).await,
+            None => return view_for(api, consistency).await,
         }
     }
 }

@@ -2,20 +2,24 @@
 
 use crate::params::{Consistency, Params};
 use bytes::Bytes;
+use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use formats::discovery::COLLECTION;
-use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::header::{AGE, ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
 use proto::error::ApiError;
 use runtime::request_budget;
 use serde::Serialize;
 use service::collections::CollectionError;
-use service::discovery::{CATALOG_BYTES_MAX, View};
+use service::discovery::{CATALOG_BYTES_MAX, STALE_AFTER};
 use service::error::collection_error;
 use std::io;
 use store::Key;
 use tonic::body::Body;
+
+/// The longest duration of Go, which stands for an unknown age. A larger number would wrap around in the client.
+const AGE_MAX: Duration = Duration::from_nanos(u64::MAX / 2);
 
 /// A failed request.
 #[derive(Debug)]
@@ -128,20 +132,32 @@ impl io::Write for ByteCount {
 }
 
 /// Adds the headers of a route that can block. Consul's Go client fails without them.
-pub(crate) fn add_query_headers(response: &mut Response<Body>, index: u64, view: &View, params: &Params) {
-    let (consistency, age_ms) = match params.consistency {
+pub(crate) fn add_query_headers(
+    response: &mut Response<Body>,
+    index: u64,
+    age: Duration,
+    consistency: Consistency,
+) {
+    let (consistency, age_ms) = match consistency {
         Consistency::Default => ("leader", 0),
         Consistency::Consistent => ("consistent", 0),
-        Consistency::Stale(_) => ("stale", u64::try_from(view.age.as_millis()).unwrap_or(u64::MAX)),
+        Consistency::Stale(_) => ("stale", u64::try_from(age.min(AGE_MAX).as_millis()).unwrap_or(u64::MAX)),
     };
     let headers = response.headers_mut();
     headers.insert("x-consul-index", index.into());
     headers.insert("x-consul-lastcontact", age_ms.into());
     headers.insert(
         "x-consul-knownleader",
-        HeaderValue::from_static(if view.is_stale() { "false" } else { "true" }),
+        HeaderValue::from_static(if age > STALE_AFTER { "false" } else { "true" }),
     );
     headers.insert("x-consul-effective-consistency", HeaderValue::from_static(consistency));
+}
+
+/// Adds the headers of an answer from an agent's cache.
+pub(crate) fn add_cache_headers(response: &mut Response<Body>, age: Duration) {
+    let age_s = if age > STALE_AFTER { age.min(AGE_MAX).as_secs() } else { 0 };
+    response.headers_mut().insert("x-cache", HeaderValue::from_static("HIT"));
+    response.headers_mut().insert(AGE, age_s.into());
 }
 
 fn with_body(content_type: &'static str, bytes: Vec<u8>) -> Response<Body> {

@@ -96,7 +96,9 @@ fn a_service_has_address_and_srv_records_without_duplicates() {
 
 #[test]
 fn rfc_2782_names_have_srv_records_with_a_weight() {
-    for name in ["_web._tcp.service.kvnode", "_Web._UDP.service.kvnode"] {
+    for name in
+        ["_web._tcp.service.kvnode", "_Web._UDP.service.kvnode", "_web._tcp.kvnode", "_web._tcp.dc1.kvnode"]
+    {
         let message = query(name, SRV);
         assert!(zone("kvnode").is_about_service(&Query::parse(&message).unwrap()));
         assert_eq!(data(&respond_to(&message, ONE).answers), ["0 1 80 0a020107.addr.kvnode."]);
@@ -125,13 +127,17 @@ fn the_apex_has_soa_and_ns_records_and_the_name_server_has_an_address() {
 
 #[test]
 fn negative_answers_distinguish_nodata_from_nxdomain_and_carry_the_soa() {
-    let cases: [(&str, RecordType, &[&str], ResponseCode); 17] = [
+    let cases: [(&str, RecordType, &[&str], ResponseCode); 21] = [
         ("kvnode", A, &[], NoError),
         ("service.kvnode", A, &[], NoError),
         ("service.kvnode", NS, &[], NoError),
         ("addr.kvnode", SOA, &[], NoError),
         ("_tcp.service.kvnode", A, &[], NoError),
         ("_udp.service.kvnode", SRV, &[], NoError),
+        ("_tcp.kvnode", SRV, &[], NoError),
+        ("dc.kvnode", A, &[], NoError),
+        ("dc1.dc.kvnode", A, &[], NoError),
+        ("web.service.dc2.dc.kvnode", A, ONE, NXDomain),
         ("_web._tcp.service.kvnode", A, ONE, NoError),
         ("ns.kvnode", AAAA, &[], NoError),
         ("0a020107.addr.kvnode", AAAA, &[], NoError),
@@ -364,6 +370,7 @@ fn the_zone_can_be_renamed_and_names_may_have_the_datacenter() {
         assert_eq!(resolve("blue.web.service.", SRV).1, [format!("0 0 80 0a020107.addr.{apex}.")]);
         assert_eq!(resolve("blue.web.service.DC1.", A).1, ["10.2.1.7"]);
         assert_eq!(resolve("0a020107.addr.dc1.", A).1, ["10.2.1.7"]);
+        assert_eq!(resolve("web.service.dc1.dc.", A), resolve("web.service.", A));
         assert_eq!(resolve("", NS).1, [format!("ns.{apex}.")]);
         assert_eq!(
             [resolve("dc1.", SOA), resolve("web.service.dc2.", A)],

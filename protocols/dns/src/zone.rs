@@ -37,7 +37,7 @@ pub(super) enum Instances {
     Unknown,
 }
 
-/// What a name stands for. Below the apex, the datacenter may precede the zone: `NAME.service.dc1.kvnode`.
+/// What a name stands for. Below the apex, the datacenter may precede the zone: `NAME.service.dc1[.dc].kvnode`.
 #[derive(Debug)]
 enum Owner<'a> {
     /// `kvnode`.
@@ -46,7 +46,7 @@ enum Owner<'a> {
     NameServer,
     /// `[TAG.]NAME.service.kvnode`.
     Service(Selector<'a>),
-    /// `_NAME._TAG.service.kvnode`. The tags `tcp` and `udp` select all instances: a registration has no protocol.
+    /// `_NAME._TAG[.service].kvnode`. The tags `tcp` and `udp` select all instances: a registration has no protocol.
     Rfc2782Service(Selector<'a>),
     /// `HEX.addr.kvnode`, the target of an SRV record.
     Address(IpAddr),
@@ -160,13 +160,20 @@ impl Zone {
         if !self.apex.iter().rev().all(|label| labels.pop() == Some(label)) {
             return None;
         }
+        if labels.ends_with(&[&self.datacenter, b"dc"]) {
+            labels.pop();
+        }
         let has_datacenter = labels.pop_if(|label| *label == self.datacenter).is_some();
         let selector = |service, tag| Some(Selector { service: core::str::from_utf8(service).ok()?, tag });
         let owner = match labels[..] {
             [] if !has_datacenter => Some(Owner::Apex),
             [b"ns"] if !has_datacenter => Some(Owner::NameServer),
-            [] | [b"service" | b"addr"] | [[b'_', ..], b"service"] => Some(Owner::EmptyNonTerminal),
-            [[b'_', service @ ..], [b'_', tag @ ..], b"service"] => {
+            [b"dc"] if !has_datacenter => Some(Owner::EmptyNonTerminal),
+            [] | [b"service" | b"addr" | [b'_', ..]] | [[b'_', ..], b"service"] => {
+                Some(Owner::EmptyNonTerminal)
+            }
+            [[b'_', service @ ..], [b'_', tag @ ..]]
+            | [[b'_', service @ ..], [b'_', tag @ ..], b"service"] => {
                 let tag = (tag != b"tcp" && tag != b"udp").then(|| tag.to_vec());
                 selector(service, tag).map(Owner::Rfc2782Service)
             }

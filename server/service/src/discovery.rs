@@ -3,5 +3,5 @@
 mod catalog;
 mod snapshot;
 
-pub use catalog::{CATALOG_BYTES_MAX, Catalog, View};
+pub use catalog::{CATALOG_BYTES_MAX, Catalog, STALE_AFTER, View};
 pub use snapshot::{Instance, Service, Snapshot};

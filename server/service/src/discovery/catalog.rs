@@ -2,7 +2,8 @@
 //!
 //! One task loads the collection and then follows its changes. Another makes a linearizable read of the collection's revision twice a
 //! second. Once the copy has reached that revision, it is known to have been current when the read began, which gives its *age*.
-//! If there is no quorum to load from, the first copy and its age come from a stale read of any replica.
+//! If there is no quorum to load from, the first copy and its age come from a stale read of any replica. That age is unknown if the
+//! replica was read from disk and has not reached a quorum since.
 //!
 //! Invariants:
 //! 1. A [`View`] is the collection at one revision, and has every change that was acknowledged more than [`View::age`] ago.
@@ -34,7 +35,7 @@ pub const CATALOG_BYTES_MAX: usize = 64 << 20;
 /// The time between two reads that confirm the copy.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// The age at which the copy counts as stale. It is longer than an ordinary failover.
-const STALE_AFTER: Duration = Duration::from_secs(2);
+pub const STALE_AFTER: Duration = Duration::from_secs(2);
 /// How long [`Catalog::sync`] waits for a quorum and for the copy. It is longer than [`RECOVERY_GRACE`].
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long removals are held back after an outage. A leader of release 0.3 that had no quorum expires all leases when it has one
@@ -44,7 +45,7 @@ const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// The most keys of a stale read that starts the copy. More cannot fit into [`CATALOG_BYTES_MAX`].
 const SEED_KEYS_MAX: u64 = 200_000;
-/// The pause between two such reads.
+/// The pause between two such reads, and the time that a quorum gets before a copy of unknown age is taken.
 const SEED_INTERVAL: Duration = Duration::from_secs(1);
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -53,7 +54,7 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 pub struct View {
     /// The services.
     pub snapshot: Arc<Snapshot>,
-    /// The time since they were last known to be current.
+    /// The time since they were last known to be current. [`Duration::MAX`] if that is unknown.
     pub age: Duration,
 }
 
@@ -70,6 +71,15 @@ struct Freshness {
     confirmed_at: Option<Instant>,
     /// When it was last confirmed after having been stale.
     recovered_at: Option<Instant>,
+    /// Whether the first copy came from a replica that did not know its age.
+    is_seed_age_unknown: bool,
+}
+
+impl Freshness {
+    /// `None` if the copy must not be used.
+    fn age(self) -> Option<Duration> {
+        self.confirmed_at.map(|at| at.elapsed()).or(self.is_seed_age_unknown.then_some(Duration::MAX))
+    }
 }
 
 /// A node's copy of the services.
@@ -102,6 +112,7 @@ impl Catalog {
                 tokio::select! {
                     () = catalog.replicate() => {}
                     () = catalog.confirm_periodically() => {}
+                    never = catalog.seed() => match never {},
                 }
             });
         });
@@ -110,7 +121,7 @@ impl Catalog {
     /// The copy as it is, without any communication.
     pub fn last_known(&self) -> Option<View> {
         // In this order, the snapshot is at least as new as the confirmation.
-        let age = self.freshness.lock().confirmed_at?.elapsed();
+        let age = self.freshness.lock().age()?;
         Some(View { snapshot: self.snapshot.borrow().clone()?, age })
     }
 
@@ -191,12 +202,7 @@ impl Catalog {
     async fn replicate(&self) {
         let mut last_grace = None;
         loop {
-            let loaded = tokio::select! {
-                biased;
-                loaded = self.load() => loaded,
-                never = self.seed() => match never {},
-            };
-            match loaded {
+            match self.load().await {
                 Ok(snapshot) => {
                     let revision = snapshot.revision();
                     self.snapshot.send_replace(Some(Arc::new(snapshot)));
@@ -212,14 +218,15 @@ impl Catalog {
         }
     }
 
-    /// Until the copy has been confirmed once, tries to take it from any replica that knows its age.
+    /// Until there is a copy, tries to take one from any replica.
     async fn seed(&self) -> Infallible {
         let range = RangeQuery { limit: SEED_KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
-        while self.freshness.lock().confirmed_at.is_none() {
+        let started = Instant::now();
+        while self.snapshot.borrow().is_none() {
             let began = Instant::now();
-            if let Ok(Stale { value: listing, age: Some(age) }) =
+            if let Ok(Stale { value: listing, age }) =
                 self.collections.list_stale(&self.name, &range, None).await
-                && let Some(confirmed_at) = began.checked_sub(age)
+                && (age.is_some() || started.elapsed() >= SEED_INTERVAL)
                 && !listing.has_more
             {
                 let mut snapshot = Snapshot::new(listing.revision, CATALOG_BYTES_MAX);
@@ -228,7 +235,10 @@ impl Catalog {
                     let is_first = current.is_none();
                     if is_first {
                         *current = Some(Arc::new(snapshot));
-                        self.freshness.lock().confirmed_at = Some(confirmed_at);
+                        let confirmed_at = age.and_then(|age| began.checked_sub(age));
+                        let is_seed_age_unknown = confirmed_at.is_none();
+                        *self.freshness.lock() =
+                            Freshness { confirmed_at, recovered_at: None, is_seed_age_unknown };
                     }
                     is_first
                 });
@@ -296,7 +306,7 @@ impl Catalog {
 
     /// Whether an outage has just ended.
     fn is_recovering(&self) -> bool {
-        let Freshness { confirmed_at, recovered_at } = *self.freshness.lock();
+        let Freshness { confirmed_at, recovered_at, .. } = *self.freshness.lock();
         confirmed_at.is_some_and(|at| at.elapsed() > STALE_AFTER)
             || recovered_at.is_some_and(|at| at.elapsed() < RECOVERY_GRACE)
     }

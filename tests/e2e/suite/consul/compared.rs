@@ -17,7 +17,10 @@ const CONFIG: &str =
 
 const PATHS: &[&str] = &[
     "catalog/datacenters",
+    "catalog/datacenters?dc=other",
     "catalog/services",
+    "catalog/services?cached&consistent",
+    "catalog/services?index=1000000&wait=1000ns",
     "catalog/services?stale",
     "catalog/services?consistent&dc=dc1",
     "catalog/services?node-meta=a:b",
@@ -42,6 +45,7 @@ const PATHS: &[&str] = &[
     "health/service/web?tag=v1&tag=Blue",
     "health/service/web?tag=rule%3DHost(%60a%60)+b",
     "health/service/web?tag=none",
+    "health/service/web?tag=",
     "health/service/none",
     "health/checks/web",
     "health/node/10.2.1.7",
@@ -60,6 +64,7 @@ const QUERIES: &[&str] = &[
     "green.web.service.consul A",
     "db.service.consul A",
     "none.service.consul A",
+    "_http._tcp.web.service.consul SRV",
 ];
 
 #[derive(Debug)]
