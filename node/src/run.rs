@@ -342,6 +342,7 @@ fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) ->
         access: Arc::clone(&settings.access),
         client_bound: sockets.clients_bound,
         etcd_collection: settings.etcd_collection.clone(),
+        consul_collection: settings.consul_collection.clone(),
         datacenter: settings.discovery.datacenter.clone(),
         ..ServerInfo::new(sockets.addr, sockets.client_addr)
     }

@@ -133,6 +133,7 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
         erlang,
         etcd_listen: s.etcd_listen,
         etcd_collection: s.etcd_collection,
+        consul_collection: s.consul_collection,
         create: s.create,
         replication_factor: s.replication_factor_is_given.then_some(s.replication_factor),
         core,

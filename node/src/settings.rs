@@ -52,6 +52,8 @@ pub struct RunSettings {
     pub etcd_listen: Option<SocketAddr>,
     /// The collection that the etcd API exposes.
     pub etcd_collection: String,
+    /// The collection of Consul's keys and sessions.
+    pub consul_collection: String,
     /// The Erlang interface and its cookie, if enabled.
     pub erlang: Option<(ErlangSettings, Cookie)>,
     /// Allows creating a ring even though join addresses are given.
@@ -96,6 +98,7 @@ impl Default for RunSettings {
             access: Arc::default(),
             etcd_listen: None,
             etcd_collection: "etcd".to_owned(),
+            consul_collection: "consul".to_owned(),
             erlang: None,
             create: false,
             replication_factor: None,

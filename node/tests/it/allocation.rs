@@ -83,6 +83,8 @@ fn json_allocates_within_the_bound() {
         ("jsonrpc", write, "]}]}"),
         ("jsonrpc", format!(r#"{page}{{"method":"nop","params":[0],"id":["#), "]}"),
         ("json", "[".to_owned(), "]"),
+        ("consul", "[".to_owned(), "]"),
+        ("consul", r#"{"Checks":["#.to_owned(), "]}"),
         ("gateway", r#"{"success":["#.to_owned(), "]}"),
         ("gateway", r#"{"unknown":["#.to_owned(), "]}"),
         ("native-json", format!(r#"{}{{"value":["#, native("kv/put")), "]}"),

@@ -1,6 +1,8 @@
 //! Consul's API on a real node: blocking queries, tokens and errors. `tests/e2e/suite/consul` compares it with Consul.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod keys;
+
 use crate::common::folder::Folder;
 use crate::common::http1::{self, Headers, Response};
 use crate::common::launch::{self, Requests, kvnode, wait, wait_for};
@@ -62,9 +64,9 @@ fn a_blocking_query_ends_with_a_change_of_its_service_or_at_its_timeout() {
         index = changed.header("x-consul-index").to_owned();
     }
 
-    let unsupported = request(&node, "PUT", "/v1/kv/a", &[]);
+    let unsupported = request(&node, "PUT", "/v1/agent/service/register", &[]);
     assert!(
-        unsupported.status == 501 && unsupported.body.contains("/v1/kv/a is not supported"),
+        unsupported.status == 501 && unsupported.body.contains("/v1/agent/service/register is not supported"),
         "{unsupported:?}"
     );
 }
@@ -140,11 +142,12 @@ fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
     let folder = Folder::new("consul-restart");
     let ips = [address(), address(), address()];
     let [first, second, third] = durable_ring(&folder, ips);
-    edit(&first, &["put", "web/10.2.1.7:80", ""]);
-    // A replica logs a decision with its next vote.
-    edit(&first, &["put", "other", ""]);
-    edit(&first, &["del", "other"]);
-    drop((second, third, first));
+    // Each write now needs the first node's vote, with which it logs the decisions before it.
+    drop(second);
+    for key in ["web/10.2.1.7:80", "other", "another"] {
+        wait("it is written", || first.run_cli(&["put", key, "", "--collection", "services"]).0 == Some(0));
+    }
+    drop((third, first));
     let first = durable_node(&folder, ips, 0);
     let stale = wait_for("it answers", || {
         let response = first.http_get("/v1/catalog/services?stale").ok_or("no response")?;

@@ -17,11 +17,16 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serf's number for a live member.
 const MEMBER_ALIVE: u8 = 1;
 
+/// The name of this node in Consul's API.
+pub(crate) fn name(api: &Api) -> String {
+    api.info().client_addr.to_string()
+}
+
 /// This node as a Consul server. It needs no quorum.
 pub(crate) async fn describe(api: &Api) -> Result<Json, Error> {
     let reply = request(api, Request::Status).await?;
     let Reply::Status(status) = reply else { return Err(unexpected(&reply).into()) };
-    let (info, name) = (api.info(), api.info().client_addr.to_string());
+    let (info, name) = (api.info(), name(api));
     Ok(json!({
         "Config": {
             "Datacenter": info.datacenter, "PrimaryDatacenter": info.datacenter, "NodeName": name,

@@ -1,11 +1,14 @@
 //! The supported paths, and the instances that each selects.
 
 use crate::diagnostics::{malformed, not_supported};
+use crate::entry::parse_key;
 use crate::params::Params;
 use errors::{Diagnostic, abbreviate};
+use http::Method;
 use percent_encoding::percent_decode_str;
 use service::discovery::{Instance, Service, Snapshot};
 use std::net::IpAddr;
+use store::Key;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
@@ -15,6 +18,21 @@ pub(crate) enum Endpoint {
     AgentSelf,
     Leader,
     Peers,
+    /// A key or a prefix.
+    Kv(Key),
+    Session(SessionRoute),
+    Txn,
+}
+
+/// A route below `/v1/session`, with its session ID or node name.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum SessionRoute {
+    Create,
+    Renew(String),
+    Destroy(String),
+    Info(String),
+    Node(String),
+    List,
 }
 
 /// A part of the catalog, and the form in which it is returned.
@@ -48,7 +66,13 @@ pub(crate) enum Form {
 
 impl Endpoint {
     pub(crate) fn parse(path: &str) -> Result<Endpoint, Diagnostic> {
+        if let Some(key) = path.strip_prefix("/v1/kv/") {
+            let not_text = |_| malformed(format!("the key {} is not UTF-8", abbreviate(key)));
+            return Ok(Endpoint::Kv(parse_key(&percent_decode_str(key).decode_utf8().map_err(not_text)?)?));
+        }
         let decoded = percent_decode_str(path).decode_utf8_lossy();
+        let session = |route| Ok(Endpoint::Session(route));
+        let unnamed = || Err(malformed(format!("{} lacks a name at its end", abbreviate(path))));
         let service = |name: &str| Scope::Service(name.to_owned());
         let node = |name: &str| name.parse().map_or(Scope::Nothing, Scope::Node);
         let segments: Vec<&str> = decoded.splitn(5, '/').skip(2).collect();
@@ -57,6 +81,14 @@ impl Endpoint {
             ["agent", "self"] => return Ok(Endpoint::AgentSelf),
             ["status", "leader"] => return Ok(Endpoint::Leader),
             ["status", "peers"] => return Ok(Endpoint::Peers),
+            ["txn"] => return Ok(Endpoint::Txn),
+            ["session", "renew" | "destroy" | "info" | "node", ""] => return unnamed(),
+            ["session", "create"] => return session(SessionRoute::Create),
+            ["session", "renew", id] => return session(SessionRoute::Renew(id.to_ascii_lowercase())),
+            ["session", "destroy", id] => return session(SessionRoute::Destroy(id.to_ascii_lowercase())),
+            ["session", "info", id] => return session(SessionRoute::Info(id.to_ascii_lowercase())),
+            ["session", "node", name] => return session(SessionRoute::Node(name.to_owned())),
+            ["session", "list"] => return session(SessionRoute::List),
             ["catalog", "services"] => (Scope::All, Form::ServiceTags),
             ["catalog", "nodes"] => (Scope::All, Form::Nodes),
             ["catalog", "service", name] => (service(name), Form::CatalogEntries),
@@ -68,15 +100,30 @@ impl Endpoint {
             ["health", "state", "any" | "passing"] => (Scope::All, Form::Checks),
             ["health", "state", _] => (Scope::Nothing, Form::Checks),
             _ => {
-                let fix =
-                    "register services with 'kvnode register', and keep keys with kvnode's or etcd's API";
+                let fix = "register services with 'kvnode register', and manage users with 'kvnode user'";
                 return Err(not_supported(&abbreviate(path), fix));
             }
         };
         if segments.last() == Some(&"") {
-            return Err(malformed(format!("{} lacks a name at its end", abbreviate(path))));
+            return unnamed();
         }
         Ok(Endpoint::Catalog(Selection { scope, form }))
+    }
+
+    /// Its methods, as the value of `Allow`.
+    pub(crate) fn methods(&self) -> &'static str {
+        use SessionRoute::{Create, Destroy, Renew};
+        if matches!(self, Endpoint::Kv(_)) {
+            "GET, HEAD, PUT, DELETE, OPTIONS"
+        } else if matches!(self, Endpoint::Txn | Endpoint::Session(Create | Renew(_) | Destroy(_))) {
+            "PUT, OPTIONS"
+        } else {
+            "GET, HEAD, OPTIONS"
+        }
+    }
+
+    pub(crate) fn allows(&self, method: &Method) -> bool {
+        self.methods().split(", ").any(|allowed| allowed == method)
     }
 }
 
@@ -131,11 +178,19 @@ mod tests {
     #[test]
     fn other_routes_are_not_supported_and_a_missing_name_is_malformed() {
         let status = |path| Endpoint::parse(path).unwrap_err().code.http;
-        for path in ["/v1/", "/v1/kv/a/b", "/v1/agent/service/register", "/v1/catalog/services/x", "/v1/%ff"]
+        for path in
+            ["/v1/", "/v1/acl/tokens", "/v1/agent/service/register", "/v1/catalog/services/x", "/v1/%ff"]
         {
             assert_eq!(status(path), 501, "{path}");
         }
-        for path in ["/v1/health/service/", "/v1/health/state/", "/v1/catalog/node/"] {
+        for path in [
+            "/v1/health/service/",
+            "/v1/health/state/",
+            "/v1/catalog/node/",
+            "/v1/session/renew/",
+            "/v1/kv/%ff",
+            "/v1/kv/a%00lock",
+        ] {
             assert_eq!(status(path), 400, "{path}");
         }
     }

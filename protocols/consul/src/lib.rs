@@ -1,22 +1,29 @@
-//! The read side of Consul's HTTP API, under `/v1/` on the client port (`docs/reference/consul.md`).
+//! Consul's HTTP API, under `/v1/` on the client port (`docs/reference/consul.md`).
 //!
 //! Invariants:
 //! 1. A request without `stale` or `cached` is linearizable.
-//! 2. Every route needs read permission on the collection `services`, and a blocking query checks it again before it answers.
+//! 2. Every route needs a permission on the collection behind it, and a blocking query checks it again before it answers.
 //! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an ignored filter for a match.
 //!
-//! `endpoint` and `params` parse a request, `read` waits for the catalog, and `catalog` and `agent` build the JSON.
+//! `endpoint`, `params` and `body` parse a request. For services, `read` waits for the catalog, and `catalog` and `agent` build the JSON.
+//! `kv`, `session` and `txn` serve their routes from `keyspace`, which keeps keys and sessions in a collection.
 
 mod agent;
+mod body;
 mod catalog;
 mod diagnostics;
 mod endpoint;
+mod entry;
+mod keyspace;
+mod kv;
 mod params;
 mod read;
 mod response;
+mod session;
+mod txn;
 
 use auth::{Caller, Permission};
-use endpoint::Endpoint;
+use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
 use formats::discovery::COLLECTION;
 use http::header::AUTHORIZATION;
@@ -25,6 +32,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::pages;
 use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route};
+use keyspace::Keyspace;
 use params::Params;
 use response::Error;
 use runtime::offload;
@@ -49,8 +57,8 @@ impl Protocol for ConsulProtocol {
     fn call(&self, _: Caller, request: Request<ClientBody>) -> ResponseFuture {
         let api = self.0.clone();
         Box::pin(offload::run_call(async move {
-            let (head, body) = request.into_parts();
-            let response = answer(&api, &head).await.unwrap_or_else(Error::into_response);
+            let (head, mut body) = request.into_parts();
+            let response = answer(&api, &head, &mut body).await.unwrap_or_else(Error::into_response);
             Ok(drain_request(response, body))
         }))
     }
@@ -60,39 +68,72 @@ impl Protocol for ConsulProtocol {
     }
 }
 
-async fn answer(api: &Api, head: &Parts) -> Result<Response<Body>, Error> {
+async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Response<Body>, Error> {
+    if let Some(redirect) = response::redirect_to_clean_path(&head.uri) {
+        return Ok(redirect);
+    }
     let endpoint = Endpoint::parse(head.uri.path())?;
-    match head.method {
-        Method::GET | Method::HEAD => {}
-        Method::OPTIONS => return Ok(pages::options()),
-        _ => return Err(Error::method_not_allowed(&head.method)),
+    if !endpoint.allows(&head.method) {
+        return Err(Error::method_not_allowed(&head.method, endpoint.methods()));
+    } else if head.method == Method::OPTIONS {
+        return Ok(pages::options());
     }
     let params = Params::parse(head.uri.query().unwrap_or_default())?;
     let caller = authenticate(api, head, &params)?;
-    authorize(&caller)?;
-    let datacenter = api.info().datacenter.as_str();
+    let (keyspace, datacenter) = (Keyspace::new(api, &caller), api.info().datacenter.as_str());
     if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
         && !matches!(endpoint, Endpoint::AgentSelf | Endpoint::Datacenters)
     {
         return Err(Error::unknown_datacenter(other, datacenter));
     }
+    if matches!(endpoint, Endpoint::Datacenters | Endpoint::AgentSelf | Endpoint::Leader | Endpoint::Peers) {
+        // The clients of keys ask for these too.
+        authorize(&caller).or_else(|refusal| keyspace.authorize_read().map_err(|_| refusal))?;
+    }
     match endpoint {
-        Endpoint::Catalog(selection) => {
-            let view = read::read(api, &caller, &selection, &params).await?;
-            let instances = selection.instances(&view.snapshot, &params);
-            offload::charge(instances.iter().copied().map(Instance::size_bytes).sum()).await;
-            let mut response = catalog::render(&selection, &instances, datacenter, &params)?;
-            let index = read::index(&selection, &view.snapshot, &params);
-            response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
-            if params.is_cached {
-                response::add_cache_headers(&mut response, view.age);
-            }
-            Ok(response)
-        }
+        Endpoint::Catalog(selection) => answer_from_catalog(api, &caller, &selection, &params).await,
         Endpoint::Datacenters => response::json(&[datacenter], &params),
         Endpoint::AgentSelf => response::json(&agent::describe(api).await?, &params),
         Endpoint::Leader => response::json(&agent::leader(api).await?, &params),
         Endpoint::Peers => response::json(&agent::peers(api).await?, &params),
+        Endpoint::Kv(key) => match head.method {
+            Method::PUT => kv::put(&keyspace, &key, &params, body).await,
+            Method::DELETE => kv::delete(&keyspace, &key, &params).await,
+            _ => kv::get(&keyspace, &key, &params).await,
+        },
+        Endpoint::Session(route) => {
+            session::answer(&keyspace, &route, &agent::name(api), &params, body).await
+        }
+        Endpoint::Txn => txn::run(&keyspace, &params, body).await,
+    }
+}
+
+async fn answer_from_catalog(
+    api: &Api,
+    caller: &Caller,
+    selection: &Selection,
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    authorize(caller)?;
+    let view = read::read(api, caller, selection, params).await?;
+    let instances = selection.instances(&view.snapshot, params);
+    offload::charge(instances.iter().copied().map(Instance::size_bytes).sum()).await;
+    let mut response = catalog::render(selection, &instances, &api.info().datacenter, params)?;
+    let index = read::index(selection, &view.snapshot, params);
+    response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
+    response::add_catalog_headers(&mut response, view.age, params);
+    Ok(response)
+}
+
+/// Decodes any bytes as each part of a request, and as each stored record.
+pub fn fuzz(bytes: &[u8]) {
+    let _ = txn::decode(bytes);
+    let _ = session::decode(bytes, "");
+    keyspace::layout::fuzz(bytes);
+    // The client port limits the head of a request.
+    if let Some(text) = core::str::from_utf8(bytes).ok().filter(|text| text.len() <= 64 << 10) {
+        let _ = Params::parse(text);
+        let _ = Endpoint::parse(&format!("/v1/{text}"));
     }
 }
 

@@ -8,6 +8,8 @@ use percent_encoding::percent_decode_str;
 /// Consul's default and limit for `wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
+/// How often a waiting query checks that its caller still has access, and that the node still has a quorum if it needs one.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Each `tag` is compared with every instance.
 const TAGS_MAX: usize = 64;
 
@@ -35,6 +37,20 @@ pub(crate) struct Params {
     pub(crate) is_pretty: bool,
     /// The client accepts an answer from the cache of a Consul agent. The catalog is that cache.
     pub(crate) is_cached: bool,
+    pub(crate) kv: KvParams,
+}
+
+/// The parameters of `/v1/kv`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct KvParams {
+    pub(crate) is_recursive: bool,
+    pub(crate) lists_keys: bool,
+    pub(crate) is_raw: bool,
+    pub(crate) separator: String,
+    pub(crate) flags: u64,
+    pub(crate) cas: Option<u64>,
+    pub(crate) acquire: Option<String>,
+    pub(crate) release: Option<String>,
 }
 
 impl Params {
@@ -47,6 +63,7 @@ impl Params {
             let invalid = |expected: &str| {
                 malformed(format!("{name} is \"{}\", which is not {expected}", abbreviate(&value)))
             };
+            let number = || value.parse::<u64>().map_err(|_| invalid("a number"));
             let duration = || parse_duration(&value).ok_or_else(|| invalid("a duration such as 30s"));
             match (name.as_str(), value.as_str()) {
                 // A flag counts whatever its value.
@@ -54,12 +71,22 @@ impl Params {
                 ("consistent", _) => is_consistent = true,
                 ("pretty", _) => params.is_pretty = true,
                 ("cached", _) => params.is_cached = true,
+                ("recurse", _) => params.kv.is_recursive = true,
+                ("keys", _) => params.kv.lists_keys = true,
+                ("raw", _) => params.kv.is_raw = true,
+                // An empty condition must not make a write unconditional.
+                ("cas", _) => params.kv.cas = Some(number()?),
+                ("flags", _) => params.kv.flags = number()?,
+                ("acquire", _) => params.kv.acquire = Some(value),
+                ("release", _) => params.kv.release = Some(value),
                 ("tag", _) if params.tags.len() == TAGS_MAX => {
                     return Err(invalid(&format!("among the first {TAGS_MAX} tags")));
                 }
                 ("tag", _) => params.tags.push(value),
                 (_, "") | ("ns" | "partition", "default") => {}
-                ("index", _) => params.index = value.parse().map_err(|_| invalid("a number"))?,
+                ("index", _) => params.index = number()?,
+                // Consul also accepts this misspelling.
+                ("separator" | "seperator", _) => params.kv.separator = value,
                 ("wait", _) => params.wait = duration()?.min(WAIT_MAX),
                 ("max_stale", _) => age_max = duration()?,
                 // Every registered instance is passing.
@@ -76,7 +103,7 @@ impl Params {
                 ("ns" | "partition" | "peer" | "sameness-group", _) => {
                     return Err(not_supported(
                         &format!("the parameter {name}"),
-                        "leave it out: a ring has one catalog",
+                        "leave it out: a ring has one catalog and one key space",
                     ));
                 }
                 _ => {}
@@ -158,9 +185,16 @@ mod tests {
     #[test]
     fn invalid_and_unsupported_parameters_are_errors() {
         let status = |query: &str| Params::parse(query).unwrap_err().code.http;
-        for query in
-            ["index=-1", "wait=5", "passing=x", "stale&consistent", "cached&consistent", &"tag=a&".repeat(65)]
-        {
+        for query in [
+            "index=-1",
+            "cas=",
+            "flags=18446744073709551616",
+            "wait=5",
+            "passing=x",
+            "stale&consistent",
+            "cached&consistent",
+            &"tag=a&".repeat(65),
+        ] {
             assert_eq!(status(query), 400, "{query}");
         }
         for query in ["filter=Service.Port==80", "ns=team", "peer=other"] {

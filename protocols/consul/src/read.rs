@@ -7,7 +7,7 @@
 
 use crate::authorize;
 use crate::endpoint::Selection;
-use crate::params::{Consistency, Params};
+use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
 use auth::Caller;
 use core::pin::pin;
@@ -16,8 +16,6 @@ use service::Api;
 use service::discovery::{Snapshot, View};
 use tokio::time::{sleep, timeout};
 
-/// How often a waiting query checks that its caller still has access, and that the catalog is still recent enough for it.
-pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stale query waits for the catalog to reach an index that the client has from another node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -1,12 +1,13 @@
 //! Responses and errors, with the statuses and headers that Consul's clients expect.
 
+use crate::diagnostics::malformed;
 use crate::params::{Consistency, Params};
 use bytes::Bytes;
 use core::time::Duration;
-use errors::{Diagnostic, abbreviate};
+use errors::{Code, Diagnostic, abbreviate};
 use formats::discovery::COLLECTION;
-use http::header::{AGE, ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use proto::error::ApiError;
 use runtime::request_budget;
@@ -14,6 +15,7 @@ use serde::Serialize;
 use service::collections::CollectionError;
 use service::discovery::{CATALOG_BYTES_MAX, STALE_AFTER};
 use service::error::collection_error;
+use std::borrow::Cow;
 use std::io;
 use store::Key;
 use tonic::body::Body;
@@ -26,7 +28,9 @@ const AGE_MAX: Duration = Duration::from_nanos(u64::MAX / 2);
 pub(crate) struct Error {
     status: StatusCode,
     /// Consul's text for this error, which some clients look for. It is the first line of the body.
-    consul_text: Option<&'static str>,
+    consul_text: Option<Cow<'static, str>>,
+    /// The methods of the route, if it does not have the request's.
+    allowed: Option<&'static str>,
     report: Box<Diagnostic>,
 }
 
@@ -35,12 +39,14 @@ impl From<Diagnostic> for Error {
         let (status, consul_text) = match report.code {
             code if code == errors::UNAUTHENTICATED => (StatusCode::FORBIDDEN, Some("ACL not found")),
             code if code == errors::PERMISSION_DENIED => (StatusCode::FORBIDDEN, Some("Permission denied")),
-            code if code == errors::NO_QUORUM => {
+            code if code == errors::NO_QUORUM || code == errors::TOO_STALE => {
                 (StatusCode::INTERNAL_SERVER_ERROR, Some("No cluster leader"))
             }
+            // Clients take 404 for a missing key or session, and 409 for a transaction's list of errors.
+            code if matches!(code.http, 404 | 409) => (StatusCode::INTERNAL_SERVER_ERROR, None),
             code => (StatusCode::from_u16(code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), None),
         };
-        Error { status, consul_text, report: Box::new(report) }
+        Error { status, consul_text: consul_text.map(Cow::from), allowed: None, report: Box::new(report) }
     }
 }
 
@@ -57,10 +63,62 @@ impl From<CollectionError> for Error {
 }
 
 impl Error {
-    pub(crate) fn method_not_allowed(method: &Method) -> Error {
+    fn with_text(status: StatusCode, consul_text: String, report: Diagnostic) -> Error {
+        Error { status, consul_text: Some(consul_text.into()), ..report.into() }
+    }
+
+    pub(crate) fn is(&self, code: &Code) -> bool {
+        self.report.code == code
+    }
+
+    /// Terraform splits its state, and Vault reports the limit, only if they find Consul's words.
+    pub(crate) fn body_too_large(bytes_max: usize) -> Error {
+        let report = Diagnostic::new(
+            errors::VALUE_TOO_LONG,
+            "the request is too large; nothing was applied",
+            format!("the limit on this route is {bytes_max} bytes"),
+            "split the value over several keys, or the transaction into several",
+        );
+        let text = format!("Request body is too large, max size: {bytes_max} bytes");
+        Error::with_text(StatusCode::PAYLOAD_TOO_LARGE, text, report)
+    }
+
+    /// The connection has failed, or the body does not fit into the node's memory.
+    pub(crate) fn unreadable_body(error: &(dyn std::error::Error + 'static)) -> Error {
+        if error.downcast_ref::<tonic::Status>().is_none_or(|s| s.code() != tonic::Code::ResourceExhausted) {
+            return malformed(format!("the body cannot be read: {error}")).into();
+        }
+        let message = "not enough memory to read the request; nothing was applied";
+        let fix = "retry with less concurrency, or raise --max-memory (KVNODE_MAX_MEMORY)";
+        Diagnostic::new(errors::REQUEST_MEMORY_EXHAUSTED, message, "other requests have taken it", fix).into()
+    }
+
+    pub(crate) fn invalid_session(consul_text: String) -> Error {
+        Error::with_text(StatusCode::INTERNAL_SERVER_ERROR, consul_text, no_session())
+    }
+
+    pub(crate) fn session_not_found(id: &str) -> Error {
+        Error::with_text(
+            StatusCode::NOT_FOUND,
+            format!("Session id '{}' not found", abbreviate(id)),
+            no_session(),
+        )
+    }
+
+    /// Consul reports the invalid settings of a session with the status 500.
+    pub(crate) fn invalid_setting(consul_text: String, cause: String) -> Error {
+        Error::with_text(StatusCode::INTERNAL_SERVER_ERROR, consul_text, malformed(cause))
+    }
+
+    pub(crate) fn method_not_allowed(method: &Method, allowed: &'static str) -> Error {
         let message = format!("the method {} is not allowed", abbreviate(method.as_str()));
-        let report = Diagnostic::new(errors::PATH_UNKNOWN, message, "this route is read-only", "use GET");
-        Error { status: StatusCode::METHOD_NOT_ALLOWED, ..report.into() }
+        let report = Diagnostic::new(
+            errors::PATH_UNKNOWN,
+            message,
+            format!("this route has {allowed}"),
+            "use one of those",
+        );
+        Error { status: StatusCode::METHOD_NOT_ALLOWED, allowed: Some(allowed), ..report.into() }
     }
 
     pub(crate) fn unknown_datacenter(asked: &str, own: &str) -> Error {
@@ -70,11 +128,7 @@ impl Error {
             format!("a ring is one datacenter, and this node calls it \"{own}\""),
             "leave out the parameter dc, or start the nodes with that name as --datacenter (KVNODE_DATACENTER)",
         );
-        Error {
-            status: StatusCode::INTERNAL_SERVER_ERROR,
-            consul_text: Some("No path to datacenter"),
-            ..report.into()
-        }
+        Error::with_text(StatusCode::INTERNAL_SERVER_ERROR, "No path to datacenter".to_owned(), report)
     }
 
     pub(crate) fn catalog_too_large() -> Error {
@@ -88,11 +142,49 @@ impl Error {
         let mut response =
             with_body("text/plain; charset=utf-8", format!("{first_line}{}\n", self.report).into());
         *response.status_mut() = self.status;
-        if self.status == StatusCode::METHOD_NOT_ALLOWED {
-            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
+        if let Some(allowed) = self.allowed {
+            response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
         }
         response
     }
+}
+
+fn no_session() -> Diagnostic {
+    Diagnostic::new(
+        errors::LEASE_NOT_FOUND,
+        "the session does not exist; nothing was applied",
+        "it was never created, was destroyed, or was not renewed in time",
+        "create a new session, and acquire its locks again",
+    )
+}
+
+/// The answer for a key or prefix without a match.
+pub(crate) fn not_found() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    response
+}
+
+/// A value as it is. A browser must not run it: this is also the origin of the dashboard.
+pub(crate) fn raw(value: &[u8]) -> Result<Response<Body>, Error> {
+    request_budget::reserve_response(value.len())?;
+    let mut response = with_body("text/plain; charset=utf-8", value.to_vec());
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    Ok(response)
+}
+
+/// Like Consul, redirects a path with an empty segment to the one without. `None` if it has none.
+pub(crate) fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Body>> {
+    let path = uri.path();
+    if !path.contains("//") {
+        return None;
+    }
+    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    let (end, query) =
+        (if path.ends_with('/') { "/" } else { "" }, uri.query().map(|query| format!("?{query}")));
+    let location = format!("/{}{end}{}", segments.join("/"), query.unwrap_or_default());
+    let response = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, location);
+    response.body(Body::empty()).ok()
 }
 
 /// Renders a response, after it has reserved the memory for it: many blocking queries can end at once.
@@ -138,26 +230,34 @@ pub(crate) fn add_query_headers(
     age: Duration,
     consistency: Consistency,
 ) {
-    let (consistency, age_ms) = match consistency {
-        Consistency::Default => ("leader", 0),
-        Consistency::Consistent => ("consistent", 0),
-        Consistency::Stale(_) => ("stale", u64::try_from(age.min(AGE_MAX).as_millis()).unwrap_or(u64::MAX)),
-    };
-    let headers = response.headers_mut();
-    headers.insert("x-consul-index", index.into());
-    headers.insert("x-consul-lastcontact", age_ms.into());
-    headers.insert(
-        "x-consul-knownleader",
-        HeaderValue::from_static(if age > STALE_AFTER { "false" } else { "true" }),
-    );
-    headers.insert("x-consul-effective-consistency", HeaderValue::from_static(consistency));
+    response.headers_mut().insert("x-consul-index", index.into());
+    add_leader_headers(response, age, consistency);
 }
 
-/// Adds the headers of an answer from an agent's cache.
-pub(crate) fn add_cache_headers(response: &mut Response<Body>, age: Duration) {
-    let age_s = if age > STALE_AFTER { age.min(AGE_MAX).as_secs() } else { 0 };
-    response.headers_mut().insert("x-cache", HeaderValue::from_static("HIT"));
-    response.headers_mut().insert(AGE, age_s.into());
+/// Adds the headers that say how current a response is.
+pub(crate) fn add_leader_headers(response: &mut Response<Body>, age: Duration, consistency: Consistency) {
+    let age_ms = match consistency {
+        Consistency::Default | Consistency::Consistent => 0,
+        Consistency::Stale(_) => u64::try_from(age.min(AGE_MAX).as_millis()).unwrap_or(u64::MAX),
+    };
+    let has_leader = HeaderValue::from_static(if age > STALE_AFTER { "false" } else { "true" });
+    response.headers_mut().insert("x-consul-lastcontact", age_ms.into());
+    response.headers_mut().insert("x-consul-knownleader", has_leader);
+}
+
+/// Adds the headers that only catalog and health have.
+pub(crate) fn add_catalog_headers(response: &mut Response<Body>, age: Duration, params: &Params) {
+    let consistency = match params.catalog_consistency() {
+        Consistency::Default => "leader",
+        Consistency::Consistent => "consistent",
+        Consistency::Stale(_) => "stale",
+    };
+    let headers = response.headers_mut();
+    headers.insert("x-consul-effective-consistency", HeaderValue::from_static(consistency));
+    if params.is_cached {
+        headers.insert("x-cache", HeaderValue::from_static("HIT"));
+        headers.insert(AGE, if age > STALE_AFTER { age.min(AGE_MAX).as_secs() } else { 0 }.into());
+    }
 }
 
 fn with_body(content_type: &'static str, bytes: Vec<u8>) -> Response<Body> {

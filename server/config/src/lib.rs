@@ -172,6 +172,13 @@ pub const SETTINGS: &[Setting] = &[
         "Collection that the etcd API serves",
     ),
     setting(
+        "consul-collection",
+        &["KVNODE_CONSUL_COLLECTION"],
+        "NAME",
+        "consul",
+        "Collection that holds the keys and sessions of Consul's API",
+    ),
+    setting(
         "erlang-listen",
         &["KVNODE_ERLANG_LISTEN"],
         "ADDR[:PORT]",

@@ -47,6 +47,8 @@ pub struct Settings {
     pub etcd_listen: Option<SocketAddr>,
     /// The collection that the etcd API serves.
     pub etcd_collection: String,
+    /// The collection of Consul's keys and sessions.
+    pub consul_collection: String,
     /// The Erlang interface, if enabled.
     pub erlang: Option<ErlangSettings>,
     /// Whether the node may bootstrap a ring although it has join addresses.
@@ -176,6 +178,7 @@ impl Settings {
             users: path("users"),
             etcd_listen: checked(layers, "etcd-listen", client(ETCD_PORT))?,
             etcd_collection: checked(layers, "etcd-collection", collection)?,
+            consul_collection: checked(layers, "consul-collection", collection)?,
             erlang: ErlangSettings::from_layers(layers, security(layers)?.is_some())?,
             create: checked(layers, "create", parse::boolean)?,
             replication_factor: checked(layers, "replication-factor", factor)?,

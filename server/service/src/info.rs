@@ -81,6 +81,8 @@ pub struct ServerInfo {
     pub allows_bench: bool,
     /// The collection that the etcd API serves.
     pub etcd_collection: String,
+    /// The collection of Consul's keys and sessions.
+    pub consul_collection: String,
     /// The ring's name in Consul's API and in DNS names.
     pub datacenter: String,
     /// Authentication and authorization.
@@ -124,6 +126,7 @@ impl ServerInfo {
             log: LogTail::default(),
             allows_bench: false,
             etcd_collection: "etcd".to_owned(),
+            consul_collection: "consul".to_owned(),
             datacenter: config::discovery::DATACENTER.to_owned(),
             access: Arc::default(),
             shutdown: CancellationToken::new(),

@@ -51,7 +51,7 @@ const OPERATIONS_MAX: usize = 1000;
 pub fn allocation_bytes_max(name: &str, input_bytes: usize) -> u64 {
     let factor = match name {
         // A `Vec` that doubles briefly holds its old and its new buffer, which is half as much again as is reserved for it.
-        "grpc" | "gateway" | "native-json" | "json" | "jsonrpc" | "erlang" => 2 * BUDGET_FACTOR,
+        "grpc" | "gateway" | "native-json" | "json" | "jsonrpc" | "erlang" | "consul" => 2 * BUDGET_FACTOR,
         // Only the elements are charged here, and not the spare capacity or the boxes.
         "messages" => 4 * BUDGET_FACTOR,
         // These read an operator's files and commands, or build trees in order to compare them.
@@ -69,7 +69,7 @@ pub fn prepare() {
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 16] = [
+pub const ALL: [(&str, Decoder); 17] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("native-json", native_json),
@@ -82,6 +82,7 @@ pub const ALL: [(&str, Decoder); 16] = [
     ("settings", settings),
     ("users", users),
     ("dns", dns::fuzz),
+    ("consul", |bytes| budgeted(bytes, || consul::fuzz(bytes))),
     ("erlang", |bytes| budgeted(bytes, || erlang::fuzz(bytes))),
     ("wal", wal_records),
     ("import", cli::transfer::fuzz),

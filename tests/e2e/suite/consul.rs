@@ -3,4 +3,6 @@
 //! They run in a private network without a default route, and with their update checks and usage reports turned off.
 
 pub(crate) mod clients;
+pub(crate) mod commands;
 pub(crate) mod compared;
+pub(crate) mod compared_keys;

@@ -270,6 +270,16 @@ const CASES: &[Case] = &[
         Need::Consul(&["consul", "version"]),
     ),
     concurrent(
+        "consul::random_calls_on_keys_are_answered_as_consul_does",
+        consul::compared_keys::random_calls,
+        Need::Consul(&["consul", "version"]),
+    ),
+    concurrent(
+        "consul::its_commands_keep_keys_and_locks_through_the_loss_of_nodes",
+        consul::commands::kv_and_lock,
+        Need::Consul(&["consul", "version"]),
+    ),
+    concurrent(
         "consul::prometheus_scrapes_through_the_loss_of_nodes",
         consul::clients::prometheus,
         Need::Consul(&[consul::clients::PROMETHEUS, "--version"]),

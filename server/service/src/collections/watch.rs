@@ -84,6 +84,11 @@ impl Watch {
         Watch { collections, name, cursor, span, include_previous, mailbox: Arc::default() }
     }
 
+    /// The collection's revision when the watch was created.
+    pub fn created_at(&self) -> u64 {
+        self.cursor.created_at()
+    }
+
     /// The revision up to which every change in the range has been delivered.
     pub fn delivered_up_to(&self) -> u64 {
         self.cursor.hub().with_delivery_paused(|up_to| {

@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const CONSUL: &str = "127.0.0.1:8500";
+pub(super) const CONSUL: &str = "127.0.0.1:8500";
 const CONFIG: &str =
     "disable_update_check = true disable_anonymous_signature = true connect { enabled = false }";
 
@@ -217,7 +217,7 @@ fn compare_blocking(node: &str) -> Res<()> {
     })
 }
 
-pub(crate) fn routes() -> Res<()> {
+pub(super) fn start_both() -> Res<(Daemon, Node)> {
     let args = ["agent", "-dev", "-bind", "127.0.0.1", "-node", "agent", "-hcl", CONFIG];
     let consul = Daemon::start("consul", Command::new("consul").args(args))?;
     let (host, dns) = (HOST.to_string(), format!("{HOST}:{PORT}"));
@@ -227,6 +227,11 @@ pub(crate) fn routes() -> Res<()> {
     until("Consul has registered itself", TIMEOUT, || {
         ensure(curl(CONSUL, "health/service/consul", &[])?.body.contains("serfHealth"), || consul.log())
     })?;
+    Ok((consul, node))
+}
+
+pub(crate) fn routes() -> Res<()> {
+    let (_consul, node) = start_both()?;
     let node = &node.endpoint();
     compare(node)?;
     register(

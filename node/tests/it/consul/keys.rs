@@ -1,0 +1,297 @@
+//! Keys, sessions and transactions: what the comparison with Consul cannot show.
+
+use super::{durable_node, durable_ring, get, index, request};
+use crate::common::folder::{Folder, run};
+use crate::common::http1::{self, Response};
+use crate::common::launch::{self, Requests, wait, wait_for};
+use harness::address::address;
+use harness::process::Node;
+use serde_json::{Value as Json, json};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+fn put(node: &Node, path: &str, body: &str) -> Response {
+    http1::block_on(http1::request(node.client_addr(), "PUT", &format!("/v1/{path}"), &[], body)).unwrap()
+}
+
+fn parse(response: &Response) -> Json {
+    assert_eq!(response.status, 200, "{response:?}");
+    serde_json::from_str(&response.body).unwrap()
+}
+
+fn is_done(node: &Node, path: &str, body: &str) -> bool {
+    parse(&put(node, path, body)).as_bool().unwrap()
+}
+
+fn entry(node: &Node, key: &str) -> Json {
+    parse(&get(node, &format!("/v1/kv/{key}")))[0].take()
+}
+
+fn session(node: &Node, settings: &Json) -> String {
+    parse(&put(node, "session/create", &settings.to_string()))["ID"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn other_clients_of_the_collection_see_the_same_values() {
+    let node = launch::node_with(&["--consul-collection", "config"]);
+    let cli = |args: &[&str]| node.run_cli(&[args, &["--collection", "config"]].concat());
+    assert!(is_done(&node, "kv/app/port?flags=7", "80"));
+    assert_eq!(cli(&["get", "app/port"]), (Some(0), "80\n".to_owned()));
+
+    let before = entry(&node, "app/port")["ModifyIndex"].clone();
+    assert_eq!(cli(&["put", "app/port", "--json", "[81]"]).0, Some(0));
+    assert_eq!(
+        (&*get(&node, "/v1/kv/app/port?raw").body, &entry(&node, "app/port")["Flags"]),
+        ("[81]", &json!(7))
+    );
+    assert!(!is_done(&node, &format!("kv/app/port?cas={before}"), "82"));
+
+    assert_eq!(cli(&["del", "app/port"]).0, Some(0));
+    assert_eq!(get(&node, "/v1/kv/?keys").body, "[]");
+    assert!(is_done(&node, "kv/app/port?cas=0", "83"));
+    assert_eq!(entry(&node, "app/port")["Flags"], 0);
+}
+
+#[test]
+fn a_blocking_query_ends_with_a_change_of_its_keys_and_no_other() {
+    let node = launch::node();
+    let id = session(&node, &json!({}));
+    assert!(is_done(&node, "kv/app/other", ""));
+    let changes = [
+        ("PUT", "kv/app/a".to_owned()),
+        ("DELETE", "kv/app/a".to_owned()),
+        ("PUT", format!("kv/app/a?acquire={id}")),
+        ("PUT", format!("session/destroy/{id}")),
+    ];
+    for (step, (method, path)) in changes.iter().enumerate() {
+        let queries = ["app/a?", "app/?recurse", "app/?recurse&stale"].map(|query| {
+            let first = get(&node, &format!("/v1/kv/{query}"));
+            assert!(is_done(&node, "kv/elsewhere", &format!("{step}{query}")));
+            let (began, path) = (Instant::now(), format!("/v1/kv/{query}&index={}", index(&first)));
+            assert_eq!(get(&node, &format!("{path}&wait=50ms")).body, first.body);
+            assert!(began.elapsed() >= Duration::from_millis(50), "{path} did not wait");
+            (format!("{path}&wait=10m"), first)
+        });
+        thread::scope(|scope| {
+            let waiting = queries.each_ref().map(|(path, _)| scope.spawn(|| get(&node, path)));
+            assert_eq!(request(&node, method, &format!("/v1/{path}"), &[]).body, "true");
+            for (thread, (path, first)) in waiting.into_iter().zip(&queries) {
+                let changed = thread.join().unwrap();
+                assert!(index(&changed) > index(first) && changed.body != first.body, "{path}: {changed:?}");
+                assert_eq!(get(&node, path).body, changed.body, "an old index does not block");
+            }
+        });
+    }
+}
+
+#[test]
+fn concurrent_clients_at_all_nodes_lose_no_update_and_one_holds_the_lock() {
+    const INCREMENTS: u64 = 10;
+    let nodes: [Node; 3] = launch::ring();
+    assert!(is_done(&nodes[0], "kv/by-cas", "") && is_done(&nodes[0], "kv/by-lock", ""));
+    let increment = |node: &Node, key: &str, uses_cas: bool| {
+        let read = entry(node, key);
+        let condition = if uses_cas { format!("&cas={}", read["ModifyIndex"]) } else { String::new() };
+        is_done(node, &format!("kv/{key}?flags={}{condition}", read["Flags"].as_u64().unwrap() + 1), "")
+    };
+    thread::scope(|scope| {
+        for node in &nodes {
+            scope.spawn(move || {
+                for round in 0..INCREMENTS {
+                    while !increment(node, "by-cas", true) {}
+                    let id = session(node, &json!({ "LockDelay": 0 }));
+                    while !is_done(node, &format!("kv/lock?acquire={id}"), "") {}
+                    assert!(increment(node, "by-lock", false));
+                    let end = if round % 2 == 0 { "kv/lock?release=" } else { "session/destroy/" };
+                    assert!(is_done(node, &format!("{end}{id}"), ""));
+                }
+            });
+        }
+    });
+    for (key, member) in [("by-cas", "Flags"), ("by-lock", "Flags"), ("lock", "LockIndex")] {
+        assert_eq!(entry(&nodes[1], key)[member], 3 * INCREMENTS, "{key}");
+    }
+}
+
+#[test]
+fn a_lock_delay_follows_the_end_of_a_session_and_outlives_its_key() {
+    let node = launch::node();
+    let (holder, next) = (session(&node, &json!({ "LockDelay": "1500ms" })), session(&node, &json!({})));
+    assert!(is_done(&node, &format!("kv/dir/lock?acquire={holder}"), ""));
+    let began = Instant::now();
+    assert!(is_done(&node, &format!("session/destroy/{holder}"), ""));
+    assert_eq!(request(&node, "DELETE", "/v1/kv/dir?recurse", &[]).body, "true");
+    wait("the delay ends", || is_done(&node, &format!("kv/dir/lock?acquire={next}"), ""));
+    assert!(began.elapsed() >= Duration::from_millis(1500));
+}
+
+#[test]
+#[ignore = "slow: cargo xtask test runs it"]
+fn a_session_ends_after_twice_its_ttl_unless_it_is_renewed() {
+    let node = launch::node();
+    let settings = json!({ "TTL": "10s", "LockDelay": "2s" });
+    let (began, renewed, abandoned) = (Instant::now(), session(&node, &settings), session(&node, &settings));
+    assert!(
+        is_done(&node, &format!("kv/kept?acquire={renewed}"), "")
+            && is_done(&node, &format!("kv/lost?acquire={abandoned}"), "")
+    );
+    wait("the session ends", || {
+        assert_eq!(put(&node, &format!("session/renew/{renewed}"), "").status, 200);
+        entry(&node, "lost")["Session"].is_null()
+    });
+    assert!(began.elapsed() >= Duration::from_secs(20));
+    assert_eq!(put(&node, &format!("session/renew/{abandoned}"), "").status, 404);
+    wait("the delay ends", || is_done(&node, &format!("kv/lost?acquire={renewed}"), ""));
+    assert!(began.elapsed() >= Duration::from_secs(22));
+    assert_eq!(entry(&node, "kept")["Session"], *renewed);
+}
+
+#[test]
+fn sessions_locks_and_lock_delays_survive_a_restart_of_the_ring() {
+    let (folder, ips) = (Folder::new("consul-locks"), [address(), address(), address()]);
+    let nodes = durable_ring(&folder, ips);
+    let settings =
+        ["release", "release", "delete"].map(|b| json!({ "Behavior": b, "TTL": "1h", "LockDelay": 60 }));
+    let [ended, holder, deleting] = settings.map(|settings| session(&nodes[0], &settings));
+    for (key, id) in [("ended", &ended), ("held", &holder), ("ephemeral", &deleting)] {
+        assert!(is_done(&nodes[1], &format!("kv/{key}?acquire={id}"), key));
+    }
+    assert!(is_done(&nodes[2], &format!("session/destroy/{ended}"), ""));
+    let before = get(&nodes[0], "/v1/kv/?recurse").body;
+    drop(nodes);
+
+    let [node, _second, _third] = [0, 1, 2].map(|i| durable_node(&folder, ips, i)).map(launch::ready);
+    assert_eq!(get(&node, "/v1/kv/?recurse").body, before);
+    assert!(!is_done(&node, &format!("kv/ended?acquire={holder}"), ""), "the delay still runs");
+    assert!(!is_done(&node, &format!("kv/held?acquire={deleting}"), ""));
+    assert_eq!(put(&node, &format!("session/renew/{holder}"), "").status, 200);
+    assert!(is_done(&node, &format!("session/destroy/{deleting}"), ""));
+    assert_eq!(get(&node, "/v1/kv/?keys").body, r#"["ended","held"]"#);
+}
+
+#[test]
+#[ignore = "slow: cargo xtask test runs it"]
+fn without_a_quorum_only_stale_reads_are_answered_and_a_waiting_holder_is_told() {
+    let [node, second, third] = launch::ring();
+    assert!(is_done(&node, "kv/a", "1"));
+    let seen = wait_for("its replica has the key", || {
+        Some(get(&node, "/v1/kv/a?max_stale=5s")).filter(|r| r.status == 200).ok_or_else(String::new)
+    });
+    let (blocking, node) = (&format!("/v1/kv/a?index={}", index(&seen)), &node);
+    thread::scope(|scope| {
+        let mut refused = vec![scope.spawn(|| get(node, blocking))];
+        assert_eq!(get(node, &format!("{blocking}&wait=200ms")).body, seen.body);
+        drop((second, third));
+        for path in ["/v1/kv/missing", "/v1/kv/?keys", "/v1/session/list", "/v1/health/service/web"] {
+            refused.push(scope.spawn(move || get(node, path)));
+        }
+        for path in ["kv/b", "session/create", "session/renew/id"] {
+            refused.push(scope.spawn(move || put(node, path, "")));
+        }
+        for response in refused.into_iter().map(|thread| thread.join().unwrap()) {
+            let is_clear =
+                response.body.starts_with("No cluster leader\n") && response.body.contains("no quorum");
+            assert!(response.status == 500 && is_clear, "{response:?}");
+        }
+    });
+    let stale = get(node, &format!("{blocking}&stale&wait=100ms"));
+    assert_eq!((&stale.body, stale.header("x-consul-knownleader")), (&seen.body, "false"));
+}
+
+#[test]
+fn a_folder_listing_skips_over_more_keys_than_one_read_returns() {
+    let node = launch::node();
+    for batch in 0..9 {
+        let set = |n| json!({ "KV": { "Verb": "set", "Key": format!("top/big/{batch}/{n}"), "Flags": 1 } });
+        assert_eq!(put(&node, "txn", &json!((0..128).map(set).collect::<Vec<_>>()).to_string()).status, 200);
+    }
+    assert!(is_done(&node, "kv/top/big0", ""));
+    assert_eq!(get(&node, "/v1/kv/top/?keys&separator=/").body, r#"["top/big/","top/big0"]"#);
+    let all = parse(&get(&node, "/v1/kv/top/big/?recurse"));
+    assert_eq!(all.as_array().unwrap().iter().filter(|entry| entry["Flags"] == 1).count(), 9 * 128);
+}
+
+#[test]
+fn an_oversized_request_is_refused_before_its_body_is_sent() {
+    let node = launch::node();
+    assert!(is_done(&node, "kv/largest", &"x".repeat(512 << 10)));
+    let refused = put(&node, "kv/larger", &"x".repeat((512 << 10) + 1));
+    assert!(refused.status == 413 && refused.body.contains("is too large"), "{refused:?}");
+    for path in ["kv/a", "txn", "session/create"] {
+        let (mut socket, mut status) = (TcpStream::connect(node.client_addr()).unwrap(), [0; 12]);
+        write!(socket, "PUT /v1/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000000\r\n\r\n").unwrap();
+        socket.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 413", "{path}");
+    }
+}
+
+#[test]
+fn a_web_page_cannot_write_and_a_browser_does_not_run_a_value() {
+    let node = launch::node();
+    assert!(is_done(&node, "kv/page", "<script></script>"));
+    for (method, path) in
+        [("PUT", "kv/page"), ("DELETE", "kv/page"), ("PUT", "txn"), ("PUT", "session/create")]
+    {
+        let path = format!("/v1/{path}");
+        assert_eq!(
+            request(&node, method, &path, &[("origin", "http://other.example")]).status,
+            403,
+            "{path}"
+        );
+        assert_eq!(request(&node, "POST", &path, &[]).status, 405, "a form can send POST");
+        assert_eq!(request(&node, "OPTIONS", &path, &[]).header("access-control-allow-origin"), "");
+    }
+    assert_eq!(get(&node, "/v1/session/create").status, 405, "a link can send GET");
+    let raw = get(&node, "/v1/kv/page?raw");
+    let headers =
+        ["content-type", "x-content-type-options", "content-security-policy"].map(|name| raw.header(name));
+    assert_eq!(
+        (&*raw.body, headers),
+        ("<script></script>", ["text/plain; charset=utf-8", "nosniff", "sandbox"])
+    );
+}
+
+#[test]
+fn keys_and_sessions_need_the_permissions_of_their_collection() {
+    let folder = Folder::new("consul-users");
+    let user = |args: &[&str]| {
+        let out = folder.kvnode().args(["user", "--users", "users.toml", "add"]).args(args).output().unwrap();
+        assert!(out.status.success(), "{out:?}");
+        String::from_utf8(out.stdout).unwrap().trim().to_owned()
+    };
+    let tokens =
+        [["writer", "--write", "consul"], ["reader", "--read", "consul"], ["other", "--write", "services"]];
+    let [writer, reader, other] = tokens.map(|args| user(&args));
+    let node = launch::node_with(&["--users", &folder.path("users.toml").display().to_string()]);
+    let txn = |verb: &str| json!([{ "KV": { "Verb": verb, "Key": "a" } }]).to_string();
+    let (read_txn, write_txn) = (txn("get"), txn("set"));
+    for (method, path, body, is_write) in [
+        ("PUT", "kv/a?", "", true),
+        ("GET", "kv/a?", "", false),
+        ("GET", "kv/?keys", "", false),
+        ("PUT", "txn?", &read_txn, false),
+        ("PUT", "txn?", &write_txn, true),
+        ("DELETE", "kv/b?recurse", "", true),
+        ("PUT", "session/create?", "", true),
+        ("PUT", "session/destroy/id?", "", true),
+        ("GET", "session/list?", "", false),
+    ] {
+        for (token, is_allowed) in [(&*writer, true), (&reader, !is_write), (&other, false), ("", false)] {
+            let path = format!("/v1/{path}&token={token}");
+            let response =
+                http1::block_on(http1::request(node.client_addr(), method, &path, &[], body)).unwrap();
+            assert_eq!(response.status, if is_allowed { 200 } else { 403 }, "{method} {path}: {response:?}");
+        }
+    }
+    let revoked = thread::scope(|scope| {
+        let waiting = scope.spawn(|| get(&node, &format!("/v1/kv/a?index=1000000&token={reader}")));
+        assert_eq!(
+            run(folder.kvnode().args(["user", "--users", "users.toml", "remove", "reader"])).0,
+            Some(0)
+        );
+        waiting.join().unwrap()
+    });
+    assert_eq!(revoked.status, 403);
+}

@@ -1,0 +1,78 @@
+//! Request bodies, and JSON as Go decodes it: the case of a name does not matter, and `null` is the same as a missing member.
+
+use crate::diagnostics::malformed;
+use crate::response::Error;
+use bytes::Bytes;
+use core::time::Duration;
+use errors::Diagnostic;
+use http_server::body::{ClientBody, read_to_end};
+use hyper::body::Body as _;
+use runtime::{offload, request_budget};
+use serde_json::Value as Json;
+use tokio::time::timeout;
+
+/// Consul's limit for a value and for a transaction. Terraform splits its state into values of exactly this size.
+pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reads a body. One that announces more than `bytes_max` is refused before it is read.
+pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Error> {
+    if usize::try_from(body.size_hint().lower()).map_or(true, |announced| announced > bytes_max) {
+        return Err(Error::body_too_large(bytes_max));
+    }
+    let late =
+        |_| malformed(format!("the body did not arrive within {}", errors::duration_text(BODY_TIMEOUT)));
+    let bytes = match timeout(BODY_TIMEOUT, read_to_end(body, bytes_max)).await.map_err(late)? {
+        Ok(bytes) => bytes,
+        Err(error) if error.is::<http_body_util::LengthLimitError>() => {
+            return Err(Error::body_too_large(bytes_max));
+        }
+        Err(error) => return Err(Error::unreadable_body(error.as_ref())),
+    };
+    request_budget::reserve_text(bytes.len())?;
+    offload::charge(bytes.len()).await;
+    Ok(bytes)
+}
+
+/// Parses JSON, after it has reserved the memory for the tree.
+pub(crate) fn parse(body: &[u8]) -> Result<Json, Diagnostic> {
+    request_budget::reserve(request_budget::scan_json(body, |_| false).0)?;
+    serde_json::from_slice(body).map_err(|e| malformed(format!("the body is not JSON: {e}")))
+}
+
+/// The members of an object.
+#[derive(Clone, Copy)]
+pub(crate) struct Members<'a>(&'a serde_json::Map<String, Json>);
+
+impl<'a> Members<'a> {
+    pub(crate) fn of(json: &'a Json, what: &str) -> Result<Members<'a>, Diagnostic> {
+        json.as_object().map(Members).ok_or_else(|| malformed(format!("{what} is not a JSON object")))
+    }
+
+    pub(crate) fn get(self, name: &str) -> Option<&'a Json> {
+        self.0.iter().find(|(own, value)| own.eq_ignore_ascii_case(name) && !value.is_null()).map(|m| m.1)
+    }
+
+    pub(crate) fn text(self, name: &str) -> Result<&'a str, Diagnostic> {
+        Ok(self.typed(name, "a string", Json::as_str)?.unwrap_or_default())
+    }
+
+    pub(crate) fn number(self, name: &str) -> Result<u64, Diagnostic> {
+        Ok(self.typed(name, "a number from 0 to 2^64 - 1", Json::as_u64)?.unwrap_or_default())
+    }
+
+    pub(crate) fn list(self, name: &str) -> Result<Option<&'a Vec<Json>>, Diagnostic> {
+        self.typed(name, "a list", Json::as_array)
+    }
+
+    fn typed<T>(
+        self,
+        name: &str,
+        kind: &str,
+        read: fn(&'a Json) -> Option<T>,
+    ) -> Result<Option<T>, Diagnostic> {
+        self.get(name)
+            .map(|json| read(json).ok_or_else(|| malformed(format!("{name} is not {kind}"))))
+            .transpose()
+    }
+}

@@ -1,0 +1,62 @@
+//! Consul's keys and sessions, stored in one collection (`docs/design/consul-layout.md`).
+//!
+//! Invariants:
+//! 1. A request reads all its records at one revision. Its writes are one transaction, which applies only if what they depend on is unchanged.
+//! 2. A session is a lease, and each of its locks is a key of that lease. The session and its locks therefore end in one log entry.
+//! 3. A caller is authorized for the keys that it names. The records behind them are read and written with the node's own permissions.
+//!
+//! `layout` defines the records and `reader` reads them. `draft` applies operations to them, `commit` turns the result into a transaction, and
+//! `transact` repeats these steps after a conflict.
+
+mod blocking;
+mod commit;
+pub(crate) mod draft;
+pub(crate) mod layout;
+mod lock_delay;
+pub(crate) mod reader;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod transact;
+
+use crate::response::Error;
+use auth::{Caller, Permission};
+use errors::Diagnostic;
+use service::Api;
+use service::collections::{CollectionError, Collections};
+use service::error::collection_error;
+use store::collection::Txn;
+use store::{CollectionEdit, EditResult, Key};
+
+/// The collection of Consul's keys, as one caller uses it.
+pub(crate) struct Keyspace<'a> {
+    api: &'a Api,
+    caller: &'a Caller,
+    name: Key,
+}
+
+impl<'a> Keyspace<'a> {
+    pub(crate) fn new(api: &'a Api, caller: &'a Caller) -> Keyspace<'a> {
+        Keyspace { api, caller, name: Key::new(api.info().consul_collection.as_bytes()) }
+    }
+
+    pub(crate) fn authorize_read(&self) -> Result<(), Diagnostic> {
+        self.caller.authorize(Permission::Read(self.name.as_bytes()))
+    }
+
+    pub(crate) fn authorize_write(&self) -> Result<(), Diagnostic> {
+        self.caller.authorize(Permission::Write(self.name.as_bytes()))
+    }
+
+    fn collections(&self) -> &Collections {
+        self.api.collections()
+    }
+
+    async fn txn(&self, txn: Txn) -> Result<EditResult, CollectionError> {
+        self.collections().edit(&self.name, CollectionEdit::Txn(txn)).await
+    }
+
+    fn error(&self, error: CollectionError) -> Error {
+        collection_error(&self.name, error).into()
+    }
+}

@@ -1,0 +1,128 @@
+//! Blocking queries of keys and sessions. They wait at the node's watch hub, so any number of them costs the ring one long poll.
+//!
+//! Invariants:
+//! 1. A waiting query holds no data, and counts towards the node's memory.
+//! 2. A query that needs a quorum ends soon after the quorum is lost, so that the holder of a lock notices.
+
+use super::Keyspace;
+use super::layout::Kind;
+use super::reader::Reader;
+use crate::params::{Consistency, Params, RECHECK_INTERVAL};
+use crate::response::Error;
+use core::time::Duration;
+use errors::Diagnostic;
+use runtime::request_budget;
+use service::collections::{CollectionError, Watch, WatchBatch};
+use store::StoreError;
+use store::collection::KeyRange;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The memory of a waiting query, without its key.
+const WAITING_BYTES: usize = 4 << 10;
+/// A leader answers the hub's poll every three seconds. After this silence, it may have been lost.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// How a wait has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Woken {
+    /// The records have changed at this revision.
+    Changed(u64),
+    /// The time is over, the node shuts down, or it cannot tell whether they have changed.
+    Otherwise,
+}
+
+impl Keyspace<'_> {
+    /// Waits until a record of `span` changes after `revision`, which the caller has just read. `authorize` is checked throughout.
+    pub(crate) async fn wait(
+        &self,
+        span: &KeyRange,
+        revision: u64,
+        params: &Params,
+        authorize: impl Fn() -> Result<(), Diagnostic>,
+    ) -> Result<Woken, Error> {
+        request_budget::reserve(WAITING_BYTES + 3 * span.size_bytes())?;
+        let deadline = Instant::now() + params.wait;
+        let recheck = async {
+            loop {
+                sleep(RECHECK_INTERVAL).await;
+                authorize()?;
+            }
+        };
+        let woken = tokio::select! {
+            woken = self.next_change(span, revision, params) => woken,
+            () = sleep_until(deadline) => Ok(Woken::Otherwise),
+            () = self.api.info().shutdown.cancelled() => Ok(Woken::Otherwise),
+            refused = recheck => refused,
+        };
+        authorize()?;
+        woken
+    }
+
+    async fn next_change(&self, span: &KeyRange, revision: u64, params: &Params) -> Result<Woken, Error> {
+        let needs_quorum = params.consistency != Consistency::Stale(Duration::MAX);
+        let mut watch: Watch = loop {
+            match self.collections().watch(&self.name, span.clone(), Some(revision + 1), false).await {
+                Ok(watch) => break watch,
+                Err(CollectionError::Failure(_)) if !needs_quorum => sleep(RECHECK_INTERVAL).await,
+                Err(CollectionError::Store(StoreError::FutureRevision(_))) => return Ok(Woken::Otherwise),
+                Err(error) => return Err(self.error(error)),
+            }
+        };
+        loop {
+            tokio::select! {
+                batch = watch.next() => match batch {
+                    Ok(batch) => {
+                        // A replica that lags has not seen all that the client has.
+                        let is_new = batch.up_to > params.index || params.index > watch.created_at();
+                        if is_new && is_visible(&batch) {
+                            return Ok(Woken::Changed(batch.up_to));
+                        }
+                    }
+                    Err(CollectionError::Store(StoreError::Compacted(_))) => return Ok(Woken::Otherwise),
+                    Err(error) => return Err(self.error(error)),
+                },
+                () = sleep(RECHECK_INTERVAL) => {
+                    if needs_quorum && watch.since_last_response() > SILENCE_MAX {
+                        return Ok(Woken::Otherwise);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The reader for the answer to a query that has waited. A stale one must not miss the change that has ended the wait.
+    pub(crate) fn reader_after(&self, woken: Woken, params: &Params) -> Reader<'_> {
+        match (woken, params.consistency) {
+            (Woken::Changed(revision), Consistency::Stale(_)) => {
+                Reader::new(self, params.consistency).at(revision)
+            }
+            _ => Reader::new(self, params.consistency),
+        }
+    }
+
+    /// For a query of many records: waits if they have not changed since the client's index. Returns the reader for the answer, and that
+    /// index if they still have not.
+    pub(crate) async fn wait_for_range(
+        &self,
+        span: &KeyRange,
+        params: &Params,
+        authorize: impl Fn() -> Result<(), Diagnostic>,
+    ) -> Result<(Reader<'_>, Option<u64>), Error> {
+        let mut reader = Reader::new(self, params.consistency);
+        if params.index == 0 || reader.has_changed(span, params.index).await? {
+            return Ok((reader, None));
+        }
+        let woken = self.wait(span, reader.revision(), params, authorize).await?;
+        let mut reader = self.reader_after(woken, params);
+        let is_same = woken == Woken::Otherwise
+            && !reader.has_changed(span, params.index).await?
+            && params.index <= reader.revision();
+        Ok((reader, is_same.then_some(params.index)))
+    }
+}
+
+/// The end of a lock delay changes no response.
+fn is_visible(batch: &WatchBatch) -> bool {
+    let mut events = batch.revisions.iter().flat_map(|revision| &revision.events);
+    events.any(|event| !matches!(Kind::split(&event.current.key), Some((_, Kind::Delay))))
+}

@@ -1,0 +1,118 @@
+//! Turns a draft into a transaction of the collection.
+//!
+//! Invariants:
+//! 1. Its comparisons fail if a record on which the outcome depends has been written, created or deleted since the draft was read.
+//! 2. It writes the value of every key that it changes, so the value's revision is the key's `ModifyIndex`.
+//! 3. It never puts and deletes the same record, which the collection would refuse.
+
+use super::draft::{Draft, Slot};
+use super::layout::{self, Behavior, Entry, Kind, MetaRecord};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, RangeEnd, Relation, Txn};
+use store::{Key, LeaseId, Value};
+
+/// The transaction for a draft that was read at `revision`. `None` if it changes nothing.
+pub(super) fn transaction(draft: &Draft, revision: u64) -> Option<Txn> {
+    let mut success = Vec::new();
+    for (key, slot) in draft.slots.iter().filter(|(_, slot)| slot.is_written) {
+        write_records(key, slot, &mut success);
+    }
+    for prefix in &draft.deleted_trees {
+        success.extend(tree_without_survivors(draft, prefix).into_iter().map(delete));
+    }
+    (!success.is_empty()).then(|| Txn { compares: compares(draft, revision), success, failure: Vec::new() })
+}
+
+fn compares(draft: &Draft, revision: u64) -> Vec<Compare> {
+    let signed = |revision: u64| i64::try_from(revision).unwrap_or(i64::MAX);
+    let not_written = |span| Compare {
+        span,
+        relation: Relation::Less,
+        target: CompareOperand::ModRevision(signed(revision + 1)),
+    };
+    let equal = |key: Key, target| Compare { span: KeyRange::one(key), relation: Relation::Equal, target };
+    let unchanged = |key, mod_revision| equal(key, CompareOperand::ModRevision(signed(mod_revision)));
+    let mut all: Vec<Compare> = draft.read_trees.iter().map(layout::tree_span).map(not_written).collect();
+    all.extend(draft.sessions.values().map(|s| unchanged(layout::session_key(&s.id), s.index)));
+    for (key, slot) in &draft.slots {
+        let value = slot.stored.get(Kind::Value);
+        all.push(match slot.is_read {
+            true => unchanged(key.clone(), value.map_or(0, |item| item.mod_revision)),
+            false => {
+                let created = signed(value.map_or(0, |item| item.create_revision));
+                equal(key.clone(), CompareOperand::CreateRevision(created))
+            }
+        });
+        all.push(not_written(KeyRange { from: layout::joined(key, b"\0"), ..layout::key_span(key) }));
+        // A comparison of a range does not notice a deletion.
+        let others = [Kind::Lock, Kind::Meta].into_iter().filter_map(|kind| slot.stored.get(kind));
+        all.extend(others.map(|item| unchanged(item.key.clone(), item.mod_revision)));
+    }
+    all
+}
+
+fn write_records(key: &Key, slot: &Slot, ops: &mut Vec<Op>) {
+    let mut set = |kind: Kind, record: Option<(Value, LeaseId)>| match record {
+        Some((value, lease)) => ops.push(put(kind.of(key), Some(value), lease)),
+        None if slot.stored.get(kind).is_some() => ops.push(delete(KeyRange::one(kind.of(key)))),
+        None => {}
+    };
+    let (entry, holder) = (slot.entry.as_ref(), slot.entry.as_ref().and_then(|entry| entry.holder.as_ref()));
+    let lease = holder.filter(|h| h.lock.behavior == Behavior::Delete).map_or(LeaseId::NONE, |h| h.lease);
+    set(Kind::Value, entry.map(|entry| (entry.value.clone(), lease)));
+
+    let meta = entry.map(meta_of).filter(|meta| *meta != MetaRecord::default());
+    let record = meta.map(|meta| (layout::encode(&meta), lease));
+    let stored = slot.stored.get(Kind::Meta).and_then(|item| Some((item.value.clone()?, item.lease)));
+    // The revision of a locked key's meta record determines its `ModifyIndex` after the session's end.
+    if holder.is_some() || record != stored {
+        set(Kind::Meta, record);
+    }
+
+    match (holder, &slot.new_holder) {
+        (Some(holder), Some(session)) => {
+            set(Kind::Lock, Some((layout::encode(&holder.lock), holder.lease)));
+            let lease = LeaseId(session.record.delay_lease);
+            set(Kind::Delay, session.record.delay().map(|delay| (layout::encode(&delay), lease)));
+        }
+        // A release or a deletion starts no lock delay, and ends none.
+        (None, _) if slot.stored.get(Kind::Lock).is_some() => {
+            set(Kind::Lock, None);
+            set(Kind::Delay, None);
+        }
+        (Some(_), None) | (None, _) => {}
+    }
+}
+
+fn meta_of(entry: &Entry) -> MetaRecord {
+    MetaRecord { flags: entry.flags, lock_index: entry.lock_index, locked: entry.holder.is_some() }
+}
+
+/// The ranges of a deleted tree, without the keys that were set afterwards and the records of running lock delays.
+fn tree_without_survivors(draft: &Draft, prefix: &Key) -> Vec<KeyRange> {
+    let tree = layout::tree_span(prefix);
+    let keys = draft.slots.iter().filter(|(_, slot)| slot.entry.is_some());
+    let delays = draft.delayed_keys.iter().map(|key| Kind::Delay.of(key));
+    let mut survivors: Vec<(Key, Key)> = keys
+        .map(|(key, _)| (key.clone(), layout::key_end(key)))
+        .chain(delays.map(|record| (record.clone(), layout::joined(&record, b"\0"))))
+        .filter(|(first, _)| tree.contains(first))
+        .collect();
+    survivors.sort();
+    let (mut spans, mut from) = (Vec::new(), tree.from);
+    for (first, end) in survivors {
+        spans.push(KeyRange { from: from.clone(), until: RangeEnd::Before(first) });
+        from = from.max(end);
+    }
+    spans.push(KeyRange { from, until: tree.until });
+    spans.retain(|span| !span.is_empty());
+    spans
+}
+
+/// Without a value, the record keeps the one that it has.
+pub(super) fn put(key: Key, value: Option<Value>, lease: LeaseId) -> Op {
+    Op::Put(Put { key, value, lease: Some(lease), include_previous: false })
+}
+
+fn delete(span: KeyRange) -> Op {
+    Op::Delete { span, include_previous: false }
+}

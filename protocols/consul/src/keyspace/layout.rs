@@ -1,0 +1,284 @@
+//! The records in which keys and sessions are stored. This is a stored format: `docs/design/consul-layout.md` describes it, and
+//! `golden/layout.txt` pins it.
+//!
+//! A key's value is stored under the key itself, where every other API finds it. What only Consul has is in records named `KEY\0KIND`.
+//! They sort directly after the key, so one range holds a key or a prefix with all its records.
+//!
+//! Invariant: any client of the collection can write these records. One that is not valid counts as absent.
+
+use core::time::Duration;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use store::collection::{CollectionItem, KeyRange, RangeEnd};
+use store::{Key, LeaseId, Value};
+
+/// No valid record other than a value is larger.
+const RECORD_BYTES_MAX: usize = 128 << 10;
+const SESSION_PREFIX: &str = "\0session/";
+
+/// The records of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Value,
+    Delay,
+    Lock,
+    Meta,
+}
+
+impl Kind {
+    /// In the order of their keys.
+    pub(crate) const ALL: [Kind; 4] = [Kind::Value, Kind::Delay, Kind::Lock, Kind::Meta];
+
+    fn suffix(self) -> &'static [u8] {
+        match self {
+            Kind::Value => b"",
+            Kind::Delay => b"\0delay",
+            Kind::Lock => b"\0lock",
+            Kind::Meta => b"\0meta",
+        }
+    }
+
+    /// The key of this record of `key`.
+    pub(crate) fn of(self, key: &Key) -> Key {
+        joined(key, self.suffix())
+    }
+
+    /// The key to which a record belongs, and the record's kind.
+    pub(crate) fn split(record: &Key) -> Option<(Key, Kind)> {
+        let bytes = record.as_bytes();
+        let (key, suffix) = bytes.split_at(bytes.iter().position(|b| *b == 0).unwrap_or(bytes.len()));
+        let kind = Kind::ALL.into_iter().find(|kind| kind.suffix() == suffix)?;
+        (!key.is_empty()).then(|| (Key::new(key), kind))
+    }
+}
+
+pub(crate) fn joined(key: &Key, suffix: &[u8]) -> Key {
+    Key::new(&[key.as_bytes(), suffix].concat())
+}
+
+/// The first key after all records of `key`.
+pub(crate) fn key_end(key: &Key) -> Key {
+    joined(key, b"\x01")
+}
+
+/// All records of one key.
+pub(crate) fn key_span(key: &Key) -> KeyRange {
+    KeyRange { from: key.clone(), until: RangeEnd::Before(key_end(key)) }
+}
+
+/// All records of the keys with a prefix. The empty prefix does not include the sessions.
+pub(crate) fn tree_span(prefix: &Key) -> KeyRange {
+    match prefix.as_bytes() {
+        [] => KeyRange { from: key_end(prefix), until: RangeEnd::Unbounded },
+        prefix => KeyRange::prefix(prefix),
+    }
+}
+
+pub(crate) fn session_key(id: &str) -> Key {
+    Key::new(format!("{SESSION_PREFIX}{id}").as_bytes())
+}
+
+pub(crate) fn sessions_span() -> KeyRange {
+    KeyRange::prefix(SESSION_PREFIX.as_bytes())
+}
+
+/// Bytes as a value: a string if they are UTF-8, as with etcd's API.
+pub(crate) fn value_of(bytes: &[u8]) -> Value {
+    core::str::from_utf8(bytes).map_or_else(|_| Value::bytes(bytes), Value::string)
+}
+
+/// A value as bytes. One of another type, which another API has written, is JSON.
+pub(crate) fn bytes_of(value: &Value) -> Cow<'_, [u8]> {
+    match value.as_str().map(str::as_bytes).or_else(|| value.as_binary()) {
+        Some(bytes) => Cow::Borrowed(bytes),
+        None => Cow::Owned(formats::json::to_text(value).into()),
+    }
+}
+
+/// A record as a string of JSON.
+pub(crate) fn encode(record: &impl Serialize) -> Value {
+    Value::string(&serde_json::to_string(record).expect("a record is a struct of strings and numbers"))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
+    let text = item.value.as_ref()?.as_str().filter(|text| text.len() <= RECORD_BYTES_MAX)?;
+    serde_json::from_str(text).ok()
+}
+
+/// A record that ends with a lease. A copy that has lost its lease would last for ever, so it counts as absent.
+fn decode_leased<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
+    decode(item).filter(|_| item.lease != LeaseId::NONE)
+}
+
+/// What the end of a session does to the keys that it has locked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Behavior {
+    #[default]
+    Release,
+    Delete,
+}
+
+/// [`Kind::Meta`]. It is absent if it has the default values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MetaRecord {
+    pub(crate) flags: u64,
+    pub(crate) lock_index: u64,
+    /// Whether the key had a holder when this was written.
+    pub(crate) locked: bool,
+}
+
+/// [`Kind::Lock`], on the lease of the session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LockRecord {
+    pub(crate) session: String,
+    pub(crate) behavior: Behavior,
+}
+
+/// [`Kind::Delay`], on a lease that outlives the session by this delay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DelayRecord {
+    pub(crate) delay_ms: u64,
+}
+
+/// The record of a session, on its lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SessionRecord {
+    pub(crate) name: String,
+    pub(crate) node: String,
+    pub(crate) node_checks: Vec<String>,
+    /// As the client has written it.
+    pub(crate) ttl: String,
+    pub(crate) behavior: Behavior,
+    pub(crate) lock_delay_ns: u64,
+    /// The lease of its delay records; 0 without a lock delay.
+    pub(crate) delay_lease: i64,
+}
+
+impl SessionRecord {
+    /// As in Consul, a longer lock delay is accepted but has no further effect.
+    const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
+
+    /// The delay record for each of its locks, if it has a lock delay.
+    pub(crate) fn delay(&self) -> Option<DelayRecord> {
+        let delay = Duration::from_nanos(self.lock_delay_ns).min(SessionRecord::LOCK_DELAY_MAX);
+        let delay_ms = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).ok()?;
+        (delay_ms > 0).then_some(DelayRecord { delay_ms })
+    }
+}
+
+impl DelayRecord {
+    /// The delay as the TTL of a lease.
+    pub(crate) fn ttl_s(self) -> u64 {
+        self.delay_ms.div_ceil(1000).min(SessionRecord::LOCK_DELAY_MAX.as_secs())
+    }
+}
+
+/// A live session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Session {
+    pub(crate) id: String,
+    pub(crate) record: SessionRecord,
+    pub(crate) lease: LeaseId,
+    /// The revision of its record.
+    pub(crate) index: u64,
+}
+
+impl Session {
+    pub(crate) fn from_item(item: &CollectionItem) -> Option<Session> {
+        let id = core::str::from_utf8(item.key.as_bytes()).ok()?.strip_prefix(SESSION_PREFIX)?.to_owned();
+        Some(Session { id, record: decode_leased(item)?, lease: item.lease, index: item.mod_revision })
+    }
+}
+
+/// The session that holds a key's lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Holder {
+    pub(crate) lock: LockRecord,
+    pub(crate) lease: LeaseId,
+}
+
+/// A key as Consul's clients see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) value: Value,
+    pub(crate) flags: u64,
+    pub(crate) lock_index: u64,
+    pub(crate) holder: Option<Holder>,
+    /// `None` stands for the revision of a transaction that is not committed yet.
+    pub(crate) create_index: Option<u64>,
+    pub(crate) modify_index: Option<u64>,
+}
+
+impl Entry {
+    pub(crate) fn session(&self) -> Option<&str> {
+        self.holder.as_ref().map(|holder| holder.lock.session.as_str())
+    }
+}
+
+/// The stored records of one key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Records(Vec<(Kind, CollectionItem)>);
+
+impl Records {
+    /// Groups the items of a range by key.
+    pub(crate) fn group(items: Vec<CollectionItem>) -> BTreeMap<Key, Records> {
+        let mut all: BTreeMap<Key, Records> = BTreeMap::new();
+        for item in items {
+            if let Some((key, kind)) = Kind::split(&item.key) {
+                // Most keys have only their value.
+                all.entry(key).or_insert_with(|| Records(Vec::with_capacity(1))).0.push((kind, item));
+            }
+        }
+        all
+    }
+
+    pub(crate) fn get(&self, kind: Kind) -> Option<&CollectionItem> {
+        self.0.iter().find(|(own, _)| *own == kind).map(|(_, item)| item)
+    }
+
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        let item = self.get(Kind::Value)?;
+        let meta: MetaRecord = self.get(Kind::Meta).and_then(decode).unwrap_or_default();
+        let holder =
+            self.get(Kind::Lock).and_then(|i| Some(Holder { lock: decode_leased(i)?, lease: i.lease }));
+        // The end of a session changes the entry without writing it. It has a later revision than the last write and an earlier one than the
+        // next, so the revision after the last write is free to stand for it.
+        let released_at = self.get(Kind::Meta).filter(|_| meta.locked && holder.is_none());
+        Some(Entry {
+            value: item.value.clone()?,
+            flags: meta.flags,
+            lock_index: meta.lock_index,
+            holder,
+            create_index: Some(item.create_revision),
+            modify_index: Some(item.mod_revision.max(released_at.map_or(0, |i| i.mod_revision + 1))),
+        })
+    }
+
+    /// The delay record and its lease, if the session that wrote it has ended.
+    pub(crate) fn ended_holder_delay(&self) -> Option<(DelayRecord, LeaseId)> {
+        let item = self.get(Kind::Delay).filter(|_| self.get(Kind::Lock).is_none())?;
+        Some((decode_leased(item)?, item.lease))
+    }
+}
+
+/// Reads any bytes as the name and as the content of each record.
+pub(crate) fn fuzz(bytes: &[u8]) {
+    let (lease, value) = (LeaseId(1), Some(value_of(bytes)));
+    let item = |key| CollectionItem {
+        key,
+        value: value.clone(),
+        create_revision: 1,
+        mod_revision: 1,
+        version: 1,
+        lease,
+    };
+    let _ = Session::from_item(&item(session_key("id")));
+    let keys = Kind::ALL.map(|kind| kind.of(&Key::new(b"key"))).into_iter().chain([Key::new(bytes)]);
+    for records in Records::group(keys.map(item).collect()).values() {
+        let _ = (records.entry(), records.ended_holder_delay().map(|(delay, _)| delay.ttl_s()));
+    }
+}

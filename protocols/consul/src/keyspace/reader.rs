@@ -1,0 +1,244 @@
+//! Reads the ranges of one request.
+//!
+//! Invariants:
+//! 1. All of them are read at the revision of the first.
+//! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
+
+use super::Keyspace;
+use super::layout::{self, Kind, Records, Session};
+use crate::params::Consistency;
+use crate::response::Error;
+use core::time::Duration;
+use errors::{Diagnostic, size_text};
+use runtime::{offload, request_budget};
+use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale};
+use std::collections::{BTreeMap, BTreeSet};
+use store::collection::{CollectionItem, KEYS_MAX, KeyRange, Projection, RangeEnd, RangeQuery, RangeResult};
+use store::{Key, StoreError};
+
+/// The records of one step of a scan.
+const CHUNK_RECORDS: u64 = 1000;
+/// The memory of a record in a request, beyond its size on the wire.
+const RECORD_OVERHEAD_BYTES: usize = 256;
+
+pub(crate) struct Reader<'a> {
+    keyspace: &'a Keyspace<'a>,
+    consistency: Consistency,
+    /// 0 before the first read.
+    revision: u64,
+    age: Duration,
+    kept_bytes: usize,
+    reserved_bytes: usize,
+    scanned_records: u64,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(keyspace: &'a Keyspace<'a>, consistency: Consistency) -> Reader<'a> {
+        let age = Duration::ZERO;
+        Reader {
+            keyspace,
+            consistency,
+            revision: 0,
+            age,
+            kept_bytes: 0,
+            reserved_bytes: 0,
+            scanned_records: 0,
+        }
+    }
+
+    /// Starts again at the latest revision. The memory that it has reserved is used again.
+    pub(crate) fn restart(&mut self) {
+        *self =
+            Reader { reserved_bytes: self.reserved_bytes, ..Reader::new(self.keyspace, self.consistency) };
+    }
+
+    /// A reader at this revision instead of the latest.
+    pub(super) fn at(self, revision: u64) -> Reader<'a> {
+        Reader { revision, ..self }
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The age of the oldest replica that has answered. [`Duration::MAX`] if it is unknown.
+    pub(crate) fn age(&self) -> Duration {
+        self.age
+    }
+
+    /// The records of one key. They do not count towards the limit.
+    pub(crate) async fn key(&mut self, key: &Key) -> Result<Records, Error> {
+        let (mut items, mut rest) = (Vec::new(), Some(layout::key_span(key)));
+        while let Some(span) = rest {
+            let chunk;
+            (chunk, rest) = self.chunk(span, Projection::All).await?;
+            items.extend(chunk.into_iter().filter(|item| Kind::split(&item.key).is_some()));
+        }
+        Ok(Records::group(items).remove(key).unwrap_or_default())
+    }
+
+    /// The records of all keys with a prefix.
+    pub(crate) async fn tree(&mut self, prefix: &Key) -> Result<BTreeMap<Key, Records>, Error> {
+        Ok(Records::group(self.all(layout::tree_span(prefix)).await?))
+    }
+
+    pub(crate) async fn sessions(&mut self, span: KeyRange) -> Result<Vec<Session>, Error> {
+        Ok(self.all(span).await?.iter().filter_map(Session::from_item).collect())
+    }
+
+    pub(crate) async fn session(&mut self, id: &str) -> Result<Option<Session>, Error> {
+        Ok(self.sessions(KeyRange::one(layout::session_key(id))).await?.pop())
+    }
+
+    /// The keys with a prefix, each cut after the first `separator` behind it. The keys below such a cut are skipped, not read.
+    pub(crate) async fn names(&mut self, prefix: &Key, separator: &[u8]) -> Result<Vec<Key>, Error> {
+        let (mut names, mut rest) = (Vec::<Key>::new(), Some(layout::tree_span(prefix)));
+        while let Some(span) = rest {
+            let (chunk, after) = self.chunk(span, Projection::Keys).await?;
+            let known = names.len();
+            rest = after;
+            for (key, _) in chunk.iter().filter_map(|i| Kind::split(&i.key)).filter(|r| r.1 == Kind::Value) {
+                let folder = folder_of(key.as_bytes(), prefix.as_bytes().len(), separator);
+                if let (Some(folder), Some(span)) = (folder, &mut rest)
+                    && let RangeEnd::Before(end) = KeyRange::prefix(folder).until
+                    && end > span.from
+                {
+                    span.from = end;
+                }
+                let name = folder.map_or_else(|| key.clone(), Key::new);
+                if names.last() != Some(&name) {
+                    names.push(name);
+                }
+            }
+            self.keep(names[known..].iter().map(|name| 2 * size_of::<Key>() + name.as_bytes().len()).sum())
+                .await?;
+        }
+        Ok(names)
+    }
+
+    /// The keys with a prefix whose holder's session has ended, and whose lock delay may still run.
+    pub(super) async fn delayed_keys(&mut self, prefix: &Key) -> Result<BTreeSet<Key>, Error> {
+        let (mut delayed, mut rest) = (BTreeSet::new(), Some(layout::tree_span(prefix)));
+        while let Some(span) = rest {
+            let chunk;
+            (chunk, rest) = self.chunk(span, Projection::Keys).await?;
+            // No transaction could delete more.
+            self.scanned_records += u64::try_from(chunk.len()).unwrap_or(KEYS_MAX);
+            if self.scanned_records >= KEYS_MAX {
+                return Err(self.keyspace.error(StoreError::TooLarge.into()));
+            }
+            let mut bytes = 0;
+            for (key, kind) in chunk.iter().filter_map(|item| Kind::split(&item.key)) {
+                match kind {
+                    Kind::Delay => {
+                        bytes += RECORD_OVERHEAD_BYTES + key.as_bytes().len();
+                        delayed.insert(key);
+                    }
+                    Kind::Lock => _ = delayed.remove(&key),
+                    Kind::Value | Kind::Meta => {}
+                }
+            }
+            self.keep(bytes).await?;
+        }
+        Ok(delayed)
+    }
+
+    /// Whether a record of `span` may have been written or deleted after revision `index`.
+    pub(crate) async fn has_changed(&mut self, span: &KeyRange, index: u64) -> Result<bool, Error> {
+        let all = RangeQuery { projection: Projection::Keys, limit: 1, ..RangeQuery::of(span.clone()) };
+        let written =
+            RangeQuery { revision: self.revision, mod_revision: (index.saturating_add(1), 0), ..all.clone() };
+        let now = self.count(&written).await.map_err(|e| self.keyspace.error(e))?;
+        if self.revision == 0 {
+            self.revision = now.revision;
+        }
+        if !now.items.is_empty() || index >= self.revision {
+            return Ok(!now.items.is_empty());
+        }
+        // Nothing was written, so any change is a deletion.
+        match self.count(&RangeQuery { revision: index, projection: Projection::Count, ..all }).await {
+            Ok(before) => Ok(before.count != now.count),
+            Err(CollectionError::Store(StoreError::Compacted(_))) => Ok(true),
+            Err(error) => Err(self.keyspace.error(error)),
+        }
+    }
+
+    /// Counts memory that the request keeps until it is answered.
+    pub(super) async fn keep(&mut self, bytes: usize) -> Result<(), Error> {
+        self.kept_bytes += bytes;
+        if self.kept_bytes > RANGE_BYTES_MAX {
+            let limit = size_text(u64::try_from(RANGE_BYTES_MAX).unwrap_or(u64::MAX));
+            let cause = format!("one request may read {limit} of keys and values");
+            let fix = "use a longer prefix, or list the keys with the parameters keys and separator";
+            return Err(
+                Diagnostic::new(errors::CHANGE_TOO_LARGE, "the response is too large", cause, fix).into()
+            );
+        }
+        if self.kept_bytes > self.reserved_bytes {
+            request_budget::reserve_response(self.kept_bytes - self.reserved_bytes)?;
+            self.reserved_bytes = self.kept_bytes;
+        }
+        offload::charge(bytes).await;
+        Ok(())
+    }
+
+    async fn all(&mut self, span: KeyRange) -> Result<Vec<CollectionItem>, Error> {
+        let (mut items, mut rest) = (Vec::new(), Some(span));
+        while let Some(span) = rest {
+            let chunk;
+            (chunk, rest) = self.chunk(span, Projection::All).await?;
+            self.keep(chunk.iter().map(|item| RECORD_OVERHEAD_BYTES + item.size_bytes()).sum()).await?;
+            items.extend(chunk);
+        }
+        Ok(items)
+    }
+
+    /// The first records of `span`, and the rest of the span if it has more.
+    async fn chunk(
+        &mut self,
+        span: KeyRange,
+        projection: Projection,
+    ) -> Result<(Vec<CollectionItem>, Option<KeyRange>), Error> {
+        let range =
+            RangeQuery { revision: self.revision, limit: CHUNK_RECORDS, projection, ..RangeQuery::of(span) };
+        let (collections, name) = (self.keyspace.collections(), &self.keyspace.name);
+        let listing = match self.consistency {
+            Consistency::Stale(age_max) => {
+                collections.list_stale(name, &range, limit(age_max)).await.map(|read| self.note_age(read))
+            }
+            Consistency::Default | Consistency::Consistent => collections.list(name, &range).await,
+        };
+        let listing = listing.map_err(|e| self.keyspace.error(e))?;
+        self.revision = listing.revision;
+        let last = listing.items.last().filter(|_| listing.has_more);
+        let rest = last.map(|last| KeyRange { from: layout::joined(&last.key, b"\0"), ..range.span });
+        Ok((listing.items, rest))
+    }
+
+    /// Reads a range with a small limit, and counts all its records.
+    async fn count(&mut self, range: &RangeQuery) -> Result<RangeResult, CollectionError> {
+        let (collections, name) = (self.keyspace.collections(), &self.keyspace.name);
+        match self.consistency {
+            Consistency::Stale(age_max) => {
+                collections.range_stale(name, range, limit(age_max)).await.map(|read| self.note_age(read))
+            }
+            Consistency::Default | Consistency::Consistent => collections.range(name, range).await,
+        }
+    }
+
+    fn note_age<T>(&mut self, read: Stale<T>) -> T {
+        self.age = self.age.max(read.age.unwrap_or(Duration::MAX));
+        read.value
+    }
+}
+
+fn limit(age_max: Duration) -> Option<Duration> {
+    (age_max < Duration::MAX).then_some(age_max)
+}
+
+/// The key up to and including the first `separator` after its first `prefix_bytes`.
+fn folder_of<'k>(key: &'k [u8], prefix_bytes: usize, separator: &[u8]) -> Option<&'k [u8]> {
+    let rest = key.get(prefix_bytes..).filter(|_| !separator.is_empty())?;
+    let position = rest.windows(separator.len()).position(|window| window == separator)?;
+    key.get(..prefix_bytes + position + separator.len())
+}

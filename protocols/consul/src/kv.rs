@@ -1,0 +1,130 @@
+//! `/v1/kv`. A write is a transaction of one operation.
+
+use crate::body::{self, BODY_BYTES_MAX};
+use crate::diagnostics::malformed;
+use crate::entry::EntryJson;
+use crate::keyspace::Keyspace;
+use crate::keyspace::draft::{Content, Operation, Refusal, Verb};
+use crate::keyspace::layout::{self, Entry};
+use crate::keyspace::reader::Reader;
+use crate::params::{Consistency, KvParams, Params};
+use crate::response::{self, Error};
+use errors::Diagnostic;
+use http::Response;
+use http_server::body::ClientBody;
+use runtime::offload;
+use store::Key;
+use tonic::body::Body;
+
+pub(crate) async fn get(
+    keyspace: &Keyspace<'_>,
+    key: &Key,
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    let authorize = || keyspace.authorize_read();
+    authorize()?;
+    if !params.kv.lists_keys && !params.kv.is_recursive {
+        return get_one(keyspace, named(key)?, params).await;
+    }
+    let (mut reader, same_index) =
+        keyspace.wait_for_range(&layout::tree_span(key), params, authorize).await?;
+    let mut response = if params.kv.lists_keys {
+        let names = reader.names(key, params.kv.separator.as_bytes()).await?;
+        let names: Vec<_> = names.iter().map(|name| String::from_utf8_lossy(name.as_bytes())).collect();
+        match names.is_empty() && !key.as_bytes().is_empty() {
+            true => response::not_found(),
+            false => response::json(&names, params)?,
+        }
+    } else {
+        let tree = reader.tree(key).await?;
+        let entries: Vec<(Key, Entry)> =
+            tree.into_iter().filter_map(|(key, r)| Some((key, r.entry()?))).collect();
+        let entries: Vec<_> = entries.iter().map(|(key, entry)| EntryJson::new(key, entry, true)).collect();
+        if entries.is_empty() { response::not_found() } else { response::json(&entries, params)? }
+    };
+    let index = same_index.unwrap_or(reader.revision());
+    response::add_query_headers(&mut response, index, reader.age(), params.consistency);
+    Ok(response)
+}
+
+/// The index of a key that exists is its `ModifyIndex`. Patroni takes any other for a change.
+async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<Response<Body>, Error> {
+    let (span, mut reader) = (layout::key_span(key), Reader::new(keyspace, params.consistency));
+    let mut entry = reader.key(key).await?.entry();
+    let waits = match entry.as_ref().and_then(|entry| entry.modify_index) {
+        Some(modify_index) => modify_index <= params.index,
+        None => params.index > 0 && !reader.has_changed(&span, params.index).await?,
+    };
+    if waits {
+        drop(entry);
+        let woken = keyspace.wait(&span, reader.revision(), params, || keyspace.authorize_read()).await?;
+        reader = keyspace.reader_after(woken, params);
+        entry = reader.key(key).await?.entry();
+    }
+    offload::charge(entry.as_ref().map_or(0, |entry| entry.value.as_bytes().len())).await;
+    let mut response = match &entry {
+        None => response::not_found(),
+        Some(entry) if params.kv.is_raw => response::raw(&layout::bytes_of(&entry.value))?,
+        Some(entry) => response::json(&[EntryJson::new(key, entry, true)], params)?,
+    };
+    let index = entry.and_then(|entry| entry.modify_index).unwrap_or(reader.revision());
+    response::add_query_headers(&mut response, index, reader.age(), params.consistency);
+    Ok(response)
+}
+
+pub(crate) async fn put(
+    keyspace: &Keyspace<'_>,
+    key: &Key,
+    params: &Params,
+    body: &mut ClientBody,
+) -> Result<Response<Body>, Error> {
+    keyspace.authorize_write()?;
+    let (key, KvParams { flags, cas, acquire, release, .. }) = (named(key)?, &params.kv);
+    let content =
+        Content { value: layout::value_of(&body::read(body, BODY_BYTES_MAX).await?), flags: *flags };
+    let verb = match (cas, acquire, release) {
+        (None, None, None) => Verb::Set(content),
+        (Some(index), None, None) => Verb::Cas(content, *index),
+        (None, Some(session), None) => Verb::Lock(content, session.clone()),
+        (None, None, Some(session)) => Verb::Unlock(content, session.clone()),
+        _ => return Err(malformed("cas, acquire and release exclude each other".to_owned()).into()),
+    };
+    write(keyspace, key, verb, params).await
+}
+
+pub(crate) async fn delete(
+    keyspace: &Keyspace<'_>,
+    key: &Key,
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    let (key, verb) = match (params.kv.is_recursive, params.kv.cas) {
+        (false, None) => (named(key)?, Verb::Delete),
+        (false, Some(index)) => (named(key)?, Verb::DeleteCas(index)),
+        (true, None) => (key, Verb::DeleteTree),
+        (true, Some(_)) => return Err(malformed("cas and recurse exclude each other".to_owned()).into()),
+    };
+    write(keyspace, key, verb, params).await
+}
+
+async fn write(
+    keyspace: &Keyspace<'_>,
+    key: &Key,
+    verb: Verb,
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    let (mut reader, operation) =
+        (Reader::new(keyspace, Consistency::Default), Operation { key: key.clone(), verb });
+    let outcome = keyspace.transact(&mut reader, &[operation]).await?;
+    match outcome.as_ref().err().and_then(|refusals| refusals.first()) {
+        Some((_, refusal @ Refusal::InvalidSession(_))) => Err(Error::invalid_session(refusal.text())),
+        Some((_, Refusal::Condition(_))) | None => response::json(&outcome.is_ok(), params),
+    }
+}
+
+fn named(key: &Key) -> Result<&Key, Diagnostic> {
+    if key.as_bytes().is_empty() {
+        Err(malformed("the path lacks a key at its end".to_owned()))
+    } else {
+        Ok(key)
+    }
+}

@@ -1,0 +1,200 @@
+//! `/v1/session`.
+
+use crate::body::{self, Members};
+use crate::diagnostics::malformed;
+use crate::endpoint::SessionRoute;
+use crate::keyspace::Keyspace;
+use crate::keyspace::layout::{self, Behavior, Session, SessionRecord};
+use crate::params::{Params, parse_duration};
+use crate::response::{self, Error};
+use core::ops::RangeInclusive;
+use core::time::Duration;
+use errors::{Diagnostic, abbreviate};
+use http::Response;
+use http_server::body::ClientBody;
+use serde::Serialize;
+use serde_json::{Value as Json, json};
+use store::collection::KeyRange;
+use tonic::body::Body;
+
+const BODY_BYTES_MAX: usize = 16 << 10;
+/// Consul's limits and default.
+const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
+const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
+/// A smaller number as `LockDelay` counts seconds, and a larger one nanoseconds.
+const LOCK_DELAY_NS_MIN: u64 = 1000;
+/// The check of an agent's liveness, which Consul adds by default. There are no agents here, so it always passes.
+const AGENT_CHECK: &str = "serfHealth";
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SessionJson<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    name: &'a str,
+    node: &'a str,
+    lock_delay: u64,
+    behavior: Behavior,
+    #[serde(rename = "TTL")]
+    ttl: &'a str,
+    node_checks: Option<&'a [String]>,
+    service_checks: (),
+    create_index: u64,
+    modify_index: u64,
+}
+
+fn render(session: &Session) -> SessionJson<'_> {
+    let Session { id, record, index, .. } = session;
+    SessionJson {
+        id,
+        name: &record.name,
+        node: &record.node,
+        lock_delay: record.lock_delay_ns,
+        behavior: record.behavior,
+        ttl: &record.ttl,
+        node_checks: Some(record.node_checks.as_slice()).filter(|checks| !checks.is_empty()),
+        service_checks: (),
+        create_index: *index,
+        modify_index: *index,
+    }
+}
+
+pub(crate) async fn answer(
+    keyspace: &Keyspace<'_>,
+    route: &SessionRoute,
+    own_node: &str,
+    params: &Params,
+    body: &mut ClientBody,
+) -> Result<Response<Body>, Error> {
+    match route {
+        SessionRoute::Create => {
+            keyspace.authorize_write()?;
+            let (record, ttl) = decode(&body::read(body, BODY_BYTES_MAX).await?, own_node)?;
+            response::json(&json!({ "ID": keyspace.create_session(record, ttl).await? }), params)
+        }
+        SessionRoute::Renew(id) => {
+            keyspace.authorize_write()?;
+            let session = keyspace.renew_session(id).await?.ok_or_else(|| Error::session_not_found(id))?;
+            response::json(&[render(&session)], params)
+        }
+        SessionRoute::Destroy(id) => {
+            keyspace.authorize_write()?;
+            keyspace.destroy_session(id).await?;
+            response::json(&true, params)
+        }
+        SessionRoute::Info(id) => list(keyspace, KeyRange::one(layout::session_key(id)), None, params).await,
+        SessionRoute::Node(node) => list(keyspace, layout::sessions_span(), Some(node), params).await,
+        SessionRoute::List => list(keyspace, layout::sessions_span(), None, params).await,
+    }
+}
+
+async fn list(
+    keyspace: &Keyspace<'_>,
+    span: KeyRange,
+    node: Option<&str>,
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    let authorize = || keyspace.authorize_read();
+    authorize()?;
+    let (mut reader, same_index) = keyspace.wait_for_range(&span, params, authorize).await?;
+    let mut sessions = reader.sessions(span).await?;
+    sessions.retain(|session| node.is_none_or(|node| session.record.node.eq_ignore_ascii_case(node)));
+    let mut response = response::json(&sessions.iter().map(render).collect::<Vec<_>>(), params)?;
+    let index = same_index.unwrap_or(reader.revision());
+    response::add_query_headers(&mut response, index, reader.age(), params.consistency);
+    Ok(response)
+}
+
+/// The session that a request describes, and its TTL.
+pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Option<Duration>), Error> {
+    let json = if body.is_empty() { Json::Null } else { body::parse(body)? };
+    let json = if json.is_null() { json!({}) } else { json };
+    let members = Members::of(&json, "the body")?;
+    let behavior = match members.text("Behavior")? {
+        "" | "release" => Behavior::Release,
+        "delete" => Behavior::Delete,
+        other => {
+            let text = format!("Invalid Behavior setting '{}'", abbreviate(other));
+            return Err(Error::invalid_setting(text, "the behaviours are release and delete".to_owned()));
+        }
+    };
+    let record = SessionRecord {
+        name: members.text("Name")?.to_owned(),
+        node: Some(members.text("Node")?).filter(|node| !node.is_empty()).unwrap_or(own_node).to_owned(),
+        node_checks: node_checks(members)?,
+        ttl: members.text("TTL")?.to_owned(),
+        behavior,
+        lock_delay_ns: u64::try_from(lock_delay(members)?.as_nanos()).unwrap_or(u64::MAX),
+        delay_lease: 0,
+    };
+    let ttl = ttl(&record.ttl)?;
+    Ok((record, ttl))
+}
+
+fn ttl(text: &str) -> Result<Option<Duration>, Error> {
+    match if text.is_empty() { Some(Duration::ZERO) } else { parse_duration(text) } {
+        Some(Duration::ZERO) => Ok(None),
+        Some(ttl) if TTLS.contains(&ttl) => Ok(Some(ttl)),
+        // Patroni reads the limit from this text.
+        Some(_) | None => Err(Error::invalid_setting(
+            format!("Invalid Session TTL '{}', must be between [10s=24h0m0s]", abbreviate(text)),
+            "the TTL is not a duration from 10s to 24h".to_owned(),
+        )),
+    }
+}
+
+fn lock_delay(members: Members<'_>) -> Result<Duration, Diagnostic> {
+    let Some(json) = members.get("LockDelay") else { return Ok(LOCK_DELAY_DEFAULT) };
+    let of_number = |n| if n < LOCK_DELAY_NS_MIN { Duration::from_secs(n) } else { Duration::from_nanos(n) };
+    let delay = json.as_str().map_or_else(|| json.as_u64().map(of_number), parse_duration);
+    delay.ok_or_else(|| malformed("LockDelay is not a duration such as \"15s\"".to_owned()))
+}
+
+/// A session that would outlive a failing check must not be created.
+fn node_checks(members: Members<'_>) -> Result<Vec<String>, Error> {
+    let lists = [members.list("Checks")?, members.list("NodeChecks")?, members.list("ServiceChecks")?];
+    let mut named = lists.into_iter().flatten().flatten().peekable();
+    let has_agent_check = named.peek().is_some() || lists[..2].iter().all(Option::is_none);
+    if let Some(check) = named.find(|check| *check != AGENT_CHECK) {
+        let name = check.as_str().or_else(|| check.get("ID")?.as_str()).unwrap_or_default();
+        let cause = format!("a session can have a TTL, but no other check than {AGENT_CHECK}");
+        return Err(Error::invalid_setting(
+            format!("Missing check '{}' registration", abbreviate(name)),
+            cause,
+        ));
+    }
+    Ok(has_agent_check.then(|| AGENT_CHECK.to_owned()).into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_session_of_patroni_is_understood() {
+        let body = br#"{"name":"pg","checks":[],"lockdelay":"0.001s","behavior":"delete","ttl":"15.0s"}"#;
+        let (record, ttl) = decode(body, "own").unwrap();
+        assert_eq!((ttl, &*record.ttl, &*record.node), (Some(Duration::from_secs(15)), "15.0s", "own"));
+        assert_eq!(
+            (record.behavior, record.lock_delay_ns, record.node_checks.len()),
+            (Behavior::Delete, 1_000_000, 0)
+        );
+    }
+
+    #[test]
+    fn a_lock_delay_has_a_default_two_units_and_a_limit() {
+        for (body, delay_ms) in [
+            ("", Some(15_000)),
+            (r#"{"LockDelay":5}"#, Some(5000)),
+            (r#"{"LockDelay":5000000}"#, Some(5)),
+            (r#"{"LockDelay":"1h"}"#, Some(60_000)),
+            (r#"{"LockDelay":"0s"}"#, None),
+        ] {
+            assert_eq!(
+                decode(body.as_bytes(), "").unwrap().0.delay().map(|d| d.delay_ms),
+                delay_ms,
+                "{body}"
+            );
+        }
+    }
+}
