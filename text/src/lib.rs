@@ -2,6 +2,10 @@
 //!
 //! Invariant: decoding is never lossy. Invalid input is rejected with its position and the reason.
 
+mod shell;
+
+pub use shell::{shell_path, shell_word};
+
 use core::fmt;
 
 /// Quote pairs that remain around a value when no shell has processed it.
