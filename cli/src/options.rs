@@ -7,9 +7,9 @@ use clap::{Args, Parser, ValueEnum};
 use config::{CLIENT_PORT, env_value};
 use errors::Diagnostic;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
-use text::trimmed;
+use text::{decode, trimmed};
 
 /// The command line without its command. On its own, it parses the command line of a server.
 #[derive(Debug, Parser)]
@@ -98,6 +98,26 @@ fn from_env<T>(
     })
 }
 
+/// Reads a file that holds a token, in the encodings that editors and shells save.
+fn read_token(path: &Path) -> Result<String, Diagnostic> {
+    let unusable = |cause: String, fix: &str| {
+        Diagnostic::new(
+            errors::FILE_UNREADABLE,
+            format!("cannot read the token in {}", path.display()),
+            cause,
+            fix,
+        )
+    };
+    let bytes = std::fs::read(path).map_err(|e| {
+        unusable(e.to_string(), "pass a readable file with --token-file FILE (KVNODE_TOKEN_FILE)")
+    })?;
+    let text = decode(&bytes).map_err(|e| unusable(e.to_string(), e.fix()))?;
+    if trimmed(&text).contains('\n') {
+        return Err(unusable("the file has several lines".to_owned(), "keep only the token in the file"));
+    }
+    Ok(text)
+}
+
 impl Options {
     /// Checks the variables of these options, and fills in the options that no flag has set.
     pub(super) fn fill_from_env(&mut self, env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
@@ -124,12 +144,7 @@ impl ClientOptions {
             self.token_file = env_value(env, "KVNODE_TOKEN_FILE").map(PathBuf::from);
         }
         if let (None, Some(path)) = (&self.token, &self.token_file) {
-            let token = std::fs::read_to_string(path).map_err(|e| {
-                let message = format!("cannot read the token in {}", path.display());
-                let fix = "pass a readable file with --token-file FILE (KVNODE_TOKEN_FILE)";
-                Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)
-            })?;
-            self.token = Some(token);
+            self.token = Some(read_token(path)?);
         }
         self.token = self.token.take().map(|t| trimmed(&t).to_owned()).filter(|t| !t.is_empty());
         Ok(())

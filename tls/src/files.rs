@@ -1,6 +1,7 @@
 //! Loads certificates and keys from PEM files.
 
 use crate::certificate::{Certificate, now};
+use crate::pem::{certificate_count, pem_text};
 use crate::{Credentials, Error};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -69,10 +70,11 @@ impl Files {
                         .defect(&format!("the certificate in {}", certificate.display()))
                         .map_or(Ok(()), Err)?;
                 }
-                if is_encrypted(&contents.key) {
+                let key_pem = pem_text(&contents.key);
+                if is_encrypted(&key_pem) {
                     return Err(Error::EncryptedKey { path: key.clone() });
                 }
-                let secret = PrivateKeyDer::from_pem_slice(&contents.key)
+                let secret = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
                     .map_err(|_| Error::Missing { path: key.clone(), what: "private key" })?;
                 let signer = Credentials::signer(chain, secret).map_err(|e| {
                     if matches!(e, rustls::Error::InvalidCertificate(_)) {
@@ -92,8 +94,13 @@ impl Files {
 }
 
 fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let pem = pem_text(pem);
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let all = all.map_err(|e| Error::Unreadable { path: path.to_owned(), cause: e.to_string() })?;
+    if all.len() < certificate_count(&pem) {
+        let cause = "a certificate does not start with the line -----BEGIN CERTIFICATE-----".to_owned();
+        return Err(Error::Unreadable { path: path.to_owned(), cause });
+    }
     if all.is_empty() {
         return Err(Error::Missing { path: path.to_owned(), what: "certificate" });
     }
@@ -101,8 +108,7 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 }
 
 /// Whether a PEM key needs a passphrase, in PKCS#8 or in OpenSSL's traditional format.
-fn is_encrypted(pem: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(pem);
+fn is_encrypted(text: &str) -> bool {
     text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED")
 }
 

@@ -12,6 +12,7 @@ mod error;
 mod explain;
 mod files;
 mod node;
+mod pem;
 mod stream;
 
 pub use certificate::{Certificate, now};
@@ -19,5 +20,6 @@ pub use credentials::{Credentials, Expiry};
 pub use error::Error;
 pub use explain::explain;
 pub use files::{Contents, Files};
+pub use pem::pem_text;
 pub use rustls::{ClientConfig, Connection, ServerConfig};
 pub use stream::{FIRST_BYTE, MaybeTlsStream, accept, connect, is_plain, speaks_tls};

@@ -152,13 +152,18 @@ fn authority() -> Result<CertificateParams, Diagnostic> {
 
 impl LeafOptions {
     fn issue(&self, file: &str, name: String, mut params: CertificateParams) -> Result<Output, Diagnostic> {
+        if file.eq_ignore_ascii_case(AUTHORITY) && self.place.paths(file).iter().any(|path| path.exists()) {
+            let cause = format!("the files for \"{file}\" would replace those of the CA");
+            return Err(failed(errors::USAGE, cause, "choose another name"));
+        }
         params.distinguished_name = common_name(name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, self.days)?;
         let read = |path: PathBuf| {
             let fix = "create a CA with 'kvnode certs authority', or pass its directory with --dir";
-            fs::read_to_string(&path)
+            fs::read(&path)
+                .map(|bytes| tls::pem_text(&bytes))
                 .map_err(|e| failed(errors::FILE_UNREADABLE, format!("{}: {e}", path.display()), fix))
         };
         let [certificate, key] = self.place.paths(AUTHORITY);
@@ -189,11 +194,14 @@ impl OutputOptions {
         if let Some(existing) = [&key_path, &certificate_path].into_iter().find(|p| !self.force && p.exists())
         {
             let cause = format!("{} already exists", existing.display());
-            return Err(failed(
-                errors::FILE_UNREADABLE,
-                cause,
-                "keep it, pass another directory with --dir, or overwrite it with --force",
-            ));
+            // Without its key, a CA can renew none of the certificates that it has issued.
+            let fix = match name {
+                AUTHORITY => "keep using this CA, or create another one in a new directory with --dir",
+                _ => {
+                    "keep it, or pass another directory with --dir; --force replaces the certificate and its key"
+                }
+            };
+            return Err(failed(errors::FILE_UNREADABLE, cause, fix));
         }
         let written = fs::create_dir_all(&self.dir)
             .and_then(|()| write(&key_path, key.serialize_pem().as_bytes(), 0o600))

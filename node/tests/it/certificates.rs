@@ -103,6 +103,51 @@ fn older_clients_and_other_key_formats_are_accepted() {
     }
 }
 
+#[test]
+fn pem_files_load_as_editors_and_windows_save_them() {
+    let folder = Folder::new("saved");
+    let certs = |args: &[&str]| run(folder.kvnode().arg("certs").args(args));
+    for args in [&["authority"][..], &["authority", "--dir", "other"], &["node", "127.0.0.1"]] {
+        assert_eq!(certs(args).0, Some(0));
+    }
+    let names = ["other/ca.pem", "ca.pem", "ca-key.pem", "node.pem", "node-key.pem"];
+    let [other, ca, ca_key, node, node_key] =
+        names.map(|name| fs::read_to_string(folder.path(name)).unwrap());
+    let [bundle, certificate, key] = ["bundle.pem", "node.pem", "node-key.pem"].map(|name| folder.path(name));
+    let files = tls::Files { ca: Some(bundle.clone()), certificate: Some(certificate), key: Some(key) };
+    let forms: [fn(&str) -> Vec<u8>; 6] = [
+        |text| format!("\u{feff}{text}").into(),
+        |text| {
+            format!("\u{feff}{text}")
+                .replace('\n', "\r\n")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        },
+        |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        |text| text.replace('\n', "\r").into(),
+        |text| format!("  {}", text.replace('\n', " \n  ")).into(),
+        |text| text.trim_end().into(),
+    ];
+    for (index, save) in forms.into_iter().enumerate() {
+        for (name, text) in names[1..].iter().zip([&ca, &ca_key, &node, &node_key]) {
+            fs::write(folder.path(name), save(text)).unwrap();
+        }
+        // The issuer is the second certificate of the bundle, which a careless parser skips.
+        for first in [save(&other), other.clone().into()] {
+            fs::write(&bundle, [first, save(&ca)].concat()).unwrap();
+            assert!(files.load().and_then(|loaded| loaded.check_node()).is_ok(), "form {index}");
+        }
+        assert_eq!(certs(&["client", "alice", "--force"]).0, Some(0), "form {index}");
+    }
+    fs::write(&bundle, [&other[1..], &ca].concat()).unwrap();
+    assert!(
+        files.load().unwrap_err().to_string().contains("bundle.pem"),
+        "a damaged certificate is not skipped"
+    );
+    assert_names(certs(&["client", "ca", "--force"]), "KV-CFG-001", "would replace those of the CA");
+}
+
 #[tokio::test]
 async fn a_tls_client_that_half_closes_gets_its_response() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
