@@ -9,6 +9,7 @@ use errors::Diagnostic;
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::etcd::mvccpb::KeyValue;
 use std::collections::VecDeque;
+use store::collection::{KeyRange, RangeEnd};
 use tonic::Code;
 
 /// The first page is short. Later ones grow to these limits.
@@ -56,6 +57,7 @@ impl Item {
 pub(crate) struct Reader<'a> {
     client: &'a Client,
     name: &'a str,
+    prefix: &'a str,
     page: VecDeque<Item>,
     /// Where the next page starts; none after the last page.
     next: Option<Vec<u8>>,
@@ -65,13 +67,13 @@ pub(crate) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(client: &'a Client, name: &'a str) -> Reader<'a> {
-        Reader::starting_at(client, name, b"")
+        Reader::with_prefix(client, name, "")
     }
 
-    /// A cursor before the first key that is not less than `key`.
-    pub(crate) fn starting_at(client: &'a Client, name: &'a str, key: &[u8]) -> Reader<'a> {
-        let (page, next) = (VecDeque::new(), Some(key.to_vec()));
-        Reader { client, name, page, next, page_keys: FIRST_PAGE_KEYS, has_binary_keys: false }
+    /// A cursor over the keys with a prefix. It needs no permission for others.
+    pub(crate) fn with_prefix(client: &'a Client, name: &'a str, prefix: &'a str) -> Reader<'a> {
+        let (page, next) = (VecDeque::new(), Some(prefix.as_bytes().to_vec()));
+        Reader { client, name, prefix, page, next, page_keys: FIRST_PAGE_KEYS, has_binary_keys: false }
     }
 
     /// The key of the next item.
@@ -107,7 +109,13 @@ impl<'a> Reader<'a> {
     /// A page, and whether more follow. None if it has binary keys that etcd's API does not show.
     async fn read(&mut self, from: &[u8]) -> Result<Option<(Vec<Item>, bool)>, Error> {
         if !self.has_binary_keys {
-            let range = Range::of(Span::from_to(&String::from_utf8_lossy(from), "")).limit(self.page_keys);
+            let start = String::from_utf8_lossy(from);
+            let range = match start.strip_suffix('\0') {
+                _ if self.prefix.is_empty() => Range::of(Span::from_to(&start, "")),
+                Some(last) => Range::of(Span::prefix(self.prefix)).after(last),
+                None => Range::of(Span::prefix(self.prefix)),
+            };
+            let range = range.limit(self.page_keys);
             let page = self.client.collection(self.name).range(range).await?;
             if self.is_exact(&page).await? {
                 return Ok(Some((page.items.into_iter().filter_map(Item::native).collect(), page.is_more)));
@@ -140,9 +148,13 @@ impl<'a> Reader<'a> {
     }
 
     async fn etcd_range(&self, from: &[u8], revision: u64) -> Result<RangeResponse, Error> {
+        let end = match KeyRange::prefix(self.prefix.as_bytes()).until {
+            RangeEnd::Before(end) => end.as_bytes().to_vec(),
+            RangeEnd::SingleKey | RangeEnd::Unbounded => vec![0],
+        };
         let request = RangeRequest {
             key: if from.is_empty() { vec![0] } else { from.to_vec() }.into(),
-            range_end: vec![0].into(),
+            range_end: end.into(),
             limit: self.page_keys.cast_signed(),
             revision: revision.cast_signed(),
             ..RangeRequest::default()

@@ -178,10 +178,9 @@ impl Export {
         name: &str,
         sink: &mut Sink,
     ) -> Result<u64, Diagnostic> {
-        let prefix = self.prefix.as_bytes();
         let (mut reader, mut ttls, mut keys) =
-            (Reader::starting_at(client, name, prefix), BTreeMap::new(), 0);
-        while reader.peek().await?.is_some_and(|key| key.starts_with(prefix))
+            (Reader::with_prefix(client, name, &self.prefix), BTreeMap::new(), 0);
+        while reader.peek().await?.is_some()
             && let Some(item) = reader.take()
         {
             if item.lease != 0 && !ttls.contains_key(&item.lease) {

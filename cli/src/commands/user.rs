@@ -1,17 +1,22 @@
 //! `user`: edits the users file.
 
+mod permissions;
+
 use crate::output::{Output, columns, rows};
+use auth::grant::Grant;
 use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
 use clap::{Args, Subcommand};
 use config::env_value;
 use errors::Diagnostic;
+use permissions::UserPermissions;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
-use serde_json::json;
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use text::shell_word;
 
 /// Linux follows no more symlinks in one path either.
 const SYMLINKS_MAX: usize = 40;
@@ -39,7 +44,16 @@ enum UserCommand {
         after_help = "Examples:\n  kvnode user add alice --write '' --administer\n  kvnode user add anonymous --read public/"
     )]
     Add(UserArgs),
-    /// Replace a user's permissions
+    /// Add permissions to a user, and keep its others
+    #[command(after_help = "Examples:\n  kvnode user grant shop --write orders/\n  \
+        kvnode user grant shop --collection etcd --write /shop/\n  \
+        kvnode user grant prometheus --collection services --read ''")]
+    Grant(UserPermissions),
+    /// Remove permissions from a user, exactly as they were granted
+    #[command(after_help = "Examples:\n  kvnode user revoke shop --write orders/\n  \
+        kvnode user revoke shop --collection etcd --write /shop/")]
+    Revoke(UserPermissions),
+    /// Replace all of a user's permissions, and report those that it loses
     #[command(
         after_help = "Examples:\n  kvnode user set alice --read '' --monitor\n  kvnode user set shop --write carts/"
     )]
@@ -66,38 +80,31 @@ enum UserCommand {
     List,
 }
 
-/// A user and its permissions.
+/// A user with its permissions and certificates.
 #[derive(Debug, Args)]
 struct UserArgs {
-    /// The user; 'anonymous' applies to clients without a token or certificate
-    name: String,
-    /// Allow reading keys with this prefix; '' for all keys. Can be repeated
-    #[arg(long, value_name = "PREFIX")]
-    read: Vec<String>,
-    /// Allow reading and writing keys with this prefix; '' for all keys. Can be repeated
-    #[arg(long, value_name = "PREFIX")]
-    write: Vec<String>,
-    /// Allow viewing nodes, load, settings and the dashboard; --watch is its
-    /// deprecated name
-    #[arg(long, alias = "watch")]
-    monitor: bool,
-    /// Allow adding, removing and stopping nodes, administering the ring and
-    /// running benchmarks; implies --monitor
-    #[arg(long)]
-    administer: bool,
+    #[command(flatten)]
+    user: UserPermissions,
     /// Authenticate by this name in a client certificate, and issue no token.
     /// Can be repeated
     #[arg(long, value_name = "NAME")]
     certificate: Vec<String>,
 }
 
-impl UserArgs {
-    /// Builds the user's entry, keeping its existing tokens.
-    fn entry(self, before: UserEntry) -> UserEntry {
-        let certificates = if self.certificate.is_empty() { before.certificates } else { self.certificate };
-        let UserArgs { read, write, monitor, administer, .. } = self;
-        UserEntry { tokens: before.tokens, certificates, read, write, monitor, administer }
+/// Changes the entry of an existing user.
+fn edit(
+    file: &mut UsersFile,
+    name: &str,
+    change: impl FnOnce(&mut UserEntry) -> Result<Output, Diagnostic>,
+) -> Result<Output, Diagnostic> {
+    match file.users.get_mut(name) {
+        Some(entry) => change(entry),
+        None => Err(unknown(file, name)),
     }
+}
+
+fn has_collections(file: &UsersFile) -> bool {
+    file.users.values().any(|entry| !entry.collections.is_empty())
 }
 
 fn unknown(file: &UsersFile, name: &str) -> Diagnostic {
@@ -148,47 +155,65 @@ impl User {
         if file.nodes.is_empty() {
             file.nodes = generate_token()?;
         }
-        let output = match self.what {
+        let had_collections = has_collections(&file);
+        let mut output = match self.what {
             UserCommand::List => return Ok(list(&file)),
-            UserCommand::Add(named) => {
-                let name = named.name.clone();
-                if file.users.contains_key(&name) {
-                    return Err(Diagnostic::new(
-                        errors::USAGE,
-                        format!("the user {name} already exists"),
-                        "user names must be unique",
-                        "change its permissions with 'kvnode user set'",
-                    ));
+            UserCommand::Add(args) => add(&mut file, args)?,
+            UserCommand::Grant(user) => edit(&mut file, &user.name, |entry| user.grant(entry))?,
+            UserCommand::Revoke(user) => edit(&mut file, &user.name, |entry| user.revoke(entry))?,
+            UserCommand::Set(UserArgs { user, certificate }) => edit(&mut file, &user.name, |entry| {
+                let mut output = user.set(entry);
+                if !certificate.is_empty() {
+                    let before = std::mem::replace(&mut entry.certificates, certificate);
+                    let removed = before.iter().filter(|name| !entry.certificates.contains(name));
+                    let removed = removed.map(|name| format!("--certificate {}", shell_word(name)));
+                    for flag in removed {
+                        output.notes.push(format!("removed {flag}"));
+                        if let Some(all) = output.json.get_mut("removed").and_then(Json::as_array_mut) {
+                            all.push(flag.into());
+                        }
+                    }
                 }
-                let mut entry = named.entry(UserEntry::default());
-                let needs_token = name != ANONYMOUS && entry.certificates.is_empty();
-                let token = needs_token.then(|| issue_token(&mut entry)).transpose()?;
-                file.users.insert(name.clone(), entry);
-                with_token(&name, token)
-            }
-            UserCommand::Set(named) => {
-                let name = named.name.clone();
-                let before = file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
-                file.users.insert(name, named.entry(before));
-                done()
-            }
-            UserCommand::Token { name, only } => {
-                let mut entry = file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
+                Ok(output)
+            })?,
+            UserCommand::Token { name, only } => edit(&mut file, &name, |entry| {
                 if only {
                     entry.tokens.clear();
                 }
-                let token = issue_token(&mut entry)?;
-                file.users.insert(name.clone(), entry);
-                with_token(&name, Some(token))
-            }
+                Ok(with_token(&name, Some(issue_token(entry)?)))
+            })?,
             UserCommand::Remove { name } => {
                 file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
                 done()
             }
         };
         write(&path, &file)?;
+        if has_collections(&file) && !had_collections {
+            output.notes.push(
+                "the file now has permissions inside a collection, which nodes before 0.4 reject".to_owned(),
+            );
+        }
         Ok(output)
     }
+}
+
+fn add(file: &mut UsersFile, UserArgs { user, certificate }: UserArgs) -> Result<Output, Diagnostic> {
+    let name = &user.name;
+    if file.users.contains_key(name) {
+        return Err(Diagnostic::new(
+            errors::USAGE,
+            format!("the user {name} already exists"),
+            "user names must be unique",
+            "choose another name, or add permissions with 'kvnode user grant'",
+        ));
+    }
+    let mut entry = UserEntry { certificates: certificate, ..UserEntry::default() };
+    entry.set_grants(&user.grants());
+    let needs_token = name != ANONYMOUS && entry.certificates.is_empty();
+    let mut output = with_token(name, needs_token.then(|| issue_token(&mut entry)).transpose()?);
+    output.notes.extend(user.etcd_hint());
+    file.users.insert(name.clone(), entry);
+    Ok(output)
 }
 
 fn done() -> Output {
@@ -200,6 +225,10 @@ fn done() -> Output {
 
 fn list(file: &UsersFile) -> Output {
     let quoted = |all: &[String]| all.iter().map(|p| format!("'{p}'")).collect::<Vec<_>>().join(" ");
+    let inside = |e: &UserEntry| -> Vec<String> {
+        let grants = e.grants().into_iter().filter(|g| matches!(g, Grant::Keys { collection: Some(_), .. }));
+        grants.map(|grant| grant.to_string()).collect()
+    };
     let row = |(name, e): (&String, &UserEntry)| {
         let ring = if e.administer {
             "administer"
@@ -215,10 +244,11 @@ fn list(file: &UsersFile) -> Output {
             ring.to_owned(),
             e.tokens.len().to_string(),
             e.certificates.join(" "),
+            inside(e).join(", "),
         ]
     };
     let table = rows(
-        &["USER", "READS", "WRITES", "RING", "TOKENS", "CERTIFICATES"],
+        &["USER", "READS", "WRITES", "RING", "TOKENS", "CERTIFICATES", "IN_COLLECTIONS"],
         file.users.iter().map(row).collect(),
     );
     let all: Vec<_> = file
@@ -227,7 +257,7 @@ fn list(file: &UsersFile) -> Output {
         .map(|(name, e)| {
             json!({
                 "user": name, "read": e.read, "write": e.write, "watch": e.monitor, "administer": e.administer,
-                "tokens": e.tokens.len(), "certificates": e.certificates,
+                "tokens": e.tokens.len(), "certificates": e.certificates, "collections": e.collections,
             })
         })
         .collect();

@@ -3,6 +3,7 @@
 
 mod large;
 mod leader;
+mod prefixes;
 mod users;
 
 use bytes::Bytes;

@@ -1,6 +1,9 @@
 //! Authentication and authorization with a users file, for each kind of client.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod collections;
+mod grants;
+
 use crate::common::folder::Folder;
 use crate::common::http1::{self, Headers, Response};
 use crate::common::launch::{self, Requests, kvnode, wait};
@@ -51,6 +54,19 @@ impl NodeWithUsers {
 
     fn client(&self, token: &str, args: &[&str]) -> (Option<i32>, String) {
         run(args, &[("KVNODE_ENDPOINT", &self.node.ip().to_string()), ("KVNODE_TOKEN", token)])
+    }
+
+    /// Adds a user, and returns its token once the node knows it.
+    fn add_user(&self, args: &[&str]) -> String {
+        let (code, printed) = self.user(&[&["add"], args].concat());
+        assert_eq!(code, Some(0), "{printed}");
+        let token = printed.lines().next().unwrap().to_owned();
+        wait("the user is known", || !self.client(&token, &["get", "k"]).1.contains("KV-ACC-002"));
+        token
+    }
+
+    async fn connect(&self, token: &str) -> client::Client {
+        client::Client::builder([self.node.endpoint()]).token(token).connect().await.unwrap()
     }
 
     fn post(&self, path: &str, headers: Headers<'_>, body: &str) -> Response {
@@ -258,7 +274,58 @@ fn permission_to_read_all_keys_is_enough_for_an_export() {
     wait("the user is known", || ring.client(&reader, &["get", "plain"]).0 == Some(0));
     let (code, printed) = ring.client(&reader, &["export"]);
     assert!(code == Some(0) && printed.contains("exported 2: 1 plain, 1 in collections"), "{printed}");
-    for (token, command) in [(&reader, "status"), (&ring.shop, "members"), (&ring.shop, "ring")] {
-        assert_eq!(ring.client(token, &[command]).0, Some(7), "{command}");
+    assert_eq!(ring.client(&reader, &["status"]).0, Some(7));
+}
+
+#[test]
+fn permission_to_read_a_prefix_is_enough_to_export_it_and_shows_nothing_else() {
+    let ring = NodeWithUsers::start();
+    for key in
+        [&["r/1"][..], &["hidden"], &["r/2", "--collection", "r/jobs"], &["r/3", "--collection", "hidden"]]
+    {
+        assert_eq!(ring.client(&ring.root, &[&["put"], key, &["v"]].concat()).0, Some(0));
     }
+    let (code, printed) = ring.client(&ring.shop, &["export", "--prefix", "r/"]);
+    assert!(code == Some(0) && printed.contains("exported 2: 1 plain, 1 in collections"), "{printed}");
+    assert!(!printed.contains("hidden"), "{printed}");
+    for prefix in ["", "r"] {
+        let (code, printed) = ring.client(&ring.shop, &["export", "--prefix", prefix]);
+        assert!(code == Some(7) && !printed.contains("hidden"), "{printed}");
+    }
+    let (listed, _) = http1::block_on(async { ring.connect(&ring.shop).await.collections().await.unwrap() });
+    assert_eq!(listed.into_iter().map(|c| c.name).collect::<Vec<_>>(), ["r/jobs"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn routing_needs_only_some_permission_to_read() {
+    use proto::v1::cluster_client::ClusterClient;
+    use proto::v1::{LeadersRequest, MembersRequest};
+    fn with_token<T>(message: T, token: &str) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+        request
+    }
+    let ring = NodeWithUsers::start();
+    let nobody = ring.add_user(&["nobody"]);
+    let app = ring.add_user(&["app", "--collection", "jobs", "--read", "a/"]);
+    let address = tonic::transport::Endpoint::from_shared(format!("http://{}", ring.node.endpoint()));
+    let mut cluster = ClusterClient::new(address.unwrap().connect_lazy());
+    for (token, may) in [(&ring.shop, true), (&app, true), (&nobody, false)] {
+        assert_eq!(cluster.members(with_token(MembersRequest {}, token)).await.is_ok(), may);
+        assert_eq!(cluster.leaders(with_token(LeadersRequest {}, token)).await.is_ok(), may);
+    }
+}
+
+#[test]
+fn a_token_file_is_read_as_windows_saves_it() {
+    let ring = NodeWithUsers::start();
+    let (path, line) = (ring.file.with_file_name("token"), format!("\u{feff}{}\r\n", ring.shop));
+    let put = |contents: Vec<u8>| {
+        fs::write(&path, contents).unwrap();
+        ring.client("", &["put", "w/1", "v", "--token-file", path.to_str().unwrap()])
+    };
+    assert_eq!(put(line.clone().into()).0, Some(0));
+    assert_eq!(put(line.encode_utf16().flat_map(u16::to_le_bytes).collect()).0, Some(0));
+    let (code, printed) = put(format!("# shop\n{line}").into());
+    assert!(code == Some(2) && printed.contains("several lines"), "{printed}");
 }

@@ -20,7 +20,7 @@ mod tests;
 mod transact;
 
 use crate::response::Error;
-use auth::{Caller, Permission};
+use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use service::Api;
 use service::collections::{CollectionError, Collections};
@@ -41,11 +41,11 @@ impl<'a> Keyspace<'a> {
     }
 
     pub(crate) fn authorize_read(&self) -> Result<(), Diagnostic> {
-        self.caller.authorize(Permission::Read(self.name.as_bytes()))
+        self.caller.authorize(Permission::ReadIn(&self.name, Scope::All))
     }
 
     pub(crate) fn authorize_write(&self) -> Result<(), Diagnostic> {
-        self.caller.authorize(Permission::Write(self.name.as_bytes()))
+        self.caller.authorize(Permission::WriteIn(&self.name, Scope::All))
     }
 
     fn collections(&self) -> &Collections {

@@ -22,7 +22,7 @@ mod response;
 mod session;
 mod txn;
 
-use auth::{Caller, Permission};
+use auth::{Caller, Permission, Scope};
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
 use formats::discovery::COLLECTION;
@@ -39,6 +39,7 @@ use runtime::offload;
 use service::Api;
 use service::discovery::Instance;
 use std::io;
+use store::Key;
 use tonic::body::Body;
 
 struct ConsulProtocol(Api);
@@ -151,5 +152,5 @@ fn authenticate(api: &Api, head: &Parts, params: &Params) -> Result<Caller, Diag
 }
 
 fn authorize(caller: &Caller) -> Result<(), Diagnostic> {
-    caller.authorize(Permission::Read(COLLECTION.as_bytes()))
+    caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::All))
 }

@@ -7,6 +7,7 @@ use super::errors::to_status;
 use super::kv::{self, PreparedEdit};
 use super::{MemberIdentity, request, responses};
 use crate::limits::check_counts;
+use ::errors::Diagnostic;
 use bytes::Bytes;
 use http_server::unary::{RequestContext, Responder, UnaryCall};
 use messages::{Reply, Request};
@@ -104,6 +105,11 @@ impl EtcdCall<'_> {
         let (identity, collection) = (self.identity, self.endpoint.etcd.collection.clone());
         let read_only = read_only_txn(&edit)
             .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.context.caller.clone()));
+        match self.context.caller.authorize_edit(&collection, &edit) {
+            Ok(leases) if leases.is_empty() => {}
+            Ok(_) => return self.change_after_lease_check(PreparedEdit { edit, respond: answer }),
+            Err(report) => return self.refuse(report),
+        }
         self.submit(Request::Edit { collection, edit }, move |reply, mut responder| {
             if let Some((txn, endpoint, caller)) = read_only
                 && matches!(&reply, Reply::Edited(edited) if **edited == Err(StoreError::TooLarge))
@@ -132,6 +138,22 @@ impl EtcdCall<'_> {
         });
     }
 
+    /// Whether the caller may make the edit depends on the keys of its leases, which have to be read first.
+    fn change_after_lease_check<T: Message + 'static>(self, change: PreparedEdit<T>) {
+        let EtcdCall { endpoint, identity, context, mut responder, .. } = self;
+        let (etcd, PreparedEdit { edit, respond }) = (endpoint.etcd.on_behalf_of(context.caller), change);
+        task::spawn_on(&responder.runtime().clone(), async move {
+            let edited = tokio::select! {
+                edited = etcd.edit(edit) => edited,
+                () = responder.cancelled() => return,
+            };
+            responder.build_and_send(true, edited.as_ref().map_or(0, |e| e.size_bytes()), move || {
+                let edited = edited?;
+                respond(Some(identity.header(edited.revision)), edited)
+            });
+        });
+    }
+
     fn range(self, message: Bytes) {
         let decoded = RangeRequest::decode(message).map_err(|e| codec::malformed(&e));
         let (range, staleness) = match decoded.and_then(|r| Ok((request::range(&r)?, kv::staleness(&r)))) {
@@ -141,6 +163,9 @@ impl EtcdCall<'_> {
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
         let (caller, collection) = (self.context.caller.clone(), endpoint.etcd.collection.clone());
         let page_request = query_request(collection, first_page(range.clone()), staleness);
+        if let Err(report) = caller.authorize_request(&page_request) {
+            return self.refuse(report);
+        }
         self.submit(page_request, move |reply, mut responder| match page_result(reply) {
             Ok(page) if page.next.is_none() => {
                 let (is_expensive, bytes) = (
@@ -172,12 +197,14 @@ impl EtcdCall<'_> {
         });
     }
 
+    fn refuse(self, report: Diagnostic) {
+        self.responder
+            .send_status(to_status(CollectionError::Closed(HandleError::Refused(Box::new(report)))));
+    }
+
+    /// Submits a request that has been authorized.
     fn submit(self, request: Request, answer: impl FnOnce(Reply, Responder) + 'static) {
         let EtcdCall { event_loop, context, responder, .. } = self;
-        if let Err(report) = context.caller.authorize_request(&request) {
-            let refused = CollectionError::Closed(HandleError::Refused(Box::new(report)));
-            return responder.send_status(to_status(refused));
-        }
         let done = move |reply: Result<Reply, DeadlineExpired>| match reply {
             Ok(reply) => answer(reply, responder),
             Err(DeadlineExpired) => {

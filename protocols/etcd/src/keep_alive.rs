@@ -103,8 +103,10 @@ impl EtcdEndpoint {
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let (collection, query) = (self.etcd.collection.clone(), Query::Renew(vec![LeaseId(id)]));
         let query_request = Request::Query { collection, query };
-        let refused = |report| to_status(CollectionError::Closed(HandleError::Refused(Box::new(report))));
-        caller.authorize_request(&query_request).map_err(refused)?;
+        if caller.authorize_request(&query_request).is_err() {
+            // The caller may still have permission for all keys of this lease.
+            return self.etcd.on_behalf_of(caller.clone()).renew_lease(id).await;
+        }
         // Renewals get priority: all of a client's leases queue behind this one, and expire if it is delayed.
         event_loop.wait_for_admission(&mut AdmissionTicket::with_priority()).await;
         let (sender, reply) = oneshot::channel();

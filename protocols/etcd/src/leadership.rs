@@ -221,10 +221,10 @@ impl Etcd {
             return pending().await;
         }
         // A stream whose user never had access stays open, and each request on it is refused, as in etcd.
-        let had_access = self.collections().check_read_permission(&self.collection).is_ok();
+        let had_access = self.collections().check_any_permission(&self.collection).is_ok();
         loop {
             sleep(ACCESS_INTERVAL).await;
-            if let Err(closed) = self.collections().check_read_permission(&self.collection) {
+            if let Err(closed) = self.collections().check_any_permission(&self.collection) {
                 let status = to_status(closed.into());
                 if had_access || status.code() == tonic::Code::Unauthenticated {
                     return status;

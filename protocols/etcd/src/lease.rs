@@ -23,7 +23,7 @@ const TTL_MAX: i64 = 9_000_000_000;
 const BUFFERED_RESPONSES_MAX: usize = 16;
 
 impl Etcd {
-    async fn renew_lease(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    pub(super) async fn renew_lease(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let renewed = self.collections().renew(&self.collection, LeaseId(id)).await;
         let (revision, ttl) = renewed.map_err(to_status)?;
         let header = self.header(revision).await?;

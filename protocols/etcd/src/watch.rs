@@ -16,6 +16,7 @@ use super::errors::{COMPACTED, to_status};
 use super::outbox::{Outbox, OutboxBody};
 use super::responses::{event, to_i64};
 use super::{Etcd, MESSAGE_BYTES_MAX as REQUEST_BYTES_MAX, MemberIdentity, request};
+use ::auth::{Caller, Permission, Scope};
 use bytes::Bytes;
 use core::future::poll_fn;
 use core::pin::Pin;
@@ -88,6 +89,13 @@ fn encode_events<'a>(events: impl Iterator<Item = &'a KeyEvent>, include_previou
 }
 
 impl Watcher {
+    fn check_permission(&self) -> Result<(), Status> {
+        let etcd = &self.client.etcd;
+        etcd.collections()
+            .check_range_permission(&etcd.collection, &self.span)
+            .map_err(|e| to_status(e.into()))
+    }
+
     fn selects(&self, event: &KeyEvent) -> bool {
         let is_hidden = if event.current.value.is_some() { self.hides_puts } else { self.hides_deletes };
         !is_hidden && self.span.contains(&event.current.key)
@@ -126,10 +134,7 @@ impl Watcher {
 
 impl WatchListener for Watcher {
     fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
-        let WatchClient { etcd, outbox, .. } = &*self.client;
-        if etcd.collections().check_read_permission(&etcd.collection).is_err()
-            || revision.size_bytes() > MESSAGE_BYTES_MAX
-        {
+        if self.check_permission().is_err() || revision.size_bytes() > MESSAGE_BYTES_MAX {
             // The stream's task reports the permission error, or fragments the revision.
             return false;
         }
@@ -143,7 +148,7 @@ impl WatchListener for Watcher {
         };
         let cache = cache.get_or_insert_default::<EncodedEvents>();
         let events = cache.0.entry((selected, self.include_previous)).or_insert_with_key(encode).clone();
-        outbox.offer(revision.revision, self.response(revision.revision), events)
+        self.client.outbox.offer(revision.revision, self.response(revision.revision), events)
     }
 
     fn fall_behind(&self, up_to: u64) {
@@ -202,6 +207,7 @@ impl WatchStreamTask {
     async fn serve(&mut self, mut requests: Streaming<WatchRequest>) -> Result<(), Status> {
         let client = Arc::clone(&self.client);
         let outbox = &client.outbox;
+        let has_users = client.etcd.api.info().access.has_users();
         let mut idle = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
         idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut is_receiving, mut reading): (_, Option<HistoryRead>) = (true, None);
@@ -230,14 +236,22 @@ impl WatchStreamTask {
                     self.send_history(after, read)
                 }
                 () = outbox.changed() => Ok(()),
-                _ = idle.tick(), if self.sends_progress => {
-                    self.send_periodic_progress();
-                    Ok(())
+                _ = idle.tick(), if self.sends_progress || has_users => {
+                    self.check_permissions().map(|()| self.send_periodic_progress())
                 }
             };
             done?;
         }
         Ok(())
+    }
+
+    /// Fails if the user has lost the permission for the range of any watcher.
+    fn check_permissions(&self) -> Result<(), Status> {
+        let etcd = &self.client.etcd;
+        if etcd.api.handle().caller().may(Permission::ReadIn(&etcd.collection, Scope::All)) {
+            return Ok(());
+        }
+        self.watchers.values().try_for_each(|watched| watched.watcher.check_permission())
     }
 
     async fn handle_request(&mut self, request: Option<RequestUnion>) -> Result<(), Status> {
@@ -285,15 +299,15 @@ impl WatchStreamTask {
             self.id_next += 1;
         }
         let etcd = &self.client.etcd;
-        let (hub, created_at) = match etcd.collections().subscribe(&etcd.collection).await.map_err(to_status)
-        {
-            Err(status) if status.code() == Code::PermissionDenied => {
-                return self
-                    .refuse(&format!("rpc error: code = PermissionDenied desc = {}", status.message()))
-                    .await;
-            }
-            followed => followed?,
-        };
+        let (hub, created_at) =
+            match etcd.collections().subscribe_to(&etcd.collection, &span).await.map_err(to_status) {
+                Err(status) if status.code() == Code::PermissionDenied => {
+                    return self
+                        .refuse(&format!("rpc error: code = PermissionDenied desc = {}", status.message()))
+                        .await;
+                }
+                followed => followed?,
+            };
         let hides = |f: FilterType| r.filters.contains(&i32::from(f));
         let watcher = Arc::new(Watcher {
             client: Arc::clone(&self.client),
@@ -359,8 +373,9 @@ impl WatchStreamTask {
         let include_previous = self.lagging().any(|w| w.watcher.include_previous);
         let client = Arc::clone(&self.client);
         Some(Box::pin(async move {
-            let etcd = &client.etcd;
-            (after, etcd.collections().history(&etcd.collection, after, include_previous).await)
+            // The history has the changes of all keys. Each watcher is checked before it gets those in its range.
+            let node = client.etcd.collections().on_behalf_of(Caller::default());
+            (after, node.history(&client.etcd.collection, after, include_previous).await)
         }))
     }
 
@@ -370,6 +385,7 @@ impl WatchStreamTask {
         read_after: u64,
         read: Result<WatchBatch, CollectionError>,
     ) -> Result<(), Status> {
+        self.lagging().try_for_each(|watched| watched.watcher.check_permission())?;
         let lacks = |w: &WatcherState| w.cursor.after() >= read_after;
         match read {
             Ok(WatchBatch { revisions, up_to }) => {
@@ -434,7 +450,7 @@ impl WatchStreamTask {
 
     /// Sends the periodic progress notifications. They are unnecessary while the outbox has messages.
     fn send_periodic_progress(&self) {
-        if self.client.outbox.is_empty() {
+        if self.sends_progress && self.client.outbox.is_empty() {
             self.when_synced(|all| {
                 all.filter(|(w, sent_up_to)| w.watcher.wants_progress && *sent_up_to >= w.cursor.skips_to())
                     .for_each(|(w, sent_up_to)| self.send(w.watcher.response(sent_up_to)));

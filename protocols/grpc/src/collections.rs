@@ -7,7 +7,6 @@ use super::kv::malformed;
 use crate::GrpcApi;
 use core::time::Duration;
 use errors::Diagnostic;
-use messages::Reply;
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData};
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
@@ -19,7 +18,7 @@ use ring::RingId;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget, task};
 use service::collections::{CollectionError, Watch};
-use service::error::{closed, collection_error, unexpected};
+use service::error::{closed, collection_error};
 use store::collection::Txn;
 use store::{CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
@@ -64,8 +63,7 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
 #[async_trait]
 impl Service for GrpcApi {
     async fn list(&self, _: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
-        let reply = self.handle().request(messages::Request::ListCollections).await.map_err(closed)?;
-        let Reply::Collections(listed) = reply else { return Err(unexpected(&reply).into()) };
+        let listed = self.collections().summaries().await.map_err(|e| collection_error(&Key::new(b""), e))?;
         let summary = |c: &CollectionSummary| v1::CollectionSummary {
             name: String::from_utf8_lossy(c.name.as_bytes()).into_owned(),
             revision: c.revision,
@@ -253,7 +251,7 @@ impl GrpcApi {
                 }
                 Err(_) => {
                     // An idle watch also ends when its user loses the permission.
-                    if let Err(refused) = self.collections().check_read_permission(name) {
+                    if let Err(refused) = watch.check_permission() {
                         return closed(refused);
                     }
                     if responses.send(Ok(progress(&watch))).await.is_err() {

@@ -5,13 +5,17 @@
 //!    applies to everything except plaintext gRPC over HTTP/2, which browsers cannot send.
 //! 2. Authentication (`AccessControl::authenticate`), if there is a users file. The permissions of the
 //!    [`Caller`] are checked when a request is submitted to the core (`runtime::handle::NodeHandle`). Handlers
-//!    that bypass the core call [`Caller::authorize`] themselves.
+//!    that bypass the core call [`Caller::authorize`] themselves. What a request does not show, such as the keys of
+//!    a lease, is checked by `service::collections`.
 
 mod credentials;
 mod csrf;
+mod denial;
 mod exposure;
+pub mod grant;
 pub mod identity;
 mod permissions;
+mod scope;
 mod trusted_hosts;
 mod users;
 pub mod users_file;
@@ -19,6 +23,7 @@ pub mod users_file;
 pub use credentials::{parse_credentials, set_cookie};
 pub use csrf::is_browser_header;
 pub use permissions::{Caller, Permission};
+pub use scope::Scope;
 
 use core::time::Duration;
 use errors::Diagnostic;

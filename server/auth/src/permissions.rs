@@ -3,7 +3,11 @@
 //! Invariants:
 //! 1. A caller without access to a key learns nothing about it: the error depends only on the request.
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
+//! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and its comparisons are reads.
 
+use super::denial;
+use super::grant::Access;
+use super::scope::Scope;
 use super::users::User;
 use super::users_file::{NODES, UserEntry};
 use core::fmt;
@@ -11,15 +15,22 @@ use errors::{Diagnostic, key_text};
 use messages::Request;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
+use messages::stale::StaleTarget;
 use std::sync::Arc;
+use store::collection::{Op, Txn};
+use store::{CollectionEdit, Key, LeaseId};
 
 /// An action that needs authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission<'a> {
-    /// Read this key. The empty key stands for all keys.
+    /// Read this plain key, or those with this prefix. The empty key stands for all keys.
     Read(&'a [u8]),
-    /// Write or delete this key.
+    /// Write or delete this plain key.
     Write(&'a [u8]),
+    /// Read keys of this collection.
+    ReadIn(&'a Key, Scope<'a>),
+    /// Write or delete keys of this collection.
+    WriteIn(&'a Key, Scope<'a>),
     /// View nodes, load and settings.
     Monitor,
     /// Run the named administrative action on nodes or the ring.
@@ -28,16 +39,22 @@ pub enum Permission<'a> {
 
 impl fmt::Display for Permission<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verb, key) = match self {
-            Permission::Read(key) => ("read", key),
-            Permission::Write(key) => ("write", key),
+        let quoted = |key: &[u8]| format!("\"{}\"", key_text(&String::from_utf8_lossy(key)));
+        let is_write = matches!(self, Permission::Write(_) | Permission::WriteIn(..));
+        let verb = if is_write { Access::Write } else { Access::Read };
+        match *self {
+            Permission::Read([]) | Permission::Write([]) => write!(f, "{verb} all keys"),
+            Permission::Read(key) | Permission::Write(key) => write!(f, "{verb} {}", quoted(key)),
+            Permission::ReadIn(name, scope) | Permission::WriteIn(name, scope) => {
+                let name = quoted(name.as_bytes());
+                match scope.common_prefix() {
+                    [] => write!(f, "{verb} {name}"),
+                    prefix => write!(f, "{verb} {} in the collection {name}", quoted(prefix)),
+                }
+            }
             // Clients get this text in the detail `right`, so it stays as released.
-            Permission::Monitor => return write!(f, "watch the ring"),
-            Permission::Administer(what) => return write!(f, "administer the ring ({what})"),
-        };
-        match key {
-            [] => write!(f, "{verb} all keys"),
-            key => write!(f, "{verb} \"{}\"", key_text(&String::from_utf8_lossy(key))),
+            Permission::Monitor => write!(f, "watch the ring"),
+            Permission::Administer(what) => write!(f, "administer the ring ({what})"),
         }
     }
 }
@@ -95,6 +112,30 @@ impl Caller {
         Ok(())
     }
 
+    /// Whether the caller has a permission now.
+    pub fn may(&self, permission: Permission<'_>) -> bool {
+        let Principal::User { user, .. } = &self.0 else { return true };
+        user.entry().as_deref().is_some_and(|entry| is_granted(entry, permission))
+    }
+
+    /// Whether the caller may read any key at all. It may then see where keys are, to route its requests and to list its keys.
+    pub fn may_read_some_keys(&self) -> bool {
+        let Principal::User { user, .. } = &self.0 else { return true };
+        user.entry().as_deref().is_some_and(|entry| {
+            let inside = entry.collections.values().flat_map(|keys| [&keys.read, &keys.write]);
+            [&entry.read, &entry.write].into_iter().chain(inside).any(|prefixes| !prefixes.is_empty())
+        })
+    }
+
+    /// Whether any of the caller's permissions can cover a whole collection.
+    pub fn may_read_whole_collections(&self) -> bool {
+        let Principal::User { user, .. } = &self.0 else { return true };
+        user.entry().as_deref().is_some_and(|entry| {
+            let mut inside = entry.collections.values().flat_map(|keys| keys.read.iter().chain(&keys.write));
+            !entry.read.is_empty() || !entry.write.is_empty() || inside.any(String::is_empty)
+        })
+    }
+
     /// Whether statistics may show the caller the name of this key. Nodes collect each other's statistics, and filter them when they
     /// show them.
     pub fn may_see_key(&self, key: &[u8]) -> bool {
@@ -116,7 +157,8 @@ impl Caller {
         prefixes
     }
 
-    /// Checks that the caller may submit this request to the core.
+    /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
+    /// lease needs permission for the whole collection here.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
         if matches!(self.0, Principal::Node) {
             return Ok(());
@@ -133,16 +175,24 @@ impl Caller {
                 }
                 return Ok(());
             }
-            // A collection is authorized as a whole, and its name is matched against the key prefixes.
-            Request::Edit { collection, edit: store::CollectionEdit::Txn(txn) } if txn.is_read_only() => {
-                Permission::Read(collection.as_bytes())
+            Request::Edit { collection, edit } if self.authorize_edit(collection, edit)?.is_empty() => {
+                return Ok(());
             }
-            Request::Query { collection, query: Query::Renew(_) } | Request::Edit { collection, .. } => {
-                Permission::Write(collection.as_bytes())
+            Request::Edit { collection, .. } | Request::Query { collection, query: Query::Renew(_) } => {
+                Permission::WriteIn(collection, Scope::All)
             }
-            Request::Query { collection, .. } => Permission::Read(collection.as_bytes()),
+            Request::Query { collection, query: Query::Page(range, _) } => {
+                Permission::ReadIn(collection, Scope::Range(&range.span))
+            }
+            Request::Query { collection, .. } => Permission::ReadIn(collection, Scope::All),
+            Request::ReadStale { target, .. } => match &**target {
+                StaleTarget::Key(_) | StaleTarget::Keys(_) => Permission::Read(target.name().as_bytes()),
+                StaleTarget::Page(collection, range, _) => {
+                    Permission::ReadIn(collection, Scope::Range(&range.span))
+                }
+                StaleTarget::Leases(collection) => Permission::ReadIn(collection, Scope::All),
+            },
             Request::Keys(query) => Permission::Read(query.prefix().as_bytes()),
-            Request::ReadStale { target, .. } => Permission::Read(target.name().as_bytes()),
             Request::Backup(step) => return self.authorize_backup(step),
             Request::Scan { .. } | Request::ListCollections => Permission::Read(&[]),
             Request::Status
@@ -165,6 +215,69 @@ impl Caller {
         self.authorize(permission)
     }
 
+    /// Checks the keys that an edit names. Returns the leases that it uses, unless the caller may write the whole collection:
+    /// each must also pass [`Caller::authorize_lease`].
+    pub fn authorize_edit(
+        &self,
+        collection: &Key,
+        edit: &CollectionEdit,
+    ) -> Result<Vec<LeaseId>, Diagnostic> {
+        let mut leases = Vec::new();
+        let is_read_only = matches!(edit, CollectionEdit::Txn(txn) if txn.is_read_only());
+        let needed = |scope| match is_read_only {
+            true => Permission::ReadIn(collection, scope),
+            false => Permission::WriteIn(collection, scope),
+        };
+        if self.may(needed(Scope::All)) {
+            return Ok(leases);
+        }
+        match edit {
+            CollectionEdit::Txn(txn) => self.authorize_txn(collection, txn, &mut leases)?,
+            CollectionEdit::Grant { .. } => {}
+            CollectionEdit::Revoke { lease } => leases.push(*lease),
+            // It drops the history of all keys.
+            CollectionEdit::Compact { .. } => self.authorize(needed(Scope::All))?,
+        }
+        self.authorize(needed(Scope::Any))?;
+        leases.sort_unstable();
+        leases.dedup();
+        Ok(leases)
+    }
+
+    fn authorize_txn(
+        &self,
+        collection: &Key,
+        txn: &Txn,
+        leases: &mut Vec<LeaseId>,
+    ) -> Result<(), Diagnostic> {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Range(range) => {
+                    self.authorize(Permission::ReadIn(collection, Scope::Range(&range.span)))?
+                }
+                Op::Put(put) => {
+                    self.authorize(Permission::WriteIn(collection, Scope::Key(&put.key)))?;
+                    leases.extend(put.lease.filter(|lease| *lease != LeaseId::NONE));
+                }
+                Op::Delete { span, .. } => {
+                    self.authorize(Permission::WriteIn(collection, Scope::Range(span)))?
+                }
+                Op::Txn(nested) => self.authorize_txn(collection, nested, leases)?,
+            }
+        }
+        txn.compares
+            .iter()
+            .try_for_each(|c| self.authorize(Permission::ReadIn(collection, Scope::Range(&c.span))))
+    }
+
+    /// Checks that the caller may write all keys that a lease holds.
+    pub fn authorize_lease(&self, collection: &Key, lease: LeaseId, keys: &[Key]) -> Result<(), Diagnostic> {
+        match keys.iter().all(|key| self.may(Permission::WriteIn(collection, Scope::Key(key)))) {
+            true => Ok(()),
+            false => Err(denial::foreign_lease(self.name(), collection, lease)),
+        }
+    }
+
     /// Every step is checked, but only the first of a backup or restore is logged.
     fn authorize_backup(&self, step: &BackupRequest) -> Result<(), Diagnostic> {
         let (keys, what, is_first) = match step {
@@ -177,7 +290,7 @@ impl Caller {
                 (Permission::Write(&[]), "restore", false)
             }
             BackupRequest::RaiseRevision { collection, .. } => {
-                (Permission::Write(collection.as_bytes()), "raise-revision", true)
+                (Permission::WriteIn(collection, Scope::All), "raise-revision", true)
             }
         };
         self.authorize(keys)?;
@@ -197,45 +310,46 @@ fn may_read(entry: &UserEntry, key: &[u8]) -> bool {
     has_prefix(&entry.read, key) || has_prefix(&entry.write, key)
 }
 
-fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
-    let name = &user.name;
-    let entry = user.entry();
-    let Some(entry) = entry.as_deref() else {
-        let cause = format!("the user {name}, or the credential that it authenticated with, was removed");
-        return Err(Diagnostic::new(
-            errors::UNAUTHENTICATED,
-            "the credentials were revoked; nothing was applied",
-            cause,
-            "log in again",
-        ));
-    };
-    let (is_granted, flag) = match permission {
-        Permission::Read(key) => (may_read(entry, key), "--read PREFIX"),
-        Permission::Write(key) => (has_prefix(&entry.write, key), "--write PREFIX"),
-        Permission::Monitor => (entry.monitor || entry.administer, "--monitor"),
-        Permission::Administer(_) => (entry.administer, "--administer"),
-    };
-    if is_granted {
-        return Ok(());
+fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
+    let covers =
+        |prefixes: &[String], scope: Scope<'_>| prefixes.iter().any(|p| scope.is_within(p.as_bytes()));
+    match permission {
+        Permission::Read(key) => may_read(entry, key),
+        Permission::Write(key) => has_prefix(&entry.write, key),
+        // A prefix of a collection's name grants all of its keys.
+        Permission::ReadIn(name, scope) => {
+            may_read(entry, name.as_bytes())
+                || entry
+                    .prefixes_in(name)
+                    .is_some_and(|keys| covers(&keys.read, scope) || covers(&keys.write, scope))
+        }
+        Permission::WriteIn(name, scope) => {
+            has_prefix(&entry.write, name.as_bytes())
+                || entry.prefixes_in(name).is_some_and(|keys| covers(&keys.write, scope))
+        }
+        Permission::Monitor => entry.monitor || entry.administer,
+        Permission::Administer(_) => entry.administer,
     }
-    let report = Diagnostic::new(
-        errors::PERMISSION_DENIED,
-        format!("the user {name} may not {permission}; nothing was applied"),
-        "the users file does not grant this permission",
-        format!("ask an administrator to run 'kvnode user set {name} {flag}'"),
-    );
-    Err(report.with("user", name).with("right", permission))
+}
+
+fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
+    match user.entry().as_deref() {
+        Some(entry) if is_granted(entry, permission) => Ok(()),
+        Some(entry) => Err(denial::denied(&user.name, entry, permission)),
+        None => Err(denial::revoked(&user.name)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::users::Users;
-    use crate::users_file::{UsersFile, hash_of};
+    use crate::users_file::{KeyPrefixes, UsersFile, hash_of};
     use messages::api::TxRequest;
     use messages::tx::{Step, TxLog, TxLogEntry};
     use std::collections::BTreeMap;
-    use store::{Change, Condition, Key, ObservedState};
+    use store::collection::{Compare, CompareOperand, KeyRange, PageBudget, Put, RangeQuery, Relation};
+    use store::{Change, Condition, ObservedState};
 
     fn caller(entry: UserEntry) -> Caller {
         let entry = UserEntry { tokens: vec![hash_of("t")], ..entry };
@@ -270,6 +384,97 @@ mod tests {
                 .authorize_request(&Request::Status)
                 .is_ok()
         );
+    }
+
+    /// A user that may read `r/` and write `w/` in the collection `c`.
+    fn limited_to_prefixes() -> Caller {
+        let keys = KeyPrefixes { read: vec!["r/".into()], write: vec!["w/".into()] };
+        caller(UserEntry { collections: BTreeMap::from([("c".to_owned(), keys)]), ..UserEntry::default() })
+    }
+
+    fn put(key: &str, lease: i64) -> Op {
+        Op::Put(Put {
+            key: Key::new(key.as_bytes()),
+            value: None,
+            lease: Some(LeaseId(lease)),
+            include_previous: true,
+        })
+    }
+
+    #[test]
+    fn every_part_of_a_transaction_must_be_within_a_prefix() {
+        let (u, collection) = (limited_to_prefixes(), Key::new(b"c"));
+        let may = |txn| u.authorize_edit(&collection, &CollectionEdit::Txn(txn)).is_ok();
+        let span = |prefix: &str| KeyRange::prefix(prefix.as_bytes());
+        let read = |prefix| Txn::unconditional(Op::Range(RangeQuery::of(span(prefix))));
+        let delete = |prefix| Txn::unconditional(Op::Delete { span: span(prefix), include_previous: false });
+        let compare = |prefix| Txn {
+            compares: vec![Compare {
+                span: span(prefix),
+                relation: Relation::Equal,
+                target: CompareOperand::Version(0),
+            }],
+            ..Txn::default()
+        };
+        let write = |key| Txn::unconditional(put(key, 0));
+        let allowed =
+            [read("r/"), read("w/a"), compare("r/"), delete("w/"), write("w/1")].map(|txn| (txn, true));
+        let refused = [read("r"), read(""), compare("x"), delete("r/"), delete("w"), write("r/1")]
+            .map(|txn| (txn, false));
+        for (txn, expected) in allowed.into_iter().chain(refused) {
+            let nested = Txn { failure: vec![Op::Txn(Box::new(txn.clone()))], ..write("w/2") };
+            assert_eq!((may(txn.clone()), may(nested)), (expected, expected), "{txn:?}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_in_one_collection_grants_nothing_that_may_touch_other_keys() {
+        let (u, c) = (limited_to_prefixes(), || Key::new(b"c"));
+        let page = |name: &str, prefix: &str| {
+            let range = RangeQuery::of(KeyRange::prefix(prefix.as_bytes()));
+            let (name, budget) = (Key::new(name.as_bytes()), PageBudget { keys_max: 1, bytes_max: 1 });
+            let stale = Box::new(StaleTarget::Page(name.clone(), range.clone(), budget));
+            [
+                Request::Query { collection: name, query: Query::Page(range, budget) },
+                Request::ReadStale { target: stale, staleness: Default::default() },
+            ]
+        };
+        assert!(page("c", "r/").iter().all(|request| u.authorize_request(request).is_ok()));
+        let lease = LeaseId(7);
+        let queries = [
+            Query::Leases,
+            Query::Lease(lease),
+            Query::Renew(vec![lease]),
+            Query::Changes { after: 0, include_previous: false },
+        ];
+        let edits = [
+            CollectionEdit::Revoke { lease },
+            CollectionEdit::Compact { revision: 1 },
+            CollectionEdit::Txn(Txn::unconditional(put("w/1", lease.0))),
+        ];
+        let others = [
+            Request::Get { key: c() },
+            Request::Get { key: Key::new(b"r/1") },
+            Request::ListCollections,
+            Request::Edit { collection: Key::new(b"d"), edit: CollectionEdit::Txn(Txn::default()) },
+            Request::Edit { collection: Key::new(b"d"), edit: CollectionEdit::Grant { lease, ttl_s: 1 } },
+        ];
+        let refused = (queries.into_iter().map(|query| Request::Query { collection: c(), query }))
+            .chain(edits.map(|edit| Request::Edit { collection: c(), edit }))
+            .chain([page("c", ""), page("c2", "r/")].into_iter().flatten())
+            .chain(others);
+        for request in refused {
+            assert!(u.authorize_request(&request).is_err(), "{request:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_cannot_be_typed_is_never_shortened_in_the_suggested_command() {
+        let u = caller(UserEntry::default());
+        for key in [&b"\0a"[..], b"\xffa", &[b'a'; 200]] {
+            let fix = u.authorize(Permission::Write(key)).unwrap_err().fix;
+            assert!(fix.contains("'kvnode user grant u --write PREFIX'"), "{fix}");
+        }
     }
 
     #[test]

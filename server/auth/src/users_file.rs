@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::Path;
-use text::decode;
+use store::Key;
+use text::{decode, look_alike_hint};
 
 /// The user that unauthenticated requests run as, if it is defined.
 pub const ANONYMOUS: &str = "anonymous";
@@ -22,6 +23,8 @@ pub const NODES: &str = "nodes";
 const HASH_PREFIX: &str = "sha256:";
 /// Makes a leaked token recognizable.
 const TOKEN_PREFIX: &str = "kvnode_";
+/// `kvnode user` cannot repair a file, because it does not edit an invalid one.
+const FORMAT_FIX: &str = "correct the file in an editor; docs/guide/security.md shows its format";
 
 /// The contents of the users file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,15 +44,34 @@ pub struct UserEntry {
     pub tokens: Vec<String>,
     /// The client certificate names that authenticate as this user.
     pub certificates: Vec<String>,
-    /// Key prefixes that the user may read.
+    /// The prefixes of the plain keys, and of the names of whole collections, that the user may read.
     pub read: Vec<String>,
-    /// Key prefixes that the user may read and write.
+    /// Those that the user may read and write.
     pub write: Vec<String>,
     /// Whether the user may view nodes, load and settings. Earlier releases refuse a file with any other key for it.
     #[serde(rename = "watch")]
     pub monitor: bool,
     /// Whether the user may stop nodes and administer the ring. Implies `monitor`.
     pub administer: bool,
+    /// Permissions inside single collections, by their exact names. Releases before 0.4 refuse a file that has this key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub collections: BTreeMap<String, KeyPrefixes>,
+}
+
+/// A user's permissions inside one collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct KeyPrefixes {
+    /// The prefixes of the keys that the user may read.
+    pub read: Vec<String>,
+    /// The prefixes of the keys that the user may read and write.
+    pub write: Vec<String>,
+}
+
+impl UserEntry {
+    pub(crate) fn prefixes_in(&self, collection: &Key) -> Option<&KeyPrefixes> {
+        self.collections.get(core::str::from_utf8(collection.as_bytes()).ok()?)
+    }
 }
 
 /// Generates a random token.
@@ -72,6 +94,14 @@ pub fn hash_of(token: &str) -> String {
         let _ = write!(text, "{byte:02x}");
         text
     })
+}
+
+/// Hides the tokens in a message. One may have been put into the file by mistake, and the log and `status` show the message.
+fn without_tokens(message: &str) -> String {
+    let is_token = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    let mut parts = message.split(TOKEN_PREFIX);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, part| format!("{text}{TOKEN_PREFIX}...{}", part.trim_start_matches(is_token)))
 }
 
 fn unusable_file(display_path: &str, cause: String, fix: impl Into<String>) -> Diagnostic {
@@ -99,13 +129,14 @@ impl UsersFile {
         let file: UsersFile = toml::from_str(&text).map_err(|e: toml::de::Error| {
             let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
             let line = 1 + before.matches('\n').count();
+            let odd = e.span().map(|s| look_alike_hint(&text, s.start)).unwrap_or_default();
             unusable_file(
                 display_path,
-                format!("line {line}: {}", e.message()),
-                "see docs/guide/security.md, or edit the file with 'kvnode user'",
+                format!("line {line}: {}{odd}", without_tokens(e.message())),
+                FORMAT_FIX,
             )
         })?;
-        file.check().map_err(|cause| unusable_file(display_path, cause, "fix it with 'kvnode user'"))?;
+        file.check().map_err(|cause| unusable_file(display_path, cause, FORMAT_FIX))?;
         Ok(file)
     }
 
@@ -115,8 +146,8 @@ impl UsersFile {
             if name.is_empty() || name == NODES || name.contains(':') || name.chars().any(char::is_control) {
                 return Err(format!("\"{name}\" is not a valid user name"));
             }
-            if let Some(wrong) = entry.tokens.iter().find(|t| !is_hash(t)) {
-                return Err(format!("\"{wrong}\" of user {name} is not a token hash"));
+            if let Some(index) = entry.tokens.iter().position(|t| !is_hash(t)) {
+                return Err(format!("entry {} in the tokens of user {name} is not a token hash", index + 1));
             }
             if (name == ANONYMOUS) != (entry.tokens.is_empty() && entry.certificates.is_empty()) {
                 return Err(match name == ANONYMOUS {
@@ -175,6 +206,38 @@ mod tests {
         ] {
             let report = UsersFile::parse(text.as_bytes(), "f").expect_err(&text);
             assert!(report.cause.contains(cause), "{report}");
+        }
+    }
+
+    #[test]
+    fn an_error_does_not_repeat_a_token_that_is_in_the_file_by_mistake() {
+        let token = generate_token().unwrap();
+        for value in [format!("\"{token}\""), format!("[\"{token}\"]")] {
+            let report =
+                UsersFile::parse(format!("[users.a]\ntokens = {value}\n").as_bytes(), "f").unwrap_err();
+            assert!(!report.to_string().contains(&token[TOKEN_PREFIX.len()..]), "{report}");
+        }
+    }
+
+    /// Releases 0.2 and 0.3 read and write the first file. Never regenerate either.
+    #[test]
+    fn the_golden_files_keep_their_meaning_and_their_bytes() {
+        let shop = ["--read prices/", "--write carts/", "--monitor"];
+        let inside = [
+            "--collection etcd --read /shared/",
+            "--collection etcd --write /app/",
+            "--collection \"my jobs\" --read \"\"",
+        ];
+        for (golden, expected) in [
+            (include_str!("golden/users-0.3.toml"), shop.to_vec()),
+            (include_str!("golden/users-0.4.toml"), [&shop[..2], &inside[..], &shop[2..]].concat()),
+        ] {
+            let mut file = UsersFile::parse(golden.as_bytes(), "f").unwrap();
+            let entry = file.users.get_mut("shop").unwrap();
+            let grants = entry.grants();
+            assert_eq!(grants.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+            entry.set_grants(&grants);
+            assert_eq!(file.text().unwrap(), golden);
         }
     }
 

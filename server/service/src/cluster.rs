@@ -6,7 +6,7 @@ use crate::availability::{self, can_take_data};
 use crate::convert::{kind, node, to_u32};
 use crate::slot_ranges::{self, SlotRange};
 use crate::{durability, findings};
-use auth::{Caller, Permission};
+use auth::Caller;
 use errors::Diagnostic;
 use formats::health::{Severity, contents};
 use formats::status::node_list;
@@ -216,10 +216,13 @@ impl Api {
         })
     }
 
-    /// The API with which to look up where keys are. Listing all keys needs that, so permission to read them all is enough.
-    fn for_placement(&self) -> Api {
-        let reads_all = self.handle.caller().authorize(Permission::Read(&[])).is_ok();
-        if reads_all { self.on_behalf_of(Caller::default()) } else { self.clone() }
+    /// The API with which to look up where keys are. Routing and listing keys need that, so permission to read any key is enough.
+    pub(crate) fn for_placement(&self) -> Api {
+        if self.handle.caller().may_read_some_keys() {
+            self.on_behalf_of(Caller::default())
+        } else {
+            self.clone()
+        }
     }
 
     /// The members of the ring, by ID.

@@ -4,6 +4,7 @@
 //! 1. A range is read at a single revision, however many pages it takes.
 //! 2. "Not applied" and "outcome unknown" are kept apart: see [`CollectionError`].
 
+mod access;
 mod changes;
 mod cursor;
 mod hub;
@@ -23,12 +24,12 @@ pub use locks::LockListing;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
-use auth::{Caller, Permission};
+use auth::Caller;
 use core::time::Duration;
 use hub::WatchHubs;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::stale::Staleness;
-use messages::{Failure, Reply, Request};
+use messages::{Failure, Reply};
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::memory_budget::MemoryBudget;
 use stale::OldestAge;
@@ -90,7 +91,10 @@ fn query_result(reply: Reply) -> Result<QueryResult, CollectionError> {
 /// Extracts the result of renewing one lease: the revision before the renewal, and the TTL in seconds if
 /// the lease exists.
 pub fn renewal_result(reply: Reply) -> Result<(u64, Option<u64>), CollectionError> {
-    let result = query_result(reply)?;
+    renewal(query_result(reply)?)
+}
+
+fn renewal(result: QueryResult) -> Result<(u64, Option<u64>), CollectionError> {
     let QueryData::Renewed(renewed) = result.data else { return Err(CollectionError::UnexpectedReply) };
     Ok((result.revision, renewed.first().and_then(|r| r.1)))
 }
@@ -170,12 +174,6 @@ impl Collections {
         Collections { handle: self.handle.on_behalf_of(caller), ..self.clone() }
     }
 
-    /// Checks that the caller still has permission to read a collection.
-    pub fn check_read_permission(&self, collection: &Key) -> Result<(), HandleError> {
-        let may = self.handle.caller().authorize(Permission::Read(collection.as_bytes()));
-        may.map_err(|report| HandleError::Refused(Box::new(report)))
-    }
-
     /// Changes a collection.
     pub async fn edit(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {
         let read_only = read_only_txn(&edit).cloned();
@@ -188,8 +186,7 @@ impl Collections {
     }
 
     async fn propose(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {
-        let collection = collection.clone();
-        edit_result(self.handle.request(Request::Edit { collection, edit }).await?)
+        edit_result(self.submit_edit(collection, edit).await?)
     }
 
     /// Grants a lease with the given ID, or with a random one.
@@ -213,6 +210,9 @@ impl Collections {
 
     /// Runs a single query, without paging.
     pub async fn query(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
+        if self.depends_on_lease_keys(collection, &query) {
+            return self.query_leases(collection, query).await;
+        }
         let reply = self.handle.request(query_request(collection.clone(), query, self.staleness)).await?;
         if let (Reply::Stale { age, .. }, Some(oldest)) = (&reply, &self.oldest) {
             oldest.record(*age);
@@ -234,8 +234,7 @@ impl Collections {
         collection: &Key,
         lease: LeaseId,
     ) -> Result<(u64, Option<u64>), CollectionError> {
-        let (collection, query) = (collection.clone(), Query::Renew(vec![lease]));
-        renewal_result(self.handle.request(Request::Query { collection, query }).await?)
+        renewal(self.query(collection, Query::Renew(vec![lease])).await?)
     }
 
     /// A lease, and the collection's revision.
@@ -264,7 +263,7 @@ impl Collections {
         from: Option<u64>,
         include_previous: bool,
     ) -> Result<Watch, CollectionError> {
-        let (hub, now) = self.subscribe(collection).await?;
+        let (hub, now) = self.subscribe_to(collection, &span).await?;
         let cursor = WatchCursor::new(hub, now, from).ok_or(StoreError::FutureRevision(now))?;
         Ok(Watch::new(self.clone(), collection.clone(), cursor, span, include_previous))
     }
@@ -277,6 +276,16 @@ impl Collections {
         let shared =
             Collections::with_memory(self.handle.on_behalf_of(Caller::default()), Arc::clone(&self.memory));
         Ok((self.hubs.get_or_start(&shared, collection, now), now))
+    }
+
+    /// Like [`Collections::subscribe`], for a listener that passes on only the events in `span`. It needs no permission for others.
+    pub async fn subscribe_to(
+        &self,
+        collection: &Key,
+        span: &KeyRange,
+    ) -> Result<(Arc<WatchHub>, u64), CollectionError> {
+        self.check_range_permission(collection, span)?;
+        self.on_behalf_of(Caller::default()).subscribe(collection).await
     }
 
     /// Waits before a retry.

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 impl Api {
     /// The leaders, as far as this node knows or expects them.
     pub async fn leaders(&self) -> Result<v1::LeadersResponse, ApiError> {
-        let reply = self.call_core(Request::Ring).await?;
+        let api = self.for_placement();
+        let reply = api.call_core(Request::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
-        let replication_factor = u32::from(self.node_status().await?.replication_factor);
+        let replication_factor = u32::from(api.node_status().await?.replication_factor);
         let (mut nodes, mut indexes) = (Vec::new(), BTreeMap::new());
         let index_of = |leader: Option<NodeId>| {
             *indexes.entry(leader).or_insert_with(|| {

@@ -1,11 +1,12 @@
 //! Lists the keys in this process's local replicas, without a quorum.
 //!
-//! Invariant: each call scans a bounded number of keys and returns a response of bounded size, with a cursor
-//! for the next call.
+//! Invariants:
+//! 1. Each call scans a bounded number of keys and returns a response of bounded size, with a cursor for the next call.
+//! 2. A position is the hash of a key, so a cursor is never the position of a key that the caller may not read.
 
 use super::Api;
 use super::error::{closed, unexpected};
-use auth::Permission;
+use auth::{Caller, Permission};
 use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
@@ -15,11 +16,14 @@ use ring::Position;
 use runtime::handle::NodeHandle;
 use std::collections::BTreeMap;
 
-/// The most keys scanned for one response. The core's last page may exceed it.
+/// The most keys scanned for one response. The core's last page may exceed it, and so may the first cell.
 const SCANNED_MAX: usize = 20_000;
 /// The most keys in one response, and their total length. The last key may exceed that.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
+/// For a caller that may not read all keys, scans start and stop only at the edges of 4096 equal cells of positions. These
+/// are the bits of a position within its cell.
+const CELL_MASK: Position = Position::MAX >> 12;
 
 /// The keys that a request asks for.
 struct KeyFilter {
@@ -27,6 +31,8 @@ struct KeyFilter {
     first: Position,
     last: Position,
     keys_max: usize,
+    /// [`CELL_MASK`], or 0 if a scan may stop at any key.
+    cell_mask: Position,
 }
 
 /// The keys found on one node, and the position at which to resume if the scan is incomplete.
@@ -58,7 +64,8 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
     let (mut scanned, mut bytes, mut after) = (0, 0, None);
     let next = |p: Position| p.checked_add(1).filter(|n| *n <= filter.last);
     loop {
-        let request = Request::Scan { from: filter.first, to: filter.last, after: after.take() };
+        let (from, to) = (filter.first & !filter.cell_mask, filter.last | filter.cell_mask);
+        let request = Request::Scan { from, to, after: after.take() };
         let reply = match handle.request(request).await {
             Ok(reply) => reply,
             // The virtual node has just stopped, after handing over its data.
@@ -67,7 +74,7 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
         };
         let Reply::Scanned { keys: held, has_more } = reply else { return Err(unexpected(&reply)) };
         scanned += held.len();
-        for h in &held {
+        for h in held.iter().filter(|h| (filter.first..=filter.last).contains(&h.position)) {
             let Some(key) = matching_key(h, &filter.prefix) else { continue };
             bytes += key.key.len();
             found.keys.push((h.position, key));
@@ -77,8 +84,10 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
             }
         }
         match held.last() {
-            Some(h) if has_more && scanned >= SCANNED_MAX => {
-                found.next = next(h.position);
+            Some(h)
+                if has_more && scanned >= SCANNED_MAX && h.position & !filter.cell_mask > filter.first =>
+            {
+                found.next = Some(h.position & !filter.cell_mask);
                 return Ok(found);
             }
             Some(h) if has_more => after = Some((h.position, h.key.clone())),
@@ -90,14 +99,16 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
 impl Api {
     /// Lists the keys of all nodes of this process.
     pub async fn local_keys(&self, request: HeldRequest) -> Result<HeldResponse, ApiError> {
+        let caller = self.handle.caller();
         let filter = KeyFilter {
+            cell_mask: if caller.may(Permission::Read(&[])) { 0 } else { CELL_MASK },
             prefix: request.prefix,
             first: position(&request.first_position)?,
             last: position(&request.last_position)?,
             keys_max: usize::try_from(request.keys_max).unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX),
         };
-        self.handle.caller().authorize(Permission::Read(&[]))?;
-        let mut handles = vec![self.handle.clone()];
+        caller.authorize(Permission::Read(filter.prefix.as_bytes()))?;
+        let mut handles = vec![self.handle.on_behalf_of(Caller::default())];
         if let Some(nodes) = &self.info.virtual_nodes {
             handles.extend(nodes.handles());
         }

@@ -178,9 +178,10 @@ impl Collections {
 /// The same transaction with each range replaced by one that costs nothing.
 fn without_ranges(txn: &Txn) -> Txn {
     let strip = |op: &Op| match op {
-        Op::Range(_) => Op::Range(RangeQuery {
+        // A key of the range, because the caller may have no permission for others.
+        Op::Range(range) => Op::Range(RangeQuery {
             projection: Projection::Count,
-            ..RangeQuery::of(KeyRange::one(Key::new(b"\0")))
+            ..RangeQuery::of(KeyRange::one(range.span.from.clone()))
         }),
         Op::Txn(nested) => Op::Txn(Box::new(without_ranges(nested))),
         Op::Put(_) | Op::Delete { .. } => op.clone(),

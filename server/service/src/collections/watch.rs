@@ -7,9 +7,11 @@ use super::changes::WatchBatch;
 use super::cursor::WatchCursor;
 use super::hub::WatchListener;
 use super::{CollectionError, Collections};
+use auth::Caller;
 use core::time::Duration;
 use http::Extensions;
 use parking_lot::Mutex;
+use runtime::handle::HandleError;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use store::collection::{KeyEvent, KeyRange, RevisionEvents};
@@ -103,6 +105,11 @@ impl Watch {
         self.cursor.hub().since_last_response()
     }
 
+    /// Checks that the watcher still has permission to read the range.
+    pub fn check_permission(&self) -> Result<(), HandleError> {
+        self.collections.check_range_permission(&self.name, &self.span)
+    }
+
     /// Waits for changes in the range. Cancel-safe: dropping the future loses no event.
     ///
     /// # Errors
@@ -121,7 +128,7 @@ impl Watch {
             };
             self.cursor.advance(batch.up_to);
             if !batch.revisions.is_empty() {
-                self.collections.check_read_permission(&self.name)?;
+                self.check_permission()?;
                 return Ok(batch);
             }
         }
@@ -142,7 +149,10 @@ impl Watch {
     }
 
     async fn read_history(&self) -> Result<WatchBatch, CollectionError> {
-        let read = self.collections.history(&self.name, self.cursor.after(), self.include_previous).await?;
+        self.check_permission()?;
+        // The history has the changes of all keys, and only those in the range are passed on.
+        let node = self.collections.on_behalf_of(Caller::default());
+        let read = node.history(&self.name, self.cursor.after(), self.include_previous).await?;
         Ok(WatchBatch {
             revisions: read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect(),
             ..read

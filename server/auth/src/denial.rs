@@ -1,0 +1,93 @@
+//! The errors for a caller that lacks a permission.
+//!
+//! Invariant: the suggested command only adds a permission, and never one for more keys than the request needs.
+
+use crate::grant::{Access, Grant, grant_command};
+use crate::permissions::Permission;
+use crate::scope::Scope;
+use crate::users_file::UserEntry;
+use errors::{Diagnostic, key_text};
+use store::{Key, LeaseId};
+
+/// A longer key or name is not repeated in a suggested command.
+const SUGGESTED_BYTES_MAX: usize = 120;
+
+/// The text for a suggested command. What cannot be typed becomes a placeholder, because a shortened prefix would allow more.
+fn suggested(bytes: &[u8], placeholder: &str) -> String {
+    let text =
+        core::str::from_utf8(bytes).ok().filter(|t| t.len() <= SUGGESTED_BYTES_MAX && !t.contains('\0'));
+    text.unwrap_or(placeholder).to_owned()
+}
+
+fn missing_grant(permission: Permission<'_>) -> Grant {
+    let keys = |collection: Option<&Key>, access, prefix| Grant::Keys {
+        collection: collection.map(|name| suggested(name.as_bytes(), "NAME")),
+        access,
+        prefix: suggested(prefix, "PREFIX"),
+    };
+    match permission {
+        Permission::Read(key) => keys(None, Access::Read, key),
+        Permission::Write(key) => keys(None, Access::Write, key),
+        Permission::ReadIn(collection, scope) => keys(Some(collection), Access::Read, scope.common_prefix()),
+        Permission::WriteIn(collection, scope) => {
+            keys(Some(collection), Access::Write, scope.common_prefix())
+        }
+        Permission::Monitor => Grant::Monitor,
+        Permission::Administer(_) => Grant::Administer,
+    }
+}
+
+pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) -> Diagnostic {
+    let grant = missing_grant(permission);
+    let has_prefixes = |collection: &Key| entry.prefixes_in(collection).is_some();
+    // For a user without permissions inside the collection, the detail `right` stays as released.
+    let (right, cause) = match permission {
+        Permission::ReadIn(collection, _) | Permission::WriteIn(collection, _)
+            if has_prefixes(collection) =>
+        {
+            (permission, "no single prefix that the users file grants in this collection covers the request")
+        }
+        Permission::ReadIn(collection, _) => (
+            Permission::ReadIn(collection, Scope::All),
+            "the users file does not grant this for the collection",
+        ),
+        Permission::WriteIn(collection, _) => (
+            Permission::WriteIn(collection, Scope::All),
+            "the users file does not grant this for the collection",
+        ),
+        Permission::Read(_) | Permission::Write(_) | Permission::Monitor | Permission::Administer(_) => {
+            (permission, "the users file does not grant this permission")
+        }
+    };
+    let is_narrow = matches!(&grant, Grant::Keys { prefix, .. } if !prefix.is_empty());
+    let wider = if is_narrow { "; a shorter prefix allows more keys" } else { "" };
+    let report = Diagnostic::new(
+        errors::PERMISSION_DENIED,
+        format!("the user {user} may not {right}; nothing was applied"),
+        cause,
+        format!("ask an administrator to run '{}'{wider}", grant_command(user, &grant)),
+    );
+    report.with("user", user).with("right", right)
+}
+
+/// The error for a lease with keys that the user may not write. It does not name them.
+pub(crate) fn foreign_lease(user: &str, collection: &Key, lease: LeaseId) -> Diagnostic {
+    let name = key_text(&String::from_utf8_lossy(collection.as_bytes()));
+    let right = format!("use the lease {} of the collection \"{name}\"", lease.0);
+    let report = Diagnostic::new(
+        errors::PERMISSION_DENIED,
+        format!("the user {user} may not {right}; nothing was applied"),
+        "the lease holds keys that the user may not write",
+        "grant a separate lease for this user's keys",
+    );
+    report.with("user", user).with("right", right)
+}
+
+pub(crate) fn revoked(user: &str) -> Diagnostic {
+    Diagnostic::new(
+        errors::UNAUTHENTICATED,
+        "the credentials were revoked; nothing was applied",
+        format!("the user {user}, or the credential that it authenticated with, was removed"),
+        "log in again",
+    )
+}

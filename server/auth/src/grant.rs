@@ -1,0 +1,127 @@
+//! Single permissions of a user, as `kvnode user grant` adds them and errors suggest them.
+
+use crate::users_file::UserEntry;
+use core::fmt;
+use text::shell_word;
+
+/// What a user may do with keys. Writing includes reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// Read them.
+    Read,
+    /// Read and write them.
+    Write,
+}
+
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Access::Read { "read" } else { "write" })
+    }
+}
+
+/// One permission in the users file. It is displayed as the flags that grant it, quoted for a shell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Grant {
+    /// Access to the keys with a prefix.
+    Keys {
+        /// The collection that holds the keys. Without one, the prefix matches plain keys and the names of whole collections.
+        collection: Option<String>,
+        /// What the user may do.
+        access: Access,
+        /// The prefix.
+        prefix: String,
+    },
+    /// View nodes, load and settings.
+    Monitor,
+    /// Administer the ring.
+    Administer,
+}
+
+impl Grant {
+    /// Whether this allows everything that `other` does.
+    pub fn includes(&self, other: &Grant) -> bool {
+        match (self, other) {
+            (
+                Grant::Keys { collection, access, prefix },
+                Grant::Keys { collection: other_collection, access: other_access, prefix: other_prefix },
+            ) => {
+                let has_keys = match (collection, other_collection) {
+                    (None, Some(name)) => name.starts_with(prefix),
+                    _ => collection == other_collection && other_prefix.starts_with(prefix),
+                };
+                has_keys && access >= other_access
+            }
+            _ => self == other || (self, other) == (&Grant::Administer, &Grant::Monitor),
+        }
+    }
+}
+
+/// A flag with its value. A value that starts with a hyphen would be taken for the next flag.
+fn flag(name: impl fmt::Display, value: &str) -> String {
+    format!("--{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_word(value))
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Grant::Keys { collection: None, access, prefix } => f.write_str(&flag(access, prefix)),
+            Grant::Keys { collection: Some(name), access, prefix } => {
+                write!(f, "{} {}", flag("collection", name), flag(access, prefix))
+            }
+            Grant::Monitor => f.write_str("--monitor"),
+            Grant::Administer => f.write_str("--administer"),
+        }
+    }
+}
+
+/// The command that adds a permission to a user.
+pub fn grant_command(user: &str, grant: &Grant) -> String {
+    match user.starts_with('-') {
+        true => format!("kvnode user grant {grant} -- {}", shell_word(user)),
+        false => format!("kvnode user grant {} {grant}", shell_word(user)),
+    }
+}
+
+impl UserEntry {
+    /// All of the user's permissions.
+    pub fn grants(&self) -> Vec<Grant> {
+        let inside = self.collections.iter().map(|(name, keys)| (Some(name), &keys.read, &keys.write));
+        let mut all = Vec::new();
+        for (collection, read, write) in [(None, &self.read, &self.write)].into_iter().chain(inside) {
+            for (access, prefixes) in [(Access::Read, read), (Access::Write, write)] {
+                let grant =
+                    |p: &String| Grant::Keys { collection: collection.cloned(), access, prefix: p.clone() };
+                all.extend(prefixes.iter().map(grant));
+            }
+        }
+        all.extend(self.monitor.then_some(Grant::Monitor));
+        all.extend(self.administer.then_some(Grant::Administer));
+        all
+    }
+
+    /// Replaces the user's permissions, and keeps its credentials.
+    pub fn set_grants(&mut self, grants: &[Grant]) {
+        let (tokens, certificates) =
+            (core::mem::take(&mut self.tokens), core::mem::take(&mut self.certificates));
+        *self = UserEntry { tokens, certificates, ..UserEntry::default() };
+        for grant in grants {
+            match grant {
+                Grant::Keys { collection, access, prefix } => {
+                    let (read, write) = match collection {
+                        Some(name) => {
+                            let keys = self.collections.entry(name.clone()).or_default();
+                            (&mut keys.read, &mut keys.write)
+                        }
+                        None => (&mut self.read, &mut self.write),
+                    };
+                    let prefixes = if *access == Access::Read { read } else { write };
+                    if !prefixes.contains(prefix) {
+                        prefixes.push(prefix.clone());
+                    }
+                }
+                Grant::Monitor => self.monitor = true,
+                Grant::Administer => self.administer = true,
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! What a caller may do that has permissions for only a part of a collection, or for only some collections.
+//!
+//! The handle checks what a request itself shows. Which keys a lease holds, and which collections exist, is known only to the
+//! ring. So this module reads that with the node's permissions, and then checks or filters it.
+//!
+//! Invariants:
+//! 1. Revoking or renewing a lease, and attaching a key to it, needs write permission for all keys that it holds when the call begins.
+//! 2. No key or collection that the caller may not read is returned, or named in an error.
+//! 3. A caller with permission for the whole collection causes no additional read.
+
+use super::{CollectionError, Collections, query_result};
+use auth::{Caller, Permission, Scope};
+use errors::Diagnostic;
+use messages::collections::{CollectionListing, Query, QueryData, QueryResult};
+use messages::{Reply, Request};
+use runtime::handle::{HandleError, NodeHandle};
+use store::collection::KeyRange;
+use store::{CollectionEdit, Key, LeaseId};
+
+fn refused(report: Diagnostic) -> HandleError {
+    HandleError::Refused(Box::new(report))
+}
+
+impl Collections {
+    fn check(&self, permission: Permission<'_>) -> Result<(), HandleError> {
+        self.handle.caller().authorize(permission).map_err(refused)
+    }
+
+    fn node_handle(&self) -> NodeHandle {
+        self.handle.on_behalf_of(Caller::default())
+    }
+
+    /// Checks that the caller still has permission to read a whole collection.
+    pub fn check_read_permission(&self, collection: &Key) -> Result<(), HandleError> {
+        self.check(Permission::ReadIn(collection, Scope::All))
+    }
+
+    /// Checks that the caller still has permission to read a range of a collection.
+    pub fn check_range_permission(&self, collection: &Key, span: &KeyRange) -> Result<(), HandleError> {
+        self.check(Permission::ReadIn(collection, Scope::Range(span)))
+    }
+
+    /// Checks that the caller still has permission to read some part of a collection.
+    pub fn check_any_permission(&self, collection: &Key) -> Result<(), HandleError> {
+        self.check(Permission::ReadIn(collection, Scope::Any))
+    }
+
+    /// The collections that the caller may read as a whole.
+    pub async fn summaries(&self) -> Result<CollectionListing, CollectionError> {
+        let caller = self.handle.caller();
+        // Its list would always be empty, as if there were no collections.
+        if !caller.may_read_whole_collections() {
+            let fix = "name a collection that you may read with --collection NAME".to_owned();
+            caller
+                .authorize(Permission::Read(&[]))
+                .map_err(|report| refused(Diagnostic { fix, ..report }))?;
+        }
+        let reply = self.node_handle().request(Request::ListCollections).await?;
+        let Reply::Collections(listed) = reply else { return Err(CollectionError::from_reply(reply)) };
+        let CollectionListing { mut collections, is_complete } = *listed;
+        collections.retain(|c| caller.may(Permission::ReadIn(&c.name, Scope::All)));
+        Ok(CollectionListing { collections, is_complete })
+    }
+
+    /// Submits an edit that the caller may make.
+    pub(super) async fn submit_edit(
+        &self,
+        collection: &Key,
+        edit: CollectionEdit,
+    ) -> Result<Reply, CollectionError> {
+        let leases = self.handle.caller().authorize_edit(collection, &edit).map_err(refused)?;
+        let request = Request::Edit { collection: collection.clone(), edit };
+        if leases.is_empty() {
+            return Ok(self.handle.request(request).await?);
+        }
+        self.check_leases(collection, &leases).await?;
+        Ok(self.node_handle().request(request).await?)
+    }
+
+    /// Whether a query is about single leases, and the caller lacks the permission for the whole collection.
+    pub(super) fn depends_on_lease_keys(&self, collection: &Key, query: &Query) -> bool {
+        match query {
+            Query::Lease(_) => !self.handle.caller().may(Permission::ReadIn(collection, Scope::All)),
+            Query::Renew(_) => !self.handle.caller().may(Permission::WriteIn(collection, Scope::All)),
+            Query::Page(..) | Query::Changes { .. } | Query::Leases => false,
+        }
+    }
+
+    /// Runs a query for which [`Collections::depends_on_lease_keys`] holds.
+    pub(super) async fn query_leases(
+        &self,
+        collection: &Key,
+        query: Query,
+    ) -> Result<QueryResult, CollectionError> {
+        if let Query::Renew(leases) = &query {
+            self.check(Permission::WriteIn(collection, Scope::Any))?;
+            self.check_leases(collection, leases).await?;
+        } else {
+            self.check_any_permission(collection)?;
+        }
+        let mut result = self.query_as_node(collection, query).await?;
+        if let QueryData::Lease(Some(lease)) = &mut result.data {
+            lease
+                .keys
+                .retain(|key| self.handle.caller().may(Permission::ReadIn(collection, Scope::Key(key))));
+        }
+        Ok(result)
+    }
+
+    async fn check_leases(&self, collection: &Key, leases: &[LeaseId]) -> Result<(), CollectionError> {
+        for &lease in leases {
+            let QueryData::Lease(view) = self.query_as_node(collection, Query::Lease(lease)).await?.data
+            else {
+                return Err(CollectionError::UnexpectedReply);
+            };
+            let keys = view.map(|view| view.keys).unwrap_or_default();
+            self.handle.caller().authorize_lease(collection, lease, &keys).map_err(refused)?;
+        }
+        Ok(())
+    }
+
+    async fn query_as_node(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
+        query_result(
+            self.node_handle().request(Request::Query { collection: collection.clone(), query }).await?,
+        )
+    }
+}
