@@ -78,8 +78,6 @@ impl Addressed {
             Some(None) => " --local".to_owned(),
             Some(Some(pid)) => format!(" --local={pid}"),
         };
-        // A shell expands the brackets of an IPv6 address.
-        let quote = if self.endpoint.contains('[') { "\"" } else { "" };
-        format!("kvnode {arguments} --endpoint {quote}{}{quote}{local}", self.endpoint)
+        format!("kvnode {arguments} --endpoint {}{local}", text::shell_word(&self.endpoint))
     }
 }

@@ -6,6 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory};
 use errors::{Diagnostic, Exit};
 use std::ffi::OsString;
+use text::shell_word;
 
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;
@@ -91,6 +92,7 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     for (at, value) in hyphenated() {
         let flag = words.get(at - 1).filter(|flag| takes_value(flag));
         if let Some(flag) = flag.filter(|_| parses_with(at, 1, "1")) {
+            let value = shell_word(value.as_bytes());
             return Some(format!("if '{value}' is the value of {flag}, write '{flag}={value}'"));
         }
     }
@@ -98,6 +100,7 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     if command.get_positionals().any(Arg::is_last_set) {
         let (_, program) =
             candidates().find(|(at, word)| !word.starts_with('-') && parses_with(*at, 0, "--"))?;
+        let program = shell_word(program.as_bytes());
         return Some(format!("if '{program}' is the command to run, put '--' before it"));
     }
     let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
@@ -116,6 +119,7 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
             return None;
         }
     }
+    let value = shell_word(value.as_bytes());
     Some(format!(
         "if '{value}' is a key or value, put all flags first and '--' before it, as in '-- {value}'"
     ))

@@ -88,7 +88,8 @@ impl Upgrade {
             format!("no upgrade is in progress: the ring is at feature level {level}")
         } else if obstacles.is_empty() {
             format!(
-                "{unfinished}\nevery node is upgraded; to enable the new features and end that option: kvnode upgrade finish"
+                "{unfinished}\nevery node is upgraded; to enable the new features and end that option: kvnode upgrade finish --endpoint {}",
+                text::shell_word(target.endpoints().join(","))
             )
         } else {
             format!("{unfinished}\n{obstacles}")

@@ -19,6 +19,7 @@ use ring::{NodeId, NodeRef};
 use runtime::handle::NodeHandle;
 use runtime::peer::{Duplicate, Peers, find_duplicate};
 use std::net::SocketAddr;
+use text::shell_path;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::info;
@@ -95,6 +96,7 @@ pub(super) fn id_in_use(id: NodeId, addr: SocketAddr, settings: &RunSettings) ->
     let dir = settings.data_dir.as_ref().map_or("the data directory".into(), |dir| dir.to_string_lossy());
     let cause =
         format!("the node at {addr} is also {id}, so {dir} is a copy of its directory, or the original");
+    let dir = settings.data_dir.as_deref().map_or("the data directory".into(), shell_path);
     let fix = format!(
         "to add this machine as a new node, move {dir} away and start it again; to keep this copy instead, stop the other node"
     );

@@ -175,7 +175,7 @@ impl NodeProcess {
                 Ok(())
             }
             JoinRefusal::UpgradeNotFinished => {
-                let fix = "upgrade every node and run 'kvnode upgrade finish', or start this one without --data-dir";
+                let fix = "upgrade every node and run 'kvnode upgrade finish --endpoint HOST:PORT', or start this one without --data-dir";
                 warn!(by = %by, fix, "join deferred: the ring admits no node with --data-dir before its upgrade is finished");
                 self.denied = Some(format!("the ring of {by} has not finished its upgrade ({fix})"));
                 Ok(())

@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use storage::{DataDir, Error, OsDisk, Progress, Replayed, Report};
 use telemetry::disk::DiskStats;
+use text::shell_path;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -173,7 +174,8 @@ impl Loader {
             Err(RestoreError::Removed) => return Err(removed(id, Some(dir.path()))),
             Err(RestoreError::FeatureLevel(level)) => return Err(unsupported_level(level)),
             Err(e @ (RestoreError::WrongNode(_) | RestoreError::Inconsistent)) => {
-                let fix = format!("see what is left with 'kvnode data check {path}'; nothing was modified");
+                let quoted = shell_path(dir.path());
+                let fix = format!("see what is left with 'kvnode data check {quoted}'; nothing was modified");
                 let cause = format!("{path}: {e}");
                 return Err(Diagnostic::new(DATA_DAMAGED, "the data directory is damaged", cause, fix).into());
             }
@@ -211,7 +213,7 @@ fn log_findings(report: &Report) {
 pub(super) fn removed(id: NodeId, dir: Option<&Path>) -> RunError {
     let fix = match dir {
         Some(dir) => {
-            let dir = dir.display();
+            let dir = shell_path(dir);
             format!(
                 "to add this machine as a new node, move {dir} away and start it with --join; if the removal was a mistake, \
                  see 'kvnode data recover --help'"
@@ -229,6 +231,6 @@ pub(super) fn unsupported_level(level: u32) -> RunError {
         "the ring is at feature level {level}, and this release supports up to {}",
         messages::storage::FEATURE_LEVEL_MAX
     );
-    let fix = "run the release that the other nodes run; there is no rollback after 'kvnode upgrade finish'";
+    let fix = "run the release that the other nodes run; there is no rollback after an upgrade is finished";
     Diagnostic::new(DATA_NEWER, "the ring needs a newer release", cause, fix).into()
 }

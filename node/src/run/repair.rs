@@ -24,6 +24,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use storage::{DataDir, Found};
 use store::Key;
+use text::shell_path;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
@@ -182,7 +183,7 @@ impl Repair {
 }
 
 fn offline_fix(dir: &DataDir) -> String {
-    let path = dir.path().display();
+    let path = shell_path(dir.path());
     format!(
         "see what is left with 'kvnode data check {path}', and keep that with 'kvnode data recover {path}'"
     )

@@ -25,6 +25,7 @@ mod erlang_settings;
 mod etcd;
 mod event_loop;
 mod export_import;
+mod fix_lines;
 mod grpc;
 mod identity;
 mod json_api;

@@ -87,7 +87,7 @@ impl ProcessNodes {
                 NOT_IMPLEMENTED,
                 "the last node of a process ends with the process; nothing was changed",
                 "no node would be left to serve clients",
-                "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
+                "stop the process: shutdown_vm, kill_vm, 'kvnode leave --endpoint HOST:PORT' or SIGTERM",
             )
             .into());
         };

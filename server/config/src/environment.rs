@@ -14,7 +14,7 @@ use super::{Origin, SETTINGS, SHARED_SETTINGS};
 use errors::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use text::trimmed;
+use text::{shell_word, trimmed};
 
 const PREFIX: &str = "KVNODE_";
 /// Variables that the command line reads but that are not server settings.
@@ -123,7 +123,7 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Di
                 VARIABLE_UNKNOWN,
                 format!("unknown environment variable {name}"),
                 "no setting uses this variable",
-                format!("did you mean {near}? Otherwise: unset {name}"),
+                format!("did you mean {near}? Otherwise: unset {}", shell_word(name)),
             ));
         }
         let words = || rest.split('_');

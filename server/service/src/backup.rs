@@ -27,7 +27,7 @@ fn backup_error(error: &BackupError) -> ApiError {
             errors::UPGRADE_UNFINISHED,
             "the ring does not support this yet; nothing was changed",
             "it is at feature level 0, so that it can be rolled back".to_owned(),
-            "upgrade all nodes and run 'kvnode upgrade finish'; until then, use 'kvnode copy' or 'etcdctl snapshot save'",
+            "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'; until then, use 'kvnode copy' or 'etcdctl snapshot save'",
         ),
         BackupError::NoConsistentCut => (
             errors::BACKUP_NO_CUT,

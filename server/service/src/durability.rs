@@ -91,7 +91,7 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<Line> {
     let pending = d.pending_removals.iter().map(|n| {
         format!(
             "the removal of {} at {} is pending, because the unreachable members may still be serving as a quorum: contact \
-             cancels it; if they are lost for good, run 'kvnode salvage --yes' at this node",
+             cancels it; if they are lost for good, run 'kvnode salvage --endpoint HOST:PORT' with this node's address, which shows what would be lost",
             n.id, n.addr
         )
     });

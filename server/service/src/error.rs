@@ -86,7 +86,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             errors::UPGRADE_UNFINISHED,
             "the ring does not support this yet; nothing was applied".into(),
             "it is at feature level 0, so that it can be rolled back".into(),
-            "upgrade all nodes and run 'kvnode upgrade finish'".into(),
+            "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'".into(),
         ),
         Failure::KeyReserved => r(
             errors::KEY_RESERVED,

@@ -144,6 +144,6 @@ fn own_node(name: &str) -> Error {
         errors::NOT_IMPLEMENTED,
         "the main node of a process ends with the process; nothing was changed",
         &format!("{name} is the node through which this process serves clients"),
-        "stop the process: shutdown_vm, kill_vm, 'kvnode leave' or SIGTERM",
+        "stop the process: shutdown_vm, kill_vm, 'kvnode leave --endpoint HOST:PORT' or SIGTERM",
     )
 }

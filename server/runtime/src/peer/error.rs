@@ -188,7 +188,7 @@ impl PeerError {
                 "use a node's overlay address (port 14195 by default), not its client port"
             }
             PeerError::Version { theirs, ours, .. } if theirs.1 < ours.0 => {
-                "upgrade every node to this release without --data-dir, and run 'kvnode upgrade finish' before using --data-dir"
+                "upgrade every node to this release without --data-dir, and run 'kvnode upgrade finish --endpoint HOST:PORT' before using --data-dir"
             }
             PeerError::Malformed { .. } | PeerError::Version { .. } => "run the same version on every node",
             PeerError::Packets { .. } => PACKETS_FIX,

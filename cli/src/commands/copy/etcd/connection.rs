@@ -210,9 +210,11 @@ pub(super) fn unanswered(side: &str, e: Error) -> Diagnostic {
     let fix = match side {
         SOURCE => {
             "check that etcd is healthy at these addresses, and that --from-ca-file, --from-cert-file and --from-key-file match \
-             its TLS settings; a copy that had begun resumes with --overwrite"
+             its TLS settings; a copy that had begun resumes with --overwrite, which deletes the keys that the source lacks"
         }
-        _ => "check 'kvnode status' at the destination, and run the copy again with --overwrite",
+        _ => {
+            "check 'kvnode status' at the destination; a copy that had begun resumes with --overwrite, which deletes the keys that the source lacks"
+        }
     };
     Diagnostic::new(code, format!("the {side} does not answer"), why.cause, fix)
 }
