@@ -297,6 +297,30 @@ fn permission_to_read_a_prefix_is_enough_to_export_it_and_shows_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_cursor_of_a_scan_is_not_the_hash_of_a_key_that_the_caller_may_not_read() {
+    use client::{Condition, Operation, Value};
+    let ring = NodeWithUsers::start();
+    let (root, shop) = (ring.connect(&ring.root).await, ring.connect(&ring.shop).await);
+    // A single node lists each key in three slots, and these are more than one call scans.
+    for batch in 0..16 {
+        let key = |i| format!("{}/{batch}-{i}", if i < 10 { "r" } else { "hidden" });
+        let puts: Vec<_> =
+            (0..500).map(|i| Operation::put(&key(i), &Value::int(1), Condition::Always)).collect();
+        assert!(root.batch(&puts).await.unwrap().iter().all(Result::is_ok));
+    }
+    let from = |first_position: String| client::v1::HeldRequest {
+        prefix: "r/".into(),
+        first_position,
+        last_position: "f".repeat(32),
+        keys_max: 1000,
+    };
+    let first = shop.held(from("0".into())).await.unwrap();
+    assert!(first.next_position.ends_with(&"0".repeat(29)), "{}", first.next_position);
+    let rest = shop.held(from(first.next_position)).await.unwrap();
+    assert_eq!((first.keys.len() + rest.keys.len(), rest.next_position.as_str()), (3 * 160, ""));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn routing_needs_only_some_permission_to_read() {
     use proto::v1::cluster_client::ClusterClient;
     use proto::v1::{LeadersRequest, MembersRequest};
