@@ -304,7 +304,12 @@ fn private_keys_are_owner_only_and_not_overwritten_without_force() {
     let before = [content("ca-key.pem"), content("alice-key.pem")];
     for again in [&["authority"][..], &["client", "alice"]] {
         let (code, text) = folder.certs(again);
-        assert!(code == Some(2) && text.contains("already exists") && text.contains("--force"), "{text}");
+        assert!(code == Some(2) && text.contains("already exists"), "{text}");
+        assert_eq!(
+            text.contains("--force"),
+            again != ["authority"],
+            "nobody is advised to replace a CA: {text}"
+        );
     }
     assert_eq!(before, [content("ca-key.pem"), content("alice-key.pem")]);
     folder.makes(&["client", "alice", "--force"]);
