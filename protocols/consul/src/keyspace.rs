@@ -22,6 +22,7 @@ mod transact;
 use crate::response::Error;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
+use layout::{Kind, Session};
 use service::Api;
 use service::collections::{CollectionError, Collections};
 use service::error::collection_error;
@@ -40,12 +41,24 @@ impl<'a> Keyspace<'a> {
         Keyspace { api, caller, name: Key::new(api.info().consul_collection.as_bytes()) }
     }
 
-    pub(crate) fn authorize_read(&self) -> Result<(), Diagnostic> {
-        self.caller.authorize(Permission::ReadIn(&self.name, Scope::All))
+    pub(crate) fn authorize_read(&self, scope: Scope<'_>) -> Result<(), Diagnostic> {
+        self.caller.authorize(Permission::ReadIn(&self.name, scope))
     }
 
-    pub(crate) fn authorize_write(&self) -> Result<(), Diagnostic> {
-        self.caller.authorize(Permission::WriteIn(&self.name, Scope::All))
+    pub(crate) fn authorize_write(&self, scope: Scope<'_>) -> Result<(), Diagnostic> {
+        self.caller.authorize(Permission::WriteIn(&self.name, scope))
+    }
+
+    /// Whoever renews, destroys or locks with a session must be allowed to write all keys that it holds.
+    async fn authorize_session(&self, session: &Session) -> Result<(), Error> {
+        if self.caller.may(Permission::WriteIn(&self.name, Scope::All)) {
+            return Ok(());
+        }
+        let (_, lease) =
+            self.collections().lease(&self.name, session.lease).await.map_err(|e| self.error(e))?;
+        let records = lease.map(|lease| lease.keys).unwrap_or_default();
+        let keys: Vec<Key> = records.iter().filter_map(Kind::split).map(|(key, _)| key).collect();
+        Ok(self.caller.authorize_lease(&self.name, session.lease, &keys)?)
     }
 
     fn collections(&self) -> &Collections {

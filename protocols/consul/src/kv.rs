@@ -9,11 +9,13 @@ use crate::keyspace::layout::{self, Entry};
 use crate::keyspace::reader::Reader;
 use crate::params::{Consistency, KvParams, Params};
 use crate::response::{self, Error};
+use auth::Scope;
 use errors::Diagnostic;
 use http::Response;
 use http_server::body::ClientBody;
 use runtime::offload;
 use store::Key;
+use store::collection::KeyRange;
 use tonic::body::Body;
 
 pub(crate) async fn get(
@@ -21,11 +23,12 @@ pub(crate) async fn get(
     key: &Key,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
-    let authorize = || keyspace.authorize_read();
-    authorize()?;
     if !params.kv.lists_keys && !params.kv.is_recursive {
         return get_one(keyspace, named(key)?, params).await;
     }
+    let prefix = KeyRange::prefix(key.as_bytes());
+    let authorize = || keyspace.authorize_read(Scope::Range(&prefix));
+    authorize()?;
     let (mut reader, same_index) =
         keyspace.wait_for_range(&layout::tree_span(key), params, authorize).await?;
     let mut response = if params.kv.lists_keys {
@@ -49,6 +52,8 @@ pub(crate) async fn get(
 
 /// The index of a key that exists is its `ModifyIndex`. Patroni takes any other for a change.
 async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<Response<Body>, Error> {
+    let authorize = || keyspace.authorize_read(Scope::Key(key));
+    authorize()?;
     let (span, mut reader) = (layout::key_span(key), Reader::new(keyspace, params.consistency));
     let mut entry = reader.key(key).await?.entry();
     let waits = match entry.as_ref().and_then(|entry| entry.modify_index) {
@@ -57,7 +62,7 @@ async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<
     };
     if waits {
         drop(entry);
-        let woken = keyspace.wait(&span, reader.revision(), params, || keyspace.authorize_read()).await?;
+        let woken = keyspace.wait(&span, reader.revision(), params, authorize).await?;
         reader = keyspace.reader_after(woken, params);
         entry = reader.key(key).await?.entry();
     }
@@ -78,7 +83,7 @@ pub(crate) async fn put(
     params: &Params,
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
-    keyspace.authorize_write()?;
+    keyspace.authorize_write(Scope::Key(key))?;
     let (key, KvParams { flags, cas, acquire, release, .. }) = (named(key)?, &params.kv);
     let content =
         Content { value: layout::value_of(&body::read(body, BODY_BYTES_MAX).await?), flags: *flags };

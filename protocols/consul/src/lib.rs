@@ -89,7 +89,7 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     }
     if matches!(endpoint, Endpoint::Datacenters | Endpoint::AgentSelf | Endpoint::Leader | Endpoint::Peers) {
         // The clients of keys ask for these too.
-        authorize(&caller).or_else(|refusal| keyspace.authorize_read().map_err(|_| refusal))?;
+        authorize(&caller).or_else(|refusal| keyspace.authorize_read(Scope::Any).map_err(|_| refusal))?;
     }
     match endpoint {
         Endpoint::Catalog(selection) => answer_from_catalog(api, &caller, &selection, &params).await,

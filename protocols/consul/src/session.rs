@@ -7,6 +7,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::layout::{self, Behavior, Session, SessionRecord};
 use crate::params::{Params, parse_duration};
 use crate::response::{self, Error};
+use auth::Scope;
 use core::ops::RangeInclusive;
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
@@ -14,7 +15,7 @@ use http::Response;
 use http_server::body::ClientBody;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
-use store::collection::KeyRange;
+use store::collection::{KeyRange, RangeEnd};
 use tonic::body::Body;
 
 const BODY_BYTES_MAX: usize = 16 << 10;
@@ -68,17 +69,17 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Error> {
     match route {
         SessionRoute::Create => {
-            keyspace.authorize_write()?;
+            keyspace.authorize_write(Scope::Any)?;
             let (record, ttl) = decode(&body::read(body, BODY_BYTES_MAX).await?, own_node)?;
             response::json(&json!({ "ID": keyspace.create_session(record, ttl).await? }), params)
         }
         SessionRoute::Renew(id) => {
-            keyspace.authorize_write()?;
+            keyspace.authorize_write(Scope::Any)?;
             let session = keyspace.renew_session(id).await?.ok_or_else(|| Error::session_not_found(id))?;
             response::json(&[render(&session)], params)
         }
         SessionRoute::Destroy(id) => {
-            keyspace.authorize_write()?;
+            keyspace.authorize_write(Scope::Any)?;
             keyspace.destroy_session(id).await?;
             response::json(&true, params)
         }
@@ -94,7 +95,9 @@ async fn list(
     node: Option<&str>,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
-    let authorize = || keyspace.authorize_read();
+    // An ID is known only to a session's owner and to the readers of its keys. A list shows those of all users.
+    let scope = if span.until == RangeEnd::SingleKey { Scope::Any } else { Scope::All };
+    let authorize = || keyspace.authorize_read(scope);
     authorize()?;
     let (mut reader, same_index) = keyspace.wait_for_range(&span, params, authorize).await?;
     let mut sessions = reader.sessions(span).await?;

@@ -9,6 +9,7 @@ use crate::keyspace::layout;
 use crate::keyspace::reader::Reader;
 use crate::params::{Consistency, Params};
 use crate::response::{self, Error};
+use auth::Scope;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use errors::{Diagnostic, abbreviate};
@@ -46,7 +47,7 @@ pub(crate) async fn run(
     params: &Params,
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
-    keyspace.authorize_read()?;
+    keyspace.authorize_read(Scope::Any)?;
     let operations = decode(&body::read(body, BODY_BYTES_MAX).await?)?;
     let is_write = operations.iter().any(|operation| operation.verb.is_write());
     let mut reader = Reader::new(keyspace, if is_write { Consistency::Default } else { params.consistency });

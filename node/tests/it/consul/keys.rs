@@ -33,6 +33,13 @@ fn session(node: &Node, settings: &Json) -> String {
     parse(&put(node, "session/create", &settings.to_string()))["ID"].as_str().unwrap().to_owned()
 }
 
+/// Adds a user to the folder's users file, and returns its token.
+fn add_user(folder: &Folder, args: &[&str]) -> String {
+    let out = folder.kvnode().args(["user", "--users", "users.toml", "add"]).args(args).output().unwrap();
+    assert!(out.status.success(), "{out:?}");
+    String::from_utf8(out.stdout).unwrap().trim().to_owned()
+}
+
 #[test]
 fn other_clients_of_the_collection_see_the_same_values() {
     let node = launch::node_with(&["--consul-collection", "config"]);
@@ -256,14 +263,9 @@ fn a_web_page_cannot_write_and_a_browser_does_not_run_a_value() {
 #[test]
 fn keys_and_sessions_need_the_permissions_of_their_collection() {
     let folder = Folder::new("consul-users");
-    let user = |args: &[&str]| {
-        let out = folder.kvnode().args(["user", "--users", "users.toml", "add"]).args(args).output().unwrap();
-        assert!(out.status.success(), "{out:?}");
-        String::from_utf8(out.stdout).unwrap().trim().to_owned()
-    };
     let tokens =
         [["writer", "--write", "consul"], ["reader", "--read", "consul"], ["other", "--write", "services"]];
-    let [writer, reader, other] = tokens.map(|args| user(&args));
+    let [writer, reader, other] = tokens.map(|args| add_user(&folder, &args));
     let node = launch::node_with(&["--users", &folder.path("users.toml").display().to_string()]);
     let txn = |verb: &str| json!([{ "KV": { "Verb": verb, "Key": "a" } }]).to_string();
     let (read_txn, write_txn) = (txn("get"), txn("set"));
@@ -294,4 +296,41 @@ fn keys_and_sessions_need_the_permissions_of_their_collection() {
         waiting.join().unwrap()
     });
     assert_eq!(revoked.status, 403);
+}
+
+#[test]
+fn users_with_different_prefixes_cannot_reach_each_others_keys_or_sessions() {
+    let folder = Folder::new("consul-prefixes");
+    let [a, b] = ["a", "b"]
+        .map(|name| add_user(&folder, &[name, "--collection", "consul", "--write", &format!("{name}/")]));
+    let node = launch::node_with(&["--users", &folder.path("users.toml").display().to_string()]);
+    let call = |token: &str, method: &str, path: &str, body: &str| {
+        let (path, headers) = (format!("/v1/{path}"), [("x-consul-token", token)]);
+        http1::block_on(http1::request(node.client_addr(), method, &path, &headers, body)).unwrap()
+    };
+    let id = parse(&call(&a, "PUT", "session/create", ""))["ID"].as_str().unwrap().to_owned();
+    let txn = |verb: &str, key: &str| json!([{ "KV": { "Verb": verb, "Key": key } }]).to_string();
+    let calls = [
+        ("PUT", format!("kv/a/lock?acquire={id}"), String::new()),
+        ("GET", "kv/a/lock".to_owned(), String::new()),
+        ("GET", "kv/a/?keys".to_owned(), String::new()),
+        ("PUT", "txn".to_owned(), txn("get-tree", "a/")),
+        ("PUT", "txn".to_owned(), txn("check-not-exists", "a/none")),
+        ("DELETE", "kv/a/dir/?recurse".to_owned(), String::new()),
+        ("PUT", format!("session/renew/{id}"), String::new()),
+        ("PUT", format!("session/destroy/{id}"), String::new()),
+    ];
+    for (method, path, body) in &calls {
+        assert_eq!(call(&b, method, path, body).status, 403, "{path} {body}");
+        assert_eq!(call(&a, method, path, body).status, 200, "{path} {body}");
+        if path.contains("acquire") {
+            assert_eq!(call(&b, "PUT", &format!("kv/b/lock?acquire={id}"), "").status, 403);
+        }
+    }
+    for (method, path) in
+        [("GET", "kv/?keys"), ("GET", "kv/a?recurse"), ("DELETE", "kv/?recurse"), ("GET", "session/list")]
+    {
+        assert_eq!(call(&a, method, path, "").status, 403, "{path}");
+    }
+    assert_eq!(call(&a, "GET", "agent/self", "").status, 200);
 }

@@ -55,6 +55,7 @@ impl Keyspace<'_> {
         let Some(session) = Reader::new(self, Consistency::Default).session(id).await? else {
             return Ok(None);
         };
+        self.authorize_session(&session).await?;
         // One query, so that the lease of the lock delay never ends first.
         let leases = Query::Renew(vec![session.lease, LeaseId(session.record.delay_lease)]);
         let result = self.collections().query(&self.name, leases).await.map_err(|e| self.error(e))?;
@@ -72,6 +73,7 @@ impl Keyspace<'_> {
     /// Ends a session, if it exists, and in the same step its locks.
     pub(crate) async fn destroy_session(&self, id: &str) -> Result<(), Error> {
         let Some(session) = Reader::new(self, Consistency::Default).session(id).await? else { return Ok(()) };
+        self.authorize_session(&session).await?;
         self.revoke(session.lease).await.map_err(|e| self.error(e))?;
         if let Some(delay) = session.record.delay()
             && let Err(error) = self.start_delays(delay, LeaseId(session.record.delay_lease)).await

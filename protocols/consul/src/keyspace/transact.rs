@@ -7,10 +7,12 @@ use super::layout::Kind;
 use super::reader::Reader;
 use super::{Keyspace, commit};
 use crate::response::Error;
+use auth::Scope;
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
 use service::collections::CollectionError;
 use store::StoreError;
+use store::collection::KeyRange;
 use tokio::time::{Instant, sleep};
 
 /// A transaction that still conflicts after this time fails.
@@ -28,7 +30,7 @@ impl Keyspace<'_> {
         reader: &mut Reader<'_>,
         operations: &[Operation],
     ) -> Result<Outcome, Error> {
-        self.authorize(operations)?;
+        operations.iter().try_for_each(|operation| self.authorize(operation))?;
         let (deadline, mut backoff) = (Instant::now() + CONFLICT_TIMEOUT, BACKOFF_MIN);
         loop {
             match self.attempt(reader, operations).await {
@@ -45,10 +47,13 @@ impl Keyspace<'_> {
         }
     }
 
-    fn authorize(&self, operations: &[Operation]) -> Result<(), Diagnostic> {
-        match operations.iter().any(|operation| operation.verb.is_write()) {
-            true => self.authorize_write(),
-            false => self.authorize_read(),
+    fn authorize(&self, Operation { key, verb }: &Operation) -> Result<(), Diagnostic> {
+        let span =
+            if verb.is_on_tree() { KeyRange::prefix(key.as_bytes()) } else { KeyRange::one(key.clone()) };
+        if verb.is_write() {
+            self.authorize_write(Scope::Range(&span))
+        } else {
+            self.authorize_read(Scope::Range(&span))
         }
     }
 
@@ -59,6 +64,9 @@ impl Keyspace<'_> {
         operations: &[Operation],
     ) -> Result<Option<Outcome>, Error> {
         let mut draft = load(reader, operations).await?;
+        for session in draft.sessions.values() {
+            self.authorize_session(session).await?;
+        }
         let delayed = self.delayed_locks(&draft, operations).await?;
         let mut outputs = match if delayed.is_empty() { draft.apply_all(operations) } else { Err(delayed) } {
             Ok(outputs) => outputs,

@@ -120,7 +120,7 @@ pub(crate) fn kv_and_lock() -> Res<()> {
     let mut ring = Ring::prepare(&[])?;
     ring.use_data_dirs();
     ring.secure()?;
-    let token = ring.add_user("app", &["--write", "consul"])?;
+    let token = ring.add_user("app", &["--collection", "consul", "--write", ""])?;
     ring.start_missing()?;
     let mut setup = Setup { ring, token };
     keys(&setup)?;
