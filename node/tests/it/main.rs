@@ -15,6 +15,7 @@ mod connection_limits;
 mod connections;
 mod consul;
 mod csrf;
+mod dashboard;
 mod data_commands;
 mod documents;
 mod draining;

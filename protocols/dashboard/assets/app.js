@@ -1,33 +1,40 @@
 // The frame: which page is shown, and whether the node still talks.
 
-import { h, text } from "./dom.js";
+import { errorBox, h, text } from "./dom.js";
 import { colour, live, watch } from "./live.js";
 import { checkUser } from "./login.js";
 import { overview } from "./overview.js";
 import { ring } from "./ring.js";
 import { keys } from "./keys.js";
-import { collections } from "./collections.js";
+import { leases } from "./leases.js";
+import { services } from "./services.js";
+import { outageBanner } from "./health.js";
+import { route } from "./route.js";
 import { node } from "./node.js";
 import { metrics } from "./metrics.js";
 import { transactions } from "./transactions.js";
 import { bench } from "./bench.js";
 
-const PAGES = { overview, ring, keys, collections, transactions, node, metrics, bench };
+const PAGES = { overview, ring, keys, leases, services, transactions, node, metrics, bench };
+/** The pages that show nothing without the state of the ring. */
+const MONITORS = [overview, ring, node];
 const main = document.getElementById("main");
 const connection = document.getElementById("connection");
 const banner = document.getElementById("banner");
-let close = null;
+const waiting = h("div", { class: "card" });
+let page = null, shown = null, refusal = null, bannerText = "";
 
 function show(isFirst) {
-  const name = location.hash.slice(1).split("/")[0];
-  const page = PAGES[name] ?? overview;
-  if (name && !PAGES[name]) {
-    if (name === "main") return main.focus();
-  }
-  close?.();
-  const shown = page();
-  close = shown.close;
-  main.replaceChildren(shown.element);
+  const { page: name, params } = route();
+  // Earlier releases had a page of collections.
+  const next = name === "collections" ? keys : Object.hasOwn(PAGES, name) ? PAGES[name] : overview;
+  if (next === page && shown.show) return shown.show(params);
+  shown?.close();
+  page = next;
+  shown = page(params);
+  main.replaceChildren(waiting, shown.element);
+  shown.show?.(params);
+  connectionChanged();
   for (const a of document.querySelectorAll("nav a")) {
     if (PAGES[a.hash.slice(1)] === page) a.setAttribute("aria-current", "page");
     else a.removeAttribute("aria-current");
@@ -42,24 +49,47 @@ function otherNodes() {
   return others.slice(0, 5).flatMap((m) => [" ", h("a", { href: `http:${"//"}${m.client_address}/` }, m.client_address)]);
 }
 
+function bannerContent(status, isGone) {
+  if (!isGone) return status && page !== overview ? outageBanner(status) : [];
+  const others = otherNodes();
+  return [h("p", {}, h("strong", {}, "This node is not responding."), " The page shows its last known state.", others.length > 0 && " Other nodes:", others)];
+}
+
 function connectionChanged() {
   const status = live.state?.status;
   const isGone = !live.isConnected && live.state !== null;
-  text(connection, live.isConnected ? "live" : isGone ? "disconnected" : "connecting");
-  connection.className = live.isConnected ? "good" : isGone ? "bad" : "";
+  const [words, tone] = isGone ? ["disconnected", "bad"] : !status ? [refusal ? "no status" : "connecting", ""]
+    : status.outage ? ["no quorum", "bad"] : status.phase !== "member" ? ["not serving", "bad"] : ["live", status.severity === "good" ? "good" : ""];
+  text(connection, words);
+  connection.className = tone;
+  main.classList.toggle("outdated", isGone);
   if (status) text(document.getElementById("address"), status.address);
-  if (isGone && banner.hidden) {
-    const others = otherNodes();
-    banner.replaceChildren("This node is not responding. The page shows its last known state.", ...(others.length ? [" Other nodes:", ...others] : []));
+  const content = bannerContent(status, isGone), now = content.map((part) => part.textContent).join("\n");
+  if (now !== bannerText) banner.replaceChildren(...content);
+  bannerText = now;
+  banner.hidden = !now;
+  shown.element.hidden = !status && MONITORS.includes(page);
+  waiting.hidden = !shown.element.hidden;
+}
+
+async function userChecked() {
+  const error = await checkUser();
+  if (!waiting.firstChild || error?.message !== refusal?.message) {
+    waiting.replaceChildren(error ? errorBox(error) : h("p", { class: "empty" }, "Waiting for the state of the ring…"));
   }
-  if (banner.hidden === isGone) banner.hidden = !isGone;
+  refusal = error;
+  connectionChanged();
 }
 
 watch((what) => {
   for (const m of live.state?.members ?? []) colour(m.node);
   if (what === "state" || what === "connection") connectionChanged();
-  if (what === "connection") checkUser();
+  if (what === "connection") userChecked();
 });
 window.addEventListener("hashchange", () => show(false));
+document.querySelector(".skip").addEventListener("click", (e) => {
+  e.preventDefault();
+  main.focus();
+});
 show(true);
-checkUser();
+userChecked();

@@ -2,6 +2,7 @@
 
 import { ask, count, during, errorBox, h, micros, patchRows, plural, rate, scroll, table, text } from "./dom.js";
 import { chart } from "./chart.js";
+import { panel } from "./view.js";
 
 const FIELDS = [
   ["seconds", "Seconds", 10, 1, 60], ["clients", "Concurrent clients", 16, 1, 128], ["keys", "Keys", 1000, 1, 10000],
@@ -24,7 +25,7 @@ export function bench() {
     return { name, input, element: h("div", {}, h("label", { for: input.id }, label), input) };
   });
   const start = h("button", { class: "main", type: "submit" }, "Start");
-  const stop = h("button", { type: "button", onclick: () => ask("bench/stop", {}).then(refresh) }, "Stop");
+  const stop = h("button", { type: "button", onclick: () => ask("bench/stop", {}).then(told) }, "Stop");
   const trouble = h("div", { "aria-live": "polite" });
   const now = h("p", { role: "status" });
   const done = h("progress", { max: 1, "aria-label": "Progress" });
@@ -37,9 +38,7 @@ export function bench() {
       e.preventDefault();
       during(form, trouble, "Starting…", async () => {
         const asked = Object.fromEntries(inputs.map((i) => [i.name, i.input.valueAsNumber]));
-        const answer = await ask("bench/start", asked);
-        trouble.replaceChildren(...(answer.error ? [errorBox(answer.error)] : []));
-        await refresh();
+        await told(await ask("bench/start", asked));
       });
     },
   }, h("div", { class: "fields" }, inputs.map((i) => i.element)), h("div", { class: "row" }, start, stop), trouble);
@@ -47,7 +46,13 @@ export function bench() {
     h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Operations per second"), operations.element),
       h("section", { class: "card" }, h("h2", {}, "Latency"), latency.element)));
   const body = h("div");
+  const view = panel(body);
   let timer = 0, isClosed = false;
+
+  function told(answer) {
+    trouble.replaceChildren(...(answer.error ? [errorBox(answer.error)] : []));
+    return refresh();
+  }
 
   function update(run) {
     const isOver = !run || run.phase === "ended";
@@ -80,7 +85,7 @@ export function bench() {
     if (isClosed) return;
     const isRunning = answer.run && answer.run.phase !== "ended";
     timer = setTimeout(refresh, isRunning ? 500 : 3000);
-    if (answer.error) return trouble.replaceChildren(errorBox(answer.error));
+    if (!view.show(answer)) return;
     if (!body.firstChild) body.replaceChildren(...(answer.allowed ? [form, result] : [off()]));
     update(answer.run);
   }
@@ -88,7 +93,7 @@ export function bench() {
   refresh();
   const element = h("div", {}, h("div", { class: "card" }, h("h1", {}, "Benchmark"),
     h("p", { class: "soft" }, "Reads and writes temporary keys through several nodes for up to a minute, shows throughput and latency, and deletes the keys. ",
-      "The ring keeps serving other clients, with higher latency.")), body);
+      "The ring keeps serving other clients, with higher latency.")), view.element);
   return { element, close: () => { isClosed = true; clearTimeout(timer); } };
 }
 bench.title = "Benchmark";

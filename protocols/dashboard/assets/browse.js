@@ -1,62 +1,95 @@
-// Keys by how they begin, as the nodes hold them at this moment.
+// One page of the keys with a prefix, plain or in a collection.
 
-import { ask, bytes, during, errorBox, h, patchRows, plural, scroll, shown, table, text } from "./dom.js";
+import { ask, bytes, h, patchRows, plural, scroll, shown, table, text } from "./dom.js";
+import { href, keyHref } from "./route.js";
+import { pager, panel, pause, read, task, timeLeft } from "./view.js";
 
-const KEYS_MAX = 100;
+const KEYS_MAX = 50;
+/** How often a collection is read again if its changes cannot be followed, or its TTLs are running. */
+const REFRESH_MS = 2000;
+/** The least time between two reads of a collection that keeps changing. */
+const CHANGE_MS = 500;
+/** A page of plain keys asks every partition, so it is read again less often. */
+const PLAIN_REFRESH_MS = 10000;
 
-/** A card to find keys; `look` is called with the one that is chosen. */
-export function browse(look) {
-  const prefix = h("input", { id: "prefix", autocomplete: "off", spellcheck: "false" });
-  const t = table("Keys found", [["Key"], ["Replica version", "num"], ["Value", "num"]]);
-  const list = h("div", { hidden: true }, scroll(t, "Keys found", " tall"));
-  const count = h("div", { role: "status", class: "soft" });
-  const trouble = h("div");
-  const more = h("button", { type: "button", hidden: true, onclick: () => during(form, count, "Scanning…", () => find(next)) }, "Next keys");
-  let asked = "", next = null;
+/** The parameters of a URL that select the list. */
+export const listOf = ({ prefix, from, folders }) => ({ prefix, from, folders });
 
-  /** Looks on until a page is full or the ring has been gone through; each answer is one step of it. */
-  async function find(from) {
-    const found = [];
-    let unseen = 0, percent = 0;
-    trouble.replaceChildren();
-    do {
-      const answer = await ask("browse", { prefix: asked, from: from ?? "", keys_max: KEYS_MAX - found.length });
-      if (answer.error) return trouble.replaceChildren(errorBox(answer.error));
-      found.push(...answer.keys);
-      ({ next: from, percent } = answer);
-      unseen += answer.parts_unseen;
-      if (from) text(count, `Scanning… ${percent} % of the ring, ${plural(found.length, "key")}`);
-    } while (from && found.length < KEYS_MAX && form.isConnected);
-    next = from;
-    more.hidden = !next;
-    list.hidden = !found.length;
-    found.sort((a, b) => (a.key < b.key ? -1 : 1));
-    patchRows(t.body, found.map((k) => ({
-      key: k.key,
-      cells: [
-        { text: k.key, cls: "wrap", make: () => h("button", { type: "button", class: "link mono", onclick: () => look(k.key) }, shown(k.key) || "(the empty key)") },
-        { text: k.version, cls: "num" }, { text: bytes(k.bytes), cls: "num" },
-      ],
-    })));
-    const where = next ? `${percent} % of the ring scanned: there may be more` : "scan complete";
-    const missing = unseen ? ` No node responded for ${plural(unseen, "range")} of the ring.` : "";
-    text(count, `${plural(found.length, "key")}; ${where}.${missing}`);
+function expiry(k) {
+  if (typeof k.ttl_milliseconds === "number") return timeLeft(k.ttl_milliseconds);
+  return k.lease ? "leased" : "–";
+}
+
+/** A card with the list. `show` takes the parameters of the URL. */
+export function browse() {
+  const t = table("Keys found", [["Key"], ["Version", "num"], ["Size", "num plain"], ["TTL", "num"]]);
+  const title = h("h2", {});
+  const view = panel(scroll(t, "Keys found", " tall"));
+  const unseen = h("p", { class: "said note", hidden: true });
+  const pages = pager("Pages of keys", (from) => href("keys", { collection: params.collection, ...listOf(params), from }));
+  const reading = task();
+  let params = {}, listed = "", keys = [];
+
+  function draw() {
+    const { collection, prefix = "" } = params;
+    patchRows(t.body, keys.map((k) => {
+      const name = { text: shown(k.key) || "(the empty key)", cls: "wrap mono", href: keyHref(collection, k, listOf(params)) };
+      if (k.folder) {
+        const inside = href("keys", { collection, prefix: k.key, folders: "1" });
+        return { key: `/${k.key}`, cls: "folder", cells: [{ ...name, href: inside }, "", { text: "", cls: "plain" }, ""] };
+      }
+      const isChosen = k.hex ? k.hex === params.hex : k.key === params.key;
+      return {
+        key: k.hex ? `#${k.hex}` : `=${k.key}`, cls: isChosen ? "chosen" : "",
+        cells: [name, { text: k.version, cls: "num" }, { text: bytes(k.bytes), cls: "num plain" }, { text: expiry(k), cls: "num" }],
+      };
+    }));
+    t.element.classList.toggle("collected", Boolean(collection));
+    const parent = prefix.replace(/[^/]*\/?$/, "");
+    title.replaceChildren(collection ? `Keys in ${shown(collection)}` : "Plain keys", ...(prefix ? [" that start with ", h("code", {}, shown(prefix))] : []),
+      ...(prefix && params.folders ? [h("a", { class: "up", href: href("keys", { collection, prefix: parent, folders: "1" }) }, "Up")] : []));
   }
 
-  const form = h("form", {
-    class: "card stack", id: "browse",
-    onsubmit: (e) => {
-      e.preventDefault();
-      during(form, count, "Scanning…", () => {
-        asked = prefix.value;
-        return find(null);
-      });
-    },
-  }, h("h2", {}, "Browse"),
-  h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "prefix" }, "Key prefix (empty for all keys)"), prefix),
-    h("button", { type: "submit" }, "Show keys")),
-  h("p", { class: "soft small" }, "Reads one replica of each key, without a quorum: a key that was just written may be missing, ",
-    "and one that was just deleted may still appear. Look a key up to get its current value."),
-  trouble, count, list, more);
-  return form;
+  function present(answer) {
+    const none = answer.stale ? "No such keys were found without a quorum." : params.from ? "There are no more keys."
+      : params.prefix ? "No key starts with this prefix." : "There are no keys.";
+    unseen.hidden = !answer.parts_unseen;
+    if (!view.show(answer, () => !answer.keys.length && none)) return pages.hide();
+    text(unseen, `This list is incomplete: no replica of ${plural(answer.parts_unseen ?? 0, "partition")} can be reached.`);
+    ({ keys } = answer);
+    draw();
+    const folders = keys.filter((k) => k.folder).length;
+    const counts = [folders && plural(folders, "folder"), keys.length > folders && plural(keys.length - folders, "key")].filter(Boolean).join(" and ");
+    pages.show(params.from, answer.next, counts && `${counts}${answer.next ? "; more follow" : ""}`);
+  }
+
+  async function follow(signal) {
+    const { collection, prefix, from, folders } = params;
+    while (!signal.aborted) {
+      const answer = await read(collection ? "collections/keys" : "browse", { collection, prefix, from, folders: Boolean(folders), keys_max: KEYS_MAX }, signal);
+      if (signal.aborted) return;
+      present(answer);
+      const isCurrent = !answer.error && !answer.stale;
+      const canFollow = collection && isCurrent && !document.hidden && !answer.keys.some((k) => k.lease);
+      if (canFollow) await ask("collections/changes", { collection, prefix, after: answer.revision }, signal);
+      await pause(canFollow ? CHANGE_MS : collection ? REFRESH_MS : PLAIN_REFRESH_MS);
+      while (document.hidden && !signal.aborted) await pause(CHANGE_MS);
+    }
+  }
+
+  function show(next) {
+    params = next;
+    const wanted = href("keys", { collection: params.collection, ...listOf(params) });
+    if (wanted !== listed) {
+      keys = [];
+      view.loading();
+      pages.hide();
+      unseen.hidden = true;
+    }
+    reading.start(follow);
+    listed = wanted;
+    draw();
+  }
+
+  return { element: h("section", { class: "card", id: "browse" }, title, unseen, view.element, pages.element), show, close: reading.stop };
 }

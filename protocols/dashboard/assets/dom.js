@@ -133,9 +133,10 @@ export function rate(n) {
 export function span(seconds) {
   const days = Math.floor(seconds / 86400), hours = Math.floor(seconds / 3600) % 24;
   const minutes = Math.floor(seconds / 60) % 60;
-  if (days) return `${days} d ${hours} h`;
-  if (hours) return `${hours} h ${minutes} min`;
-  return minutes ? `${minutes} min ${seconds % 60} s` : `${seconds} s`;
+  if (days) return hours ? `${days} d ${hours} h` : `${days} d`;
+  if (hours) return minutes ? `${hours} h ${minutes} min` : `${hours} h`;
+  if (minutes) return seconds % 60 ? `${minutes} min ${seconds % 60} s` : `${minutes} min`;
+  return `${seconds} s`;
 }
 
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
@@ -166,12 +167,12 @@ export async function during(form, out, words, work) {
 }
 
 /** Asks this node. Errors of the node come back as { error }, as does not reaching it. */
-export async function ask(verb, body) {
+export async function ask(verb, body, signal) {
   try {
     const options = body === undefined ? {} : {
       method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body),
     };
-    return await (await fetch(`ui/api/${verb}`, options)).json();
+    return await (await fetch(`ui/api/${verb}`, { ...options, signal })).json();
   } catch (e) {
     const cause = String(e.message ?? e);
     return { error: { message: "this node is not responding", cause, fix: "open another node's dashboard" } };

@@ -16,7 +16,9 @@ function tell(what) {
 
 // A browser keeps few connections to one node, and each stream takes one: tabs that nobody sees let theirs go.
 const HIDDEN_TIME = 2000;
-let source = null, hiding = 0;
+// A node that is paused or cut off leaves its stream open and silent.
+const SILENCE_MS = 6000;
+let source = null, hiding = 0, silence = 0;
 
 document.addEventListener("visibilitychange", () => {
   clearTimeout(hiding);
@@ -26,17 +28,28 @@ document.addEventListener("visibilitychange", () => {
   }
   hiding = setTimeout(() => {
     source?.close();
+    clearTimeout(silence);
     source = null;
   }, HIDDEN_TIME);
 });
 
+function expectState() {
+  clearTimeout(silence);
+  silence = setTimeout(() => {
+    live.isConnected = false;
+    tell("connection");
+  }, SILENCE_MS);
+}
+
 function connect() {
+  expectState();
   const opened = new EventSource("events");
   source = opened;
   opened.addEventListener("state", (e) => {
     // The members of a large ring come less often than the rest.
     live.state = { ...live.state, ...JSON.parse(e.data) };
     live.isConnected = true;
+    expectState();
     tell("state");
   });
   opened.addEventListener("ring", (e) => {

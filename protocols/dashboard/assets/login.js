@@ -36,5 +36,6 @@ export async function checkUser() {
   if (isRefused && !isAsked) place.replaceChildren(form(`${said.error.message}: ${said.error.cause}`));
   isAsked = isRefused;
   place.hidden = !isRefused;
-  if (said.user) user.replaceChildren(`${said.user} `, h("button", { onclick: logOut }, "Log out"));
+  if (said.user) user.replaceChildren(`${said.user} `, h("button", { class: "slim", onclick: logOut }, "Log out"));
+  return said.error;
 }

@@ -1,7 +1,9 @@
 // Metrics: the last hour of all nodes, added up or one by one.
 
-import { ask, bytes, h, micros, rate } from "./dom.js";
+import { ask, bytes, h, micros, rate, text } from "./dom.js";
 import { chart, whole } from "./chart.js";
+import { remember } from "./route.js";
+import { panel } from "./view.js";
 
 const CHARTS = [
   ["Operations per second", [["reads", "gets"], ["writes", "changes"]], rate],
@@ -13,22 +15,23 @@ const CHARTS = [
   ["Tolerated node failures (lowest reported)", [["nodes", "tolerated"]], whole],
 ];
 
-export function metrics() {
-  const choice = h("select", { id: "of-node" }, h("option", { value: "" }, "Sum of all nodes"));
+export function metrics(params) {
+  const choice = h("select", { id: "of-node" }, h("option", { value: "" }, "Sum of all nodes"),
+    params.node && h("option", { value: params.node, selected: true }, params.node));
   const charts = CHARTS.map(([title, series, unit]) => ({ title, ...chart(title, series, unit) }));
+  const view = panel(h("div", { class: "grid two" }, charts.map((c) => h("section", { class: "card" }, h("h2", {}, c.title), c.element))));
 
   async function refresh() {
-    const history = await ask(choice.value ? `history?node=${choice.value}` : "history");
-    if (!history.points) return;
+    const history = await ask(choice.value ? `history?node=${encodeURIComponent(choice.value)}` : "history");
+    if (!view.show(history)) return;
     for (const c of charts) c.update(history.points);
     for (const n of history.nodes) {
-      if (![...choice.options].some((o) => o.value === n.node)) {
-        choice.append(h("option", { value: n.node }, `${n.overlay_address} (${n.node})`));
-      }
+      const option = [...choice.options].find((o) => o.value === n.node) ?? choice.appendChild(h("option", { value: n.node }));
+      text(option, `${n.overlay_address} (${n.node})`);
     }
   }
 
-  choice.addEventListener("change", refresh);
+  choice.addEventListener("change", () => { remember({ node: choice.value }); refresh(); });
   refresh();
   const timer = setInterval(refresh, 5000);
   const element = h("div", {}, h("div", { class: "card row" },
@@ -36,7 +39,7 @@ export function metrics() {
       h("p", { class: "soft" }, "Each node keeps an hour of its own and the other nodes' metrics, including nodes that are gone. " +
         "For longer retention, have Prometheus scrape ", h("a", { href: "/metrics" }, "/metrics"), ".")),
     h("div", {}, h("label", { for: "of-node" }, "Show"), choice)),
-  h("div", { class: "grid two" }, charts.map((c) => h("section", { class: "card" }, h("h2", {}, c.title), c.element))));
+  view.element);
   return { element, close: () => clearInterval(timer) };
 }
 metrics.title = "Metrics";

@@ -4,11 +4,14 @@ import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, scroll, span
 import { colour, live, watch } from "./live.js";
 import { log } from "./log.js";
 import { arcsOf } from "./picture.js";
+import { panel } from "./view.js";
+
+const readable = (value) => (typeof value === "number" ? count(value) : value);
 
 function facts(pairs) {
   const values = pairs.map(() => h("dd"));
   const element = h("dl", { class: "facts" }, pairs.flatMap(([name], i) => [h("dt", {}, name), values[i]]));
-  return { element, update: (x) => pairs.forEach(([, of], i) => text(values[i], of(x))) };
+  return { element, update: (x) => pairs.forEach(([, of], i) => text(values[i], readable(of(x)))) };
 }
 
 function drain() {
@@ -68,6 +71,7 @@ export function node() {
   const noPieces = h("p", { class: "empty" }, "This node owns no ranges.");
   const checks = table("Readiness", [["Check"], ["State"], ["Reason"]]);
   const settings = table("Settings", [["Setting"], ["Value"], ["Source"]]);
+  const settingsView = panel(scroll(settings, "Settings"));
 
   const ends = (offset) => ({ text: `${offset.slice(0, 12)}…`, cls: "mono", title: offset });
 
@@ -99,13 +103,13 @@ export function node() {
         m.client_address ? { text: m.client_address, href: `http:${"//"}${m.client_address}/#node`, cls: "wide" } : "–",
         stateCell(m),
         { text: m.is_self || isGone(m) ? "–" : micros(m.round_trip_microseconds), cls: "num" },
-        { text: m.is_self ? "–" : `${(m.heard_ago_milliseconds / 1000).toFixed(1)} s ago`, cls: "num" },
+        { text: m.is_self ? "–" : `${m.heard_ago_milliseconds < 60000 ? `${(m.heard_ago_milliseconds / 1000).toFixed(1)} s` : span(Math.round(m.heard_ago_milliseconds / 60000) * 60)} ago`, cls: "num" },
         { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
       ],
     })));
   }
 
-  ask("settings").then((answer) => patchRows(settings.body, (answer.settings ?? []).map((x) => ({
+  ask("settings").then((answer) => settingsView.show(answer) && patchRows(settings.body, answer.settings.map((x) => ({
     key: x.name, cells: [
       { text: "", cls: "wrap", mark: x.name, make: () => h("div", {}, h("code", {}, x.name), h("div", { class: "soft small" }, x.help)) },
       { text: x.value || "–", cls: "value-of" }, x.origin,
@@ -121,7 +125,7 @@ export function node() {
   h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall")),
   h("section", { class: "card" }, h("h2", {}, "Owned ranges"), scroll(pieces, "Ranges", " tall"), noPieces),
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Readiness"), scroll(checks, "Readiness")), drain()),
-  tail.element, h("section", { class: "card" }, h("h2", {}, "Settings"), scroll(settings, "Settings")));
+  tail.element, h("section", { class: "card" }, h("h2", {}, "Settings"), settingsView.element));
   return { element, close: () => { stop(); tail.close(); } };
 }
 node.title = "Node";

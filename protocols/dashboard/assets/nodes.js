@@ -7,15 +7,15 @@ import { COLOURED_MAX, percent } from "./picture.js";
 // Addresses in the order of their numbers, .9 before .10.
 const inOrder = (address) => address.replace(/\d+/g, (digits) => digits.padStart(5, "0"));
 // The port that all have unless told otherwise says nothing.
-const brief = (address) => address.replace(/:14195$/, "");
+export const brief = (address) => address.replace(/:14195$/, "");
 const COLUMNS = [
   ["Node", (m) => inOrder(m.overlay_address), "", "minmax(0, 1fr)"], ["State", (m) => m.state, "", "8rem"],
   ["Share", (m) => m.share, "num", "4.2rem"], ["Keys", (m) => m.keys, "num", "4.2rem"], ["Data", (m) => m.bytes, "num", "5.2rem"],
   ["Round trip", (m) => m.round_trip_microseconds ?? -1, "num", "5.6rem"],
 ];
 
-/** `look` says who is chosen, who its partners are, and each node's share; `choose` is called with a node or null. */
-export function nodeTable(look, choose) {
+/** `look` says who is chosen, who its partners are, and each node's share; `choose` is called with a node or null, and `pin` with one that is clicked. */
+export function nodeTable(look, choose, pin) {
   const t = table("Nodes of the ring", COLUMNS.map(([name, , ...rest]) => [name, ...rest]));
   let members = [], sort = [0, 1], steps = null;
 
@@ -92,7 +92,9 @@ export function nodeTable(look, choose) {
   t.body.addEventListener("focusout", () => choose(null));
   t.body.addEventListener("pointerover", (e) => choose(rowAt(e)?.dataset.key ?? null));
   t.body.addEventListener("pointerleave", () => choose(null));
+  t.body.addEventListener("click", (e) => pin(rowAt(e)?.dataset.key ?? null));
   t.body.addEventListener("keydown", (e) => {
+    if (e.key === "Enter") pin(rowAt(e).dataset.key);
     const all = t.body.children, at = [...all].indexOf(rowAt(e));
     const to = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: all.length - 1, PageDown: at + 10, PageUp: at - 10 }[e.key];
     if (to === undefined) return;

@@ -2,7 +2,9 @@
 
 import { ask, bytes, clock, count, h, micros, rate, text } from "./dom.js";
 import { chart } from "./chart.js";
+import { healthCard } from "./health.js";
 import { live, watch } from "./live.js";
+import { panel } from "./view.js";
 
 const TILES = [
   ["Reads", (x) => [rate(x.rates.gets), " /s"]],
@@ -11,30 +13,14 @@ const TILES = [
   ["Latency p99", (x) => [micros(x.rates.p99), ""]],
   ["Aborts, conflicts", (x) => [rate(x.rates.refused), " /s"]],
   ["Failures", (x) => [rate(x.rates.failed), " /s"]],
-  ["Under-replicated", (x) => [String(x.inside.intervals_under_replicated), ` of ${count(x.inside.intervals)}`]],
+  ["Under-replicated", (x) => [count(x.inside.intervals_under_replicated), ` of ${count(x.inside.intervals)}`]],
   ["Data stored", (x) => [bytes(x.members.filter(isIn).reduce((sum, m) => sum + m.bytes, 0)), ""]],
 ];
 
 const isIn = (m) => m.state === "alive" || m.state === "leaving";
-const capitalized = (s) => s && `${s[0].toUpperCase()}${s.slice(1)}.`;
-
-/** How the ring is, as good, note or bad, and the sentences that say so. */
-function health(state) {
-  const s = state.status;
-  const isSilent = state.members.some((m) => m.state === "suspected");
-  const a = s.availability;
-  const isFailing = a.partitions_unserved + a.stuck.length + a.stopped.length + a.impaired.length > 0;
-  if (s.phase !== "member" || !s.fully_replicated || isSilent || isFailing) return ["bad", s.findings];
-  if (s.findings.length) return ["note", s.findings];
-  if (s.tolerated_failures > 0) return ["good", ["Every key is fully replicated on live nodes.", ...s.notes]];
-  const missing = s.replication_factor === 1 ? "keys have only one replica" : "the ring needs a third node to survive one";
-  return ["note", [`No node failure is tolerated: ${missing}.`]];
-}
 
 export function overview() {
-  const sentence = h("h1", { id: "sentence" }, "…");
-  const reasons = h("ul");
-  const box = h("section", { class: "card health", "aria-labelledby": "sentence" }, h("div", {}, sentence, reasons));
+  const health = healthCard();
   const values = TILES.map(([name]) => {
     const number = h("span"), unit = h("small");
     return { number, unit, element: h("dl", { class: "tile" }, h("dt", {}, name), h("dd", {}, number, unit)) };
@@ -42,16 +28,12 @@ export function overview() {
   const feed = h("ol", { class: "feed", "aria-label": "Events, newest first", tabindex: "0" });
   const operations = chart("Operations per second", [["reads", "gets"], ["writes", "changes"]], rate);
   const latency = chart("Latency", [["p50", "p50"], ["p99", "p99"]], micros);
+  const charts = [operations, latency].map((c) => panel(c.element));
 
   function update(what) {
     const state = live.state;
     if (state && what !== "feed") {
-      text(sentence, state.status.sentence);
-      const [tone, why] = health(state);
-      const lines = [...why, capitalized(state.status.durability.sentence), state.status.access].filter(Boolean);
-      box.className = `card health ${tone}`;
-      const now = [...reasons.children].map((li) => li.textContent);
-      if (now.join("\n") !== lines.join("\n")) reasons.replaceChildren(...lines.map((l) => h("li", {}, l)));
+      health.update(state.status);
       TILES.forEach(([, of], i) => {
         const [number, unit] = of(state);
         text(values[i].number, number);
@@ -67,6 +49,7 @@ export function overview() {
 
   async function refresh() {
     const history = await ask("history");
+    charts.forEach((c) => c.show(history));
     if (history.points) {
       operations.update(history.points);
       latency.update(history.points);
@@ -77,10 +60,10 @@ export function overview() {
   refresh();
   const stop = watch(update);
   const timer = setInterval(refresh, 5000);
-  const element = h("div", {}, box, h("div", { class: "tiles" }, values.map((v) => v.element)),
+  const element = h("div", {}, health.element, h("div", { class: "tiles eight" }, values.map((v) => v.element)),
     h("div", { class: "grid two" },
-      h("div", {}, h("section", { class: "card" }, h("h2", {}, "Operations per second, all nodes"), operations.element),
-        h("section", { class: "card" }, h("h2", {}, "Latency, slowest node"), latency.element)),
+      h("div", {}, h("section", { class: "card" }, h("h2", {}, "Operations per second, all nodes"), charts[0].element),
+        h("section", { class: "card" }, h("h2", {}, "Latency, slowest node"), charts[1].element)),
       h("section", { class: "card" }, h("h2", {}, "Events seen by this node"), feed)));
   return { element, close: () => { stop(); clearInterval(timer); } };
 }

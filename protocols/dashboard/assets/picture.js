@@ -9,6 +9,9 @@ export const COLOURED_MAX = 60;
 /** What is pointed at is seen, however small it is: in parts of a radian. */
 const SEEN_MIN = 0.012;
 
+/** Up to this many nodes are named in the picture. */
+const LABELLED_MAX = 7;
+
 /** A part of the ring in words. */
 export const percent = (part) => `${(part * 100).toFixed(part > 0 && part < 0.01 ? 2 : 1)} %`;
 
@@ -37,7 +40,8 @@ export function partnersOf(arcs, node) {
   return found;
 }
 
-/** Draws onto a canvas. `look` has: arcs, states (by node), chosen, partners, marks, colour(node), scale(node). */
+/** Draws onto a canvas. `look` has: arcs, states (by node), chosen, partners, marks, colour(node), scale(node),
+ * zones, impaired and labels (by node), and links (pairs of nodes). */
 export function draw(canvas, look) {
   const size = canvas.clientWidth;
   const dots = window.devicePixelRatio || 1;
@@ -46,7 +50,7 @@ export function draw(canvas, look) {
   const style = getComputedStyle(document.documentElement);
   const colourOf = (name) => style.getPropertyValue(name).trim();
   const palette = Array.from({ length: 12 }, (_, i) => colourOf(`--c${i}`));
-  const [bad, soft, text, line, card] = ["--bad", "--soft", "--text", "--line", "--card"].map(colourOf);
+  const [bad, note, soft, text, line, card] = ["--bad", "--note", "--soft", "--text", "--line", "--card"].map(colourOf);
   c.setTransform(dots, 0, 0, dots, 0, 0);
   c.clearRect(0, 0, size, size);
   const middle = size / 2, outer = size * 0.385, width = size * 0.085;
@@ -71,7 +75,11 @@ export function draw(canvas, look) {
     const state = look.states.get(a.node);
     const isWell = a.live && (state === "alive" || state === "leaving");
     const colour = isWell ? palette[look.colour(a.node)] ?? soft : a.node === "-" ? line : bad;
-    add(inner + thick / 2, thick, colour, isMuted ? 0.16 : 1, !isWell, from, to);
+    const isImpaired = isWell && look.impaired.has(a.node);
+    if (isImpaired) add(inner + thick / 2, thick, colour, isMuted ? 0.08 : 0.35, false, from, to);
+    add(inner + thick / 2, thick, isImpaired ? note : colour, isMuted ? 0.16 : 1, !isWell || isImpaired, from, to);
+    const zone = look.zones.get(a.node);
+    if (zone !== undefined) add(inner - size * 0.013, size * 0.012, palette[zone], isMuted ? 0.16 : 1, false, from, to);
     if (a.node === look.chosen) add(outer + size * 0.016, 2.5, text, 1, false, from, to);
   }
   for (const s of [...strokes.values()].sort((a, b) => a.alpha - b.alpha)) {
@@ -104,6 +112,7 @@ export function draw(canvas, look) {
   }
 
   c.textAlign = "center";
+  const isLabelled = drawNodes(c, look, { size, radius: inner - size * 0.04, bad, note, soft, text, card });
 
   const spots = look.marks.map((m) => {
     const at = TOP + m.at * FULL;
@@ -137,7 +146,7 @@ export function draw(canvas, look) {
     c.fill();
     c.stroke();
   }
-  if (!spots.length) {
+  if (!spots.length && !isLabelled) {
     c.fillStyle = text;
     c.font = `600 ${size / 19}px system-ui, "DejaVu Sans", sans-serif`;
     c.fillText(look.title, middle, middle - size * 0.022);
@@ -145,6 +154,52 @@ export function draw(canvas, look) {
     c.font = `${Math.max(11, size / 38)}px system-ui, "DejaVu Sans", sans-serif`;
     c.fillText(look.subtitle, middle, middle + size * 0.035);
   }
+}
+
+/** Draws the relayed links, and names the nodes of a small ring, each at the middle of its longest arc. Returns whether it named any. */
+function drawNodes(c, look, { size, radius, bad, note, soft, text, card }) {
+  const longest = new Map();
+  for (const a of look.arcs) {
+    const other = longest.get(a.node);
+    if (look.labels.has(a.node) && (!other || a.to - a.from > other.to - other.from)) longest.set(a.node, a);
+  }
+  const place = (node, distance) => {
+    const a = longest.get(node), at = TOP + (a.from + a.to) / 2 * FULL;
+    return [size / 2 + Math.cos(at) * distance, size / 2 + Math.sin(at) * distance];
+  };
+  c.strokeStyle = c.fillStyle = note;
+  c.lineWidth = 2.5;
+  for (const ends of look.links.filter((ends) => ends.every((node) => longest.has(node)))) {
+    const points = ends.map((node) => place(node, radius));
+    c.setLineDash([2, 5]);
+    c.beginPath();
+    points.forEach((point) => c.lineTo(...point));
+    c.stroke();
+    c.setLineDash([]);
+    for (const point of points) {
+      c.beginPath();
+      c.arc(...point, 4, 0, FULL);
+      c.fill();
+    }
+  }
+  if (longest.size > LABELLED_MAX || look.marks.length) return false;
+  const height = Math.max(11, size / 37), taken = [];
+  c.font = `${height}px system-ui, "DejaVu Sans", sans-serif`;
+  c.strokeStyle = card;
+  c.lineWidth = 4;
+  c.lineJoin = "round";
+  for (const node of longest.keys()) {
+    const [x, y] = place(node, radius - size * 0.085), lines = look.labels.get(node), width = c.measureText(lines[0]).width;
+    if (taken.some((other) => Math.abs(other.x - x) < width && Math.abs(other.y - y) < 2.4 * height)) continue;
+    taken.push({ x, y });
+    const isUp = ["alive", "leaving"].includes(look.states.get(node));
+    lines.forEach((words, i) => {
+      c.fillStyle = i === 0 ? text : !isUp ? bad : look.impaired.has(node) ? note : soft;
+      c.strokeText(words, x, y + (i - 0.5) * 1.2 * height);
+      c.fillText(words, x, y + (i - 0.5) * 1.2 * height);
+    });
+  }
+  return taken.length > 0;
 }
 
 /** The arc under a point of the canvas, if there is one. */

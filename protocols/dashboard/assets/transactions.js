@@ -1,6 +1,9 @@
 // Transactions: the latest of all nodes with their phases and why they were not committed, and hot keys.
 
 import { ask, clock, count, h, micros, patchRows, plural, rate, s, scroll, shown as readable, table, text } from "./dom.js";
+import { remember } from "./route.js";
+import { transact } from "./transact.js";
+import { panel } from "./view.js";
 
 const ENDS = {
   committed: ["committed", "good"], failed: ["not committed", "note"], conflict: ["conflict", "note"],
@@ -52,8 +55,8 @@ function why(t) {
   return `${readable(t.reason)}${met}` || "–";
 }
 
-export function transactions() {
-  const which = h("select", { id: "which" }, h("option", { value: "" }, "all"), h("option", { value: "troubled" }, "conflicts and failures"));
+export function transactions(params) {
+  const which = h("select", { id: "which" }, h("option", { value: "" }, "all"), h("option", { value: "troubled", selected: params.show === "troubled" }, "conflicts and failures"));
   const tiles = TILES.map(([name]) => {
     const number = h("span");
     return { number, element: h("dl", { class: "tile" }, h("dt", {}, name), h("dd", {}, number)) };
@@ -84,7 +87,7 @@ export function transactions() {
 
   async function refresh() {
     const answer = await ask("transactions");
-    if (!answer.transactions) return;
+    if (!view.show(answer)) return;
     shown = answer.transactions;
     update();
     cold.hidden = answer.hot_keys.length > 0;
@@ -95,19 +98,19 @@ export function transactions() {
     })));
   }
 
-  which.addEventListener("change", update);
+  which.addEventListener("change", () => { remember({ show: which.value }); update(); });
   refresh();
   const timer = setInterval(refresh, 1000);
   const legend = h("div", { class: "legend" }, PHASES.map((p, i) => h("span", {}, h("i", { class: `k${i}` }), p.replace("_", " "))));
+  const view = panel(h("div", { class: "tiles" }, tiles.map((t) => t.element)),
+    h("section", { class: "card" }, h("h2", {}, "Recent transactions"), legend, scroll(list, "Transactions", " tall"), empty),
+    h("section", { class: "card" }, h("h2", {}, "Hot keys"), h("p", { class: "soft small" },
+      "The keys with the most operations or transaction conflicts in about the last minute (estimated)."), scroll(hot, "Hot keys", " tall"), cold));
   const element = h("div", {}, h("div", { class: "card row" },
     h("div", { class: "grow" }, h("h1", {}, "Transactions"),
-      h("p", { class: "soft" }, "Transactions of this node's clients appear as they finish, and those of other nodes a few seconds later. ",
-        "To run one, go to ", h("a", { href: "#keys" }, "Keys"), ".")),
+      h("p", { class: "soft" }, "Transactions of this node's clients appear as they finish, and those of other nodes a few seconds later.")),
     h("div", {}, h("label", { for: "which" }, "Show"), which)),
-  h("div", { class: "tiles" }, tiles.map((t) => t.element)),
-  h("section", { class: "card" }, h("h2", {}, "Recent transactions"), legend, scroll(list, "Transactions", " tall"), empty),
-  h("section", { class: "card" }, h("h2", {}, "Hot keys"), h("p", { class: "soft small" },
-    "The keys with the most operations or transaction conflicts in about the last minute (estimated)."), scroll(hot, "Hot keys", " tall"), cold));
+  view.element, transact());
   return { element, close: () => clearInterval(timer) };
 }
 transactions.title = "Transactions";

@@ -47,6 +47,15 @@ assets! {
     "/ui/node.js" "node.js" JS;
     "/ui/metrics.js" "metrics.js" JS;
     "/ui/chart.js" "chart.js" JS;
+    "/ui/editor.js" "editor.js" JS;
+    "/ui/entry.js" "entry.js" JS;
+    "/ui/health.js" "health.js" JS;
+    "/ui/leases.js" "leases.js" JS;
+    "/ui/legend.js" "legend.js" JS;
+    "/ui/locks.js" "locks.js" JS;
+    "/ui/route.js" "route.js" JS;
+    "/ui/services.js" "services.js" JS;
+    "/ui/view.js" "view.js" JS;
 }
 
 /// The file at a path.
@@ -75,7 +84,7 @@ mod tests {
     #[test]
     fn assets_are_small_self_contained_and_have_no_inline_script() {
         let size: usize = ASSETS.iter().map(|a| a.text.len()).sum();
-        assert!(size <= 150 << 10, "{size} bytes even before compression");
+        assert!(size <= 200 << 10, "{size} bytes even before compression");
         for a in ASSETS {
             let text = a.text.replace("http://www.w3.org/", "");
             assert!(!text.contains("http://") && !text.contains("https://"), "{}", a.path);

@@ -1,80 +1,20 @@
-//! The dashboard's API for reading and writing single keys.
+//! The dashboard's API for reading and writing single plain keys.
 //!
-//! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
+//! Invariant: a write that names the key's version keeps its TTL, unless the request says otherwise.
 
+use super::expiry::Expiry;
+use super::fallback::{Fallback, milliseconds};
 use super::response::{JsonResponse, api_error_json, bad_request, error_json};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use formats::json as typed;
+use super::values::{value_json, value_of};
+use errors::Diagnostic;
 use messages::api::InspectedReplica;
 use messages::message::ReplicaKeyState;
 use messages::{Reply, Request};
-use runtime::request_budget;
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::error::{closed, failure, refusal, unexpected};
-use store::value::View;
-use store::{Change, Condition, Data, Key, Value};
-
-/// Longer values are truncated for display.
-const SHOWN_BYTES_MAX: usize = 256 << 10;
-
-/// Encodes a value as its type name and a string, truncated if large.
-pub(super) fn value_json(value: &Value) -> Json {
-    let (kind, mut text) = match value.view() {
-        View::String(s) => ("string", s.to_owned()),
-        View::Bytes(b) => ("bytes", STANDARD.encode(b)),
-        View::Int(i) => ("integer", i.to_string()),
-        View::Double(_) => ("double", typed::to_text(value)),
-        View::Bool(b) => ("bool", b.to_string()),
-        View::Null => ("null", "null".to_owned()),
-        View::List(_) | View::Object(_) => ("json", typed::to_text(value)),
-    };
-    let size = value.as_bytes().len();
-    let is_whole = text.len() <= SHOWN_BYTES_MAX;
-    if !is_whole {
-        let mut end = SHOWN_BYTES_MAX;
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
-        text.truncate(end);
-    }
-    json!({ "type": kind, "text": text, "bytes": size, "whole": is_whole })
-}
-
-pub(super) fn value_of(json: &Json) -> Result<Value, JsonResponse> {
-    let field = |name: &str| json.get(name).and_then(Json::as_str);
-    let (Some(kind), Some(text)) = (field("type"), field("text")) else {
-        return Err(bad_request("a value needs a \"type\" and a \"text\""));
-    };
-    let data = match kind {
-        "string" => return Ok(Value::string(text)),
-        "bytes" => {
-            Data::Bytes(STANDARD.decode(text.trim()).map_err(|e| bad_request(format!("base64: {e}")))?)
-        }
-        "integer" | "double" => match (kind, typed::number(text.trim()).map_err(bad_request)?) {
-            ("integer", Data::Double(_)) => return Err(bad_request(format!("\"{text}\" is not an integer"))),
-            // "2" as a double is 2.0.
-            ("double", Data::Int(i)) => Data::Double(
-                i.to_string().parse().map_err(|_| bad_request(format!("\"{text}\" is not a double")))?,
-            ),
-            (_, data) => data,
-        },
-        "bool" => match text.trim() {
-            "true" => Data::Bool(true),
-            "false" => Data::Bool(false),
-            other => return Err(bad_request(format!("\"{other}\" is neither true nor false"))),
-        },
-        "null" => Data::Null,
-        "json" => {
-            let (tree_bytes, _) = request_budget::scan_json(text.as_bytes(), |_| false);
-            request_budget::reserve(tree_bytes).map_err(|report| error_json(&report))?;
-            return typed::parse(text).map_err(|e| bad_request(format!("JSON: {e}")));
-        }
-        other => return Err(bad_request(format!("unknown type \"{other}\""))),
-    };
-    Ok(Value::encode(&data))
-}
+use service::plain_keys::Ttl;
+use store::{Change, Condition, Key, Value};
 
 fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
     let Some(key) = body.get("key").and_then(Json::as_str) else {
@@ -83,7 +23,7 @@ fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
     Ok((key.to_owned(), Key::new(key.as_bytes())))
 }
 
-fn condition_of(body: &Json) -> Result<Condition, JsonResponse> {
+pub(super) fn condition_of(body: &Json) -> Result<Condition, JsonResponse> {
     match body.get("if") {
         None | Some(Json::Null) => Ok(Condition::Always),
         Some(Json::String(s)) if s == "absent" => Ok(Condition::Absent),
@@ -104,27 +44,76 @@ pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> JsonResponse {
 
 async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, JsonResponse> {
     let (name, key) = key_of(body)?;
-    let mut attempted = None;
-    let request = match verb {
-        "get" => Request::Get { key },
-        "inspect" => Request::Inspect { key },
-        "put" => {
-            let value = value_of(body.get("value").unwrap_or(&Json::Null))?;
-            attempted = Some(value.clone());
-            Request::Change { key, change: Change::Put { value, condition: condition_of(body)? } }
-        }
-        "delete" => Request::Change { key, change: Change::Delete { condition: condition_of(body)? } },
-        other => return Err(bad_request(format!("unknown operation \"{other}\""))),
+    let submit = async |request| {
+        let reply = api.handle().request(request).await.map_err(|e| api_error_json(&closed(e)))?;
+        Ok::<_, JsonResponse>(reply_json(&name, reply))
     };
-    let reply = api.handle().request(request).await.map_err(|e| api_error_json(&closed(e)))?;
-    let (code, mut json) = reply_json(&name, reply);
-    // Format the rejected value like the stored one (field order, numbers), so that the page can diff them.
-    if let (Some(attempted), Some(o)) =
-        (attempted, json.as_object_mut().filter(|o| o.contains_key("present")))
-    {
-        o.insert("wanted".to_owned(), value_json(&attempted));
+    match verb {
+        "get" => get(api, &name, body).await,
+        "inspect" => submit(Request::Inspect { key }).await,
+        "put" => {
+            let (wanted, condition) = (value_of(&body["value"])?, condition_of(body)?);
+            let value = wanted.clone();
+            let change = match ttl_ms_after_write(api, &name, condition, Expiry::of(body)?).await? {
+                Some(ttl_ms) => Change::PutFor { value, condition, ttl_ms },
+                None => Change::Put { value, condition },
+            };
+            Ok(with_wanted(submit(Request::Change { key, change }).await?, &wanted))
+        }
+        "delete" => {
+            submit(Request::Change { key, change: Change::Delete { condition: condition_of(body)? } }).await
+        }
+        other => Err(bad_request(format!("unknown operation \"{other}\""))),
     }
-    Ok((code, json))
+}
+
+async fn get(api: &Api, key: &str, body: &Json) -> Result<JsonResponse, JsonResponse> {
+    let mut fallback = Fallback::new(api, body);
+    let found = fallback.read(|staleness| api.read_key(key, staleness)).await;
+    let json = match found.map_err(|e| api_error_json(&e))? {
+        None => json!({ "key": key, "version": "0", "value": null }),
+        Some(entry) => {
+            let ttl_ms = if let Ttl::Remaining(ttl) = entry.ttl { Some(milliseconds(ttl)) } else { None };
+            json!({
+                "key": key, "version": entry.version.to_string(), "value": value_json(&entry.value),
+                "ttl_milliseconds": ttl_ms, "is_ttl_unknown": matches!(entry.ttl, Ttl::Unknown),
+            })
+        }
+    };
+    Ok((200, fallback.label(json)))
+}
+
+/// The TTL that a write is to set. One that is kept is read first; the write's condition ensures that it is still the key's.
+async fn ttl_ms_after_write(
+    api: &Api,
+    key: &str,
+    condition: Condition,
+    expiry: Expiry,
+) -> Result<Option<u64>, JsonResponse> {
+    let version = match (expiry, condition) {
+        (Expiry::AfterSeconds(seconds), _) => return Ok(Some(u64::from(seconds) * 1000)),
+        (Expiry::Never, _) | (Expiry::Keep, Condition::Always | Condition::Absent) => return Ok(None),
+        (Expiry::Keep, Condition::Version(version)) => version,
+    };
+    let found = api.read_key(key, None).await.map_err(|e| api_error_json(&e))?;
+    match found.value.filter(|entry| entry.version == version).map(|entry| entry.ttl) {
+        None | Some(Ttl::Never) => Ok(None),
+        Some(Ttl::Remaining(ttl)) => Ok(Some(milliseconds(ttl).max(1))),
+        Some(Ttl::Unknown) => Err(error_json(&Diagnostic::new(
+            errors::UPGRADE_UNFINISHED,
+            "the key's TTL cannot be kept; nothing was applied",
+            "a member runs a release that does not report TTLs",
+            "choose a TTL or none, or upgrade all nodes first",
+        ))),
+    }
+}
+
+/// Adds the rejected value to a conflict, formatted like the stored one (field order, numbers), so that the page can diff them.
+pub(super) fn with_wanted((code, mut json): JsonResponse, wanted: &Value) -> JsonResponse {
+    if json.get("present").is_some() {
+        json["wanted"] = value_json(wanted);
+    }
+    (code, json)
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
@@ -169,42 +158,4 @@ fn replica_json(r: &InspectedReplica) -> Json {
         all.extend(more);
     }
     json
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_round_trip() {
-        for (kind, text) in [
-            ("string", "</script><img src=x onerror=alert(1)>"),
-            ("bytes", "AAH/"),
-            ("integer", "123456789012345678901234567890"),
-            ("double", "1.5"),
-            ("bool", "true"),
-            ("null", "null"),
-            ("json", "[1,{\"a\":null}]"),
-        ] {
-            let value = value_of(&json!({ "type": kind, "text": text })).expect("valid");
-            let back = value_json(&value);
-            assert_eq!((back["type"].as_str(), back["text"].as_str()), (Some(kind), Some(text)));
-        }
-    }
-
-    #[test]
-    fn invalid_values_are_refused_with_a_reason() {
-        for (kind, text, reason) in [
-            ("integer", "1.5", "not an integer"),
-            ("double", "x", "not a number"),
-            ("bool", "yes", "neither true nor false"),
-            ("json", "{", "JSON"),
-            ("tuple", "", "unknown type"),
-        ] {
-            let (code, json) = value_of(&json!({ "type": kind, "text": text })).expect_err("refused");
-            assert_eq!(code, 400);
-            let cause = json["error"]["cause"].as_str().unwrap_or_default();
-            assert!(cause.contains(reason), "{cause}");
-        }
-    }
 }

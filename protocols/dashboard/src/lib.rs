@@ -12,12 +12,15 @@ mod backup;
 mod bench;
 mod browse;
 mod collections;
+mod expiry;
+mod fallback;
 mod forms;
 mod keys;
 mod live;
 mod port;
 mod response;
 mod transact;
+mod values;
 
 pub use port::protocol;
 
@@ -34,7 +37,7 @@ use http_server::body::read_to_end;
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as CoreRequest};
 use proto::v1;
-use response::{JsonResponse, api_error_json, error_json};
+use response::{JsonResponse, api_error_json, error_json, into_response};
 use runtime::{offload, request_budget};
 use serde_json::{Value as Json, json};
 use service::Api;
@@ -218,14 +221,16 @@ impl Dashboard {
     }
 
     async fn handle_get(&self, verb: &str, query: Option<&str>) -> JsonResponse {
-        if let Err(report) = self.api.handle().caller().authorize(Permission::Monitor) {
-            return error_json(&report);
+        let caller = self.api.handle().caller();
+        let user = json!({ "user": caller.token().map(|_| caller.name()) });
+        if let Err(report) = caller.authorize(Permission::Monitor) {
+            // Such a user may still work with keys, and needs its name beside the button to log out.
+            let (code, mut refusal) = error_json(&report);
+            refusal["user"] = user["user"].clone();
+            return (code, refusal);
         }
         match verb {
-            "user" => (
-                200,
-                json!({ "user": self.api.handle().caller().token().map(|_| self.api.handle().caller().name()) }),
-            ),
+            "user" => (200, user),
             "history" => {
                 let history = &self.api.info().history;
                 let node = query.and_then(|q| q.strip_prefix("node=")).filter(|n| !n.is_empty());
@@ -245,7 +250,6 @@ impl Dashboard {
                     return error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
-                let caller = self.api.handle().caller();
                 (200, self.api.info().recent.json(&me, &|key| caller.may_see_key(key)))
             }
             "log" => {
@@ -294,7 +298,7 @@ impl Dashboard {
             "locate" => self.locate(&body).await,
             "leave" => self.leave().await,
             "transact" => transact::handle(&self.api, &body).await,
-            "browse" => browse::handle(&self.api, &body).await,
+            "browse" => into_response(browse::page(&self.api, &body).await),
             "bench/start" => self.bench.start(&self.api, &self.shutdown, &body),
             "bench/stop" => self.bench.stop(),
             verb => match collections::handle(&self.api, verb, &body).await {
@@ -338,7 +342,7 @@ impl Dashboard {
         let key = body.get("key").and_then(Json::as_str).unwrap_or_default().to_owned();
         match self.api.locate(&key).await {
             Ok(l) => (200, status::location(&key, &l)),
-            Err(e) => status_json(&e.into()),
+            Err(e) => api_error_json(&e),
         }
     }
 
@@ -374,11 +378,6 @@ where
 
 fn malformed_request(cause: String, fix: &str) -> Diagnostic {
     Diagnostic::new(errors::VALUE_MALFORMED, "malformed request", cause, fix)
-}
-
-fn status_json(s: &tonic::Status) -> JsonResponse {
-    let report = Diagnostic::new(errors::INTERNAL, "the request failed", s.message(), "check the node's log");
-    error_json(&report)
 }
 
 fn wrong_method(method: &Method, path: &str) -> Diagnostic {

@@ -7,6 +7,18 @@ use serde_json::{Value as Json, json};
 /// An HTTP status code and a JSON body.
 pub(super) type JsonResponse = (u16, Json);
 
+/// The body of a successful response, or the whole of an error response.
+pub(super) type Answer = Result<Json, JsonResponse>;
+
+pub(super) fn into_response(answer: Answer) -> JsonResponse {
+    answer.map_or_else(|refusal| refusal, |json| (200, json))
+}
+
+/// A text field of a request; empty if it is missing.
+pub(super) fn field<'a>(body: &'a Json, name: &str) -> &'a str {
+    body.get(name).and_then(Json::as_str).unwrap_or_default()
+}
+
 pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
     let json = json!({
         "error": {

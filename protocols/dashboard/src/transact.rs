@@ -3,8 +3,9 @@
 //! The page first reads and receives the transaction log, then commits with that log. The commit succeeds only
 //! if nothing that it read has changed. The log is opaque to the page, as to every client.
 
-use super::keys::{reply_json, value_of};
+use super::keys::reply_json;
 use super::response::{JsonResponse, api_error_json, bad_request};
+use super::values::value_of;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::{TxOutcome, TxRequest, TxResponse};

@@ -34,6 +34,21 @@ pub(crate) fn dashboard() -> Res<()> {
     Ok(())
 }
 
+/// Every view of a durable ring with zones at two widths, healthy and without a quorum. The script kills two of the nodes.
+pub(crate) fn outage() -> Res<()> {
+    let data = scratch("data")?;
+    std::fs::remove_dir_all(&data).map_err(|e| format!("cannot clear {}: {e}", data.display()))?;
+    let data = data.to_string_lossy();
+    let nodes =
+        start_ring_with(3, &[("KVNODE_DATA_DIR", &format!("{data}/{{ip}}")), ("KVNODE_ZONE", "{ip}")])?;
+    let (screens, program) = (scratch("screens")?, kvnode()?.to_string_lossy().into_owned());
+    let mut arguments = vec![screens.to_string_lossy().into_owned(), program, String::new(), String::new()];
+    arguments.extend(nodes.iter().map(|n| format!("{}={}", n.endpoint(), n.pid())));
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let script = workspace().join("tests/e2e/suite").join("browser").join("outage.py");
+    run(&interpreter(BROWSER)?, &script, &arguments).map(drop)
+}
+
 /// Cross-site requests, including DNS rebinding, and the login at a node with users.
 pub(crate) fn csrf_and_login() -> Res<()> {
     let users = scratch("users")?.join(format!("{}.toml", std::process::id()));

@@ -325,6 +325,7 @@ const CASES: &[Case] = &[
     quick("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
     quick("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
     case("browser::the_dashboard_works_end_to_end", browser::dashboard, Need::Browser),
+    case("browser::an_outage_is_explained_and_views_are_stale", browser::outage, Need::Browser),
     case("browser::cross_site_requests_fail_and_a_login_persists", browser::csrf_and_login, Need::Browser),
     concurrent("monitoring::alert_rules_fire_when_they_should", monitoring::rules, Need::Prometheus),
     concurrent("monitoring::every_panel_has_data", monitoring::panels, Need::Prometheus),

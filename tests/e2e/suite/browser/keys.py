@@ -1,9 +1,10 @@
 """Keys in the dashboard: added, read, changed in two tabs, browsed, several at once, with names that would be scripts."""
 
+import json
 import os
 import re
 
-from common import HOSTILE, add, go, look_up, nodes, screens, watched
+from common import HOSTILE, add, edit, go, look_up, nodes, run, save, screens, search, watched
 from playwright.sync_api import expect
 
 
@@ -30,12 +31,12 @@ def keys_on_two_nodes(context):
 def conflict(a, b):
     for tab in (a, b):
         look_up(tab, "greeting")
-        expect(tab.locator("form textarea").nth(1)).to_have_value("hello")
-    a.locator("form textarea").nth(1).fill("from a")
-    a.get_by_role("button", name="Save if unchanged").click()
+        expect(tab.locator("#entry pre.value")).to_have_text("hello")
+    edit(a, "from a")
+    edit(b, "from b")
+    save(a)
     expect(a.get_by_text("Saved.")).to_be_visible()
-    b.locator("form textarea").nth(1).fill("from b")
-    b.get_by_role("button", name="Save if unchanged").click()
+    save(b)
     box = b.locator("section.card .conflict")
     # What was wanted against what is there, with what differs marked.
     expect(box.locator(".diff .mine")).to_have_text("yoursfrom b")
@@ -46,11 +47,28 @@ def conflict(a, b):
     look_up(a, "greeting")
     expect(a.locator("section.card pre.value").first).to_have_text("from a")
     box.get_by_role("button", name="Load the stored value").click()
-    expect(b.locator("form textarea").nth(1)).to_have_value("from a")
+    expect(b.locator("#entry pre.value")).to_have_text("from a")
+    b.get_by_role("button", name="Delete…").click()
     b.get_by_role("button", name="Delete if unchanged").click()
     expect(b.get_by_text("Deleted.")).to_be_visible()
     expect(b.get_by_text("The key does not exist.")).to_be_visible()
     print("conflict: shown in the second tab, nothing written over")
+
+
+def expiring(tab):
+    """Save keeps a TTL, unless the user removes it."""
+    run("put", "session/7", "ann", "--ttl", "1h")
+    look_up(tab, "session/7")
+    expect(tab.locator("#entry")).to_contain_text(re.compile("expires in (1 h|59 min)"))
+    edit(tab, "bob")
+    save(tab)
+    expect(tab.locator("#entry pre.value")).to_have_text("bob")
+    assert 3000_000 < json.loads(run("export", "--prefix", "session/"))["ttl_ms"] <= 3600_000
+    edit(tab, "eve")
+    tab.get_by_label("Expiry").select_option("never")
+    save(tab)
+    expect(tab.locator("#entry .facts")).to_contain_text("never expires")
+    print("TTL: shown, kept by Save, and removed on request")
 
 
 def shown_in_many_ways(tab):
@@ -67,7 +85,7 @@ def shown_in_many_ways(tab):
     expect(value).to_have_text("<<0,1,255,104,101,108,108,111>>")
     # Members in another order are no difference.
     add(tab, "list", '{"n":12345678901234567890,"a":[1,{"b":true}]}', "json")
-    differences = tab.locator("form", has=tab.locator("#add-key")).locator(".diff .mine, .diff .theirs")
+    differences = tab.locator("#editor").locator(".diff .mine, .diff .theirs")
     expect(differences).to_have_text(['yours      "b": true', 'saved      "b": null'])
     print("values: indented, in hex, as Erlang terms")
 
@@ -80,27 +98,22 @@ def browsed(a, b):
         assert answer.ok, answer.text()
     form = b.locator("#browse")
     rows = form.get_by_role("table", name="Keys found").locator("tbody tr")
-    form.get_by_label("Key prefix").fill("fruit ")
-    form.get_by_role("button", name="Show keys").click()
-    expect(rows).to_have_count(100)
-    expect(form.get_by_role("status")).to_contain_text("there may be more")
-    seen = set(rows.locator("button").all_inner_texts())
-    form.get_by_role("button", name="Next keys").click()
-    expect(rows).to_have_count(many - 100)
-    expect(form.get_by_role("status")).to_contain_text("scan complete")
-    seen |= set(rows.locator("button").all_inner_texts())
-    assert seen == {f"fruit {i:03}" for i in range(many)}, sorted(seen)
-    chosen = rows.locator("button").first
-    name = chosen.inner_text()
-    chosen.click()
-    expect(b.locator("section.card h2 code")).to_have_text(name)
-    expect(b.locator("section.card pre.value").first).to_have_text(str(int(name[-3:])))
-    form.get_by_label("Key prefix").fill("vegetable ")
-    form.get_by_role("button", name="Show keys").click()
-    expect(form.get_by_role("status")).to_contain_text(re.compile("^0 keys"))
+    search(b, "fruit ")
+    for first in range(0, many, 50):
+        if first:
+            form.get_by_role("link", name="Next").click()
+        expect(rows.get_by_role("link")).to_have_text([f"fruit {i:03}" for i in range(first, min(first + 50, many))])
+    expect(form.get_by_role("link", name="Next")).to_be_hidden()
+    form.get_by_role("link", name="Previous").click()
+    rows.get_by_role("link", name="fruit 057").click()
+    # The URL has the prefix, the page and the key.
+    b.reload()
+    expect(b.locator("#entry pre.value")).to_have_text("57")
+    expect(rows.first).to_contain_text("fruit 050")
+    search(b, "vegetable ")
+    expect(form.get_by_role("status")).to_have_text("No key starts with this prefix.")
     # Names that mean something to a browser are names here, too.
-    form.get_by_label("Key prefix").fill(HOSTILE[:5])
-    form.get_by_role("button", name="Show keys").click()
+    search(b, HOSTILE[:5])
     expect(rows).to_have_count(1)
     expect(rows).to_contain_text("window.owned")
     assert b.evaluate("window.owned") is None, "a hostile key ran a script"
@@ -111,7 +124,7 @@ def hostile(a, b):
     add(a, HOSTILE, HOSTILE)
     expect(a.get_by_text("Added")).to_be_visible()
     # What turns the writing around is written out, so that no key looks like another.
-    expect(a.locator("section.card h2 code")).to_contain_text("{{7*7}}\\u{202e}")
+    expect(a.locator("#entry h2 code")).to_contain_text("{{7*7}}\\u{202e}")
     look_up(b, HOSTILE)
     expect(b.locator("section.card pre.value").first).to_contain_text("onerror")
     go(b, "ring")
@@ -136,6 +149,7 @@ def part(form, number, key, verb, value=None, kind=None):
 
 def several_at_once(a, b):
     """A transfer between two keys, a conflict of two tabs, and the page that tells of both."""
+    go(a, "transactions")
     form = a.locator("#transact")
     part(form, 0, "from", "put", "100", "integer")
     part(form, 1, "to", "put", "0", "integer")
@@ -154,8 +168,8 @@ def several_at_once(a, b):
     expect(form.locator(".seen pre.value")).to_have_text(["70", "30"])
     form.locator(".part").nth(1).get_by_label("Operation").select_option("put")
     form.locator(".part").nth(1).get_by_role("textbox", name="Value").fill("1000")
-    b.locator("form textarea").nth(1).fill("31")
-    b.get_by_role("button", name="Save if unchanged").click()
+    edit(b, "31")
+    save(b)
     expect(b.get_by_text("Saved.")).to_be_visible()
     form.get_by_role("button", name="Commit").click()
     box = form.locator(".conflict")
@@ -174,7 +188,6 @@ def several_at_once(a, b):
     expect(form.get_by_text("Not committed")).to_be_visible()
     look_up(b, "from")
     expect(b.locator("section.card pre.value").first).to_have_text("70")
-    go(a, "transactions")
     table = a.get_by_role("table", name="Transactions, newest first").locator("tbody tr")
     expect(table.filter(has_text="committed").filter(has_text="writes from, to").first).to_contain_text("decide")
     expect(table.filter(has_text="conflict").first).to_contain_text("its keys were changed or locked by others: to")

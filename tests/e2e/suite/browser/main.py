@@ -4,6 +4,7 @@ import sys
 
 import collected
 import keys
+import leases
 import pages
 import ring
 from common import problems
@@ -18,6 +19,7 @@ def main():
         expect.set_options(timeout=10000)
         a, b = keys.keys_on_two_nodes(context)
         keys.conflict(a, b)
+        keys.expiring(a)
         keys.several_at_once(a, b)
         keys.hostile(a, b)
         keys.shown_in_many_ways(a)
@@ -25,6 +27,9 @@ def main():
         a.close()
         b.close()
         collected.collected(context)
+        collected.from_etcd(context)
+        leases.locks(context)
+        leases.services(context)
         pages.logged(context)
         pages.benchmark(context)
         ring.held_by_all(context)

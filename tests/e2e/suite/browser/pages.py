@@ -4,12 +4,12 @@ import os
 import re
 
 from axe_playwright_python.sync_playwright import Axe
-from common import NOISE, go, large, look_up, nodes, problems, screens, watched
+from common import NOISE, go, large, look_up, nodes, problems, screens, search, watched
 from playwright.sync_api import expect
 
 SORTS = ["Node", "State", "Share", "Keys", "Data", "Round trip"]
-PAGES = ["overview", "ring", "keys", "collections", "transactions", "node", "metrics", "bench"]
-SIZES = {"wide": (1280, 860), "small": (420, 860)}
+PAGES = ["overview", "ring", "keys", "leases", "services", "transactions", "node", "metrics", "bench"]
+SIZES = {"wide": (1280, 860), "small": (390, 844)}
 
 
 def alive(context):
@@ -66,12 +66,30 @@ def benchmark(context):
     tab.get_by_role("button", name="Stop").click()
     expect(tab.get_by_text("Stopped: 16 clients")).to_be_visible(timeout=20000)
     go(tab, "keys")
-    form = tab.locator("#browse")
-    form.get_by_label("Key prefix").fill("kvnode-bench-")
-    form.get_by_role("button", name="Show keys").click()
-    expect(form.get_by_role("status")).to_contain_text("0 keys; scan complete")
+    search(tab, "kvnode-bench-")
+    expect(tab.locator("#browse").get_by_role("status")).to_have_text("No key starts with this prefix.")
     tab.close()
     print(f"benchmark: {done[0]} reads and {done[1]} writes in three seconds; another one stopped; no key of theirs is left")
+
+
+def inspect(tab, name):
+    """Takes a screenshot, and reports what is cut off or inaccessible. Returns the number of accessibility findings."""
+    wide = tab.evaluate("document.documentElement.scrollWidth - window.innerWidth")
+    if wide > 0:
+        problems.append(f"{name}: {wide} px wider than the window")
+    hidden = tab.evaluate(
+        """[...document.querySelectorAll('.scroll, td, th, .tile dd, dt, dd')]
+        .filter((e) => e.clientWidth && e.scrollWidth > e.clientWidth + 1 && !(e.closest('thead')?.offsetWidth < 2))
+        .map((e) => e.ariaLabel ?? e.textContent)"""
+    )
+    if hidden:
+        problems.append(f"{name}: {', '.join(hidden)} is not seen whole")
+    tab.screenshot(path=os.path.join(screens, f"{name}.png"), full_page=True)
+    violations = Axe().run(tab).response["violations"]
+    for v in violations:
+        at = v["nodes"][0]
+        problems.append(f"axe: {name}: {v['id']}: {at['html'][:150]}: {at['failureSummary'][:200]}")
+    return len(violations)
 
 
 def look_at_all(browser):
@@ -85,26 +103,11 @@ def look_at_all(browser):
             if page == "keys":
                 look_up(tab, "big")
                 expect(tab.get_by_role("table", name="Replicas")).to_be_visible()
-                tab.get_by_role("button", name="Show keys").click()
                 expect(tab.get_by_role("table", name="Keys found")).to_be_visible()
             if page == "ring":
                 tab.fill("#find", "big")
                 expect(tab.get_by_text(re.compile("replica 2")).first).to_be_visible()
-            wide = tab.evaluate("document.documentElement.scrollWidth - window.innerWidth")
-            if wide > 0:
-                problems.append(f"{page} {size} {scheme}: {wide} px wider than the window")
-            hidden = tab.evaluate(
-                """[...document.querySelectorAll('.scroll, td, th, .tile dd, dt, dd')]
-                .filter((e) => e.clientWidth && e.scrollWidth > e.clientWidth + 1 && !(e.closest('thead')?.offsetWidth < 2))
-                .map((e) => e.ariaLabel ?? e.textContent)"""
-            )
-            if hidden:
-                problems.append(f"{page} {size} {scheme}: {', '.join(hidden)} is not seen whole")
-            tab.screenshot(path=os.path.join(screens, f"{page}-{scheme}-{size}.png"), full_page=True)
-            for v in Axe().run(tab).response["violations"]:
-                findings += 1
-                at = v["nodes"][0]
-                problems.append(f"axe: {page} {size} {scheme}: {v['id']}: {at['html'][:150]}: {at['failureSummary'][:200]}")
+            findings += inspect(tab, f"{page}-{scheme}-{size}")
             tab.close()
         context.close()
     print(f"accessibility: {findings} findings on {len(PAGES)} pages, light and wide, dark and narrow")
@@ -121,6 +124,9 @@ def by_keyboard(context):
     expect(tab.locator("h1")).to_have_text("Keys")
     tab.focus("#key")
     tab.keyboard.type("big")
+    tab.keyboard.press("Enter")
+    expect(tab.get_by_role("table", name="Keys found").get_by_role("link")).to_have_text(["big"])
+    tab.get_by_role("link", name="big").focus()
     tab.keyboard.press("Enter")
     expect(tab.locator("section.card pre.value").first).to_have_text("123456789012345678901234567890")
     tab.keyboard.press("Control+Home")

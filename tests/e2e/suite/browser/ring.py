@@ -93,7 +93,7 @@ def one_dies(context):
     expect(tab.locator("#sentence")).to_have_text("3 nodes, 3 replicas, can lose 1 node")
     began = time.monotonic()
     os.kill(nodes[2][1], signal.SIGKILL)
-    expect(tab.locator(".health.bad")).to_be_visible(timeout=8000)
+    expect(tab.locator(".health:not(.good)")).to_be_visible(timeout=8000)
     seen = time.monotonic() - began
     tab.screenshot(path=os.path.join(screens, "overview-node-dead.png"), full_page=True)
     go(tab, "ring")
@@ -107,7 +107,7 @@ def one_dies(context):
     quiet = subprocess.DEVNULL
     started.append(subprocess.Popen([program, "--listen", spare, "--join", join], stdout=quiet, stderr=quiet))
     expect(tab.locator("#sentence")).to_have_text("3 nodes, 3 replicas, can lose 1 node", timeout=20000)
-    expect(tab.locator(".health.bad")).to_have_count(0)
+    expect(tab.locator(".health.good")).to_be_visible()
     healed = time.monotonic() - began
     # The hour of the one that has gone is still there.
     go(tab, "metrics")

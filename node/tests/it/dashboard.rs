@@ -1,0 +1,193 @@
+//! The JSON API behind the dashboard's pages of keys, leases, locks and services.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::folder::Folder;
+use crate::common::http1::{self, Headers};
+use crate::common::launch::{self, kvnode};
+use harness::process::Node;
+use serde_json::{Value as Json, json};
+
+/// Requests to one node, with some headers.
+struct Page<'a>(&'a Node, Headers<'a>);
+
+impl Page<'_> {
+    fn post(&self, path: &str, body: Json) -> (u16, String) {
+        let headers = [self.1, &[("content-type", "application/json")]].concat();
+        let response = http1::block_on(http1::post(self.0.client_addr(), path, &headers, &body.to_string()));
+        (response.status, response.body)
+    }
+
+    fn ask(&self, verb: &str, body: Json) -> (u16, Json) {
+        let (status, body) = self.post(&format!("/ui/api/{verb}"), body);
+        (status, serde_json::from_str(&body).unwrap())
+    }
+
+    fn ok(&self, verb: &str, body: Json) -> Json {
+        let (status, answer) = self.ask(verb, body);
+        assert_eq!(status, 200, "{verb}: {answer}");
+        answer
+    }
+
+    fn add(&self, collection: &str, key: &str, ttl_seconds: Option<u32>) {
+        let verb = if collection.is_empty() { "put" } else { "collections/put" };
+        let value = text("v");
+        self.ok(verb, json!({ "collection": collection, "key": key, "if": "absent", "value": value, "ttl_seconds": ttl_seconds }));
+    }
+
+    /// The names on all pages of a list.
+    fn all(&self, verb: &str, mut body: Json, list: &str, name: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        loop {
+            let page = self.ok(verb, body.clone());
+            names.extend(
+                page[list].as_array().unwrap().iter().map(|item| item[name].as_str().unwrap().to_owned()),
+            );
+            if page["next"].is_null() {
+                return names;
+            }
+            body["from"] = page["next"].clone();
+        }
+    }
+}
+
+fn text(text: &str) -> Json {
+    json!({ "type": "string", "text": text })
+}
+
+#[test]
+fn a_save_keeps_the_ttl_or_lease_and_checks_the_version() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    for (collection, get, put) in [("", "get", "put"), ("jobs", "collections/value", "collections/put")] {
+        page.add(collection, "k", Some(3600));
+        let read = || page.ok(get, json!({ "collection": collection, "key": "k" }));
+        let before = read();
+        let mut save =
+            json!({ "collection": collection, "key": "k", "if": before["version"], "value": text("w") });
+        page.ok(put, save.clone());
+        let after = read();
+        assert_eq!((&after["value"]["text"], &after["lease"]), (&json!("w"), &before["lease"]));
+        assert!((3_000_000..=3_601_000).contains(&after["ttl_milliseconds"].as_u64().unwrap()), "{after}");
+
+        save["ttl_seconds"] = json!(600);
+        let (status, refusal) = page.ask(put, save.clone());
+        assert_eq!((status, &refusal["present"]["version"]), (409, &after["version"]), "{refusal}");
+
+        (save["if"], save["ttl_seconds"]) = (after["version"].clone(), Json::Null);
+        page.ok(put, save);
+        assert!(read()["ttl_milliseconds"].is_null());
+    }
+    let leases = page.ok("collections/leases", json!({ "collection": "jobs" }));
+    assert_eq!(leases["count"], 1, "the refused save left no lease: {leases}");
+    let delete = |version| {
+        page.ask("collections/delete", json!({ "collection": "jobs", "key": "k", "if": version })).0
+    };
+    let version =
+        page.ok("collections/value", json!({ "collection": "jobs", "key": "k" }))["version"].clone();
+    assert_eq!([delete(Json::Null), delete(json!("999999")), delete(version)], [400, 409, 200]);
+}
+
+#[test]
+fn pages_list_every_key_folder_and_lease_once() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    let keys = ["a", "a/1", "a/2/x", "a/2/y", "a/2/z", "a/20", "a/3/x", "b/1"];
+    for key in keys {
+        page.add("", key, None);
+        page.add("c", key, None);
+    }
+    for verb in ["browse", "collections/keys"] {
+        let body = json!({ "collection": "c", "prefix": "a/", "keys_max": 2 });
+        assert_eq!(page.all(verb, body, "keys", "key"), keys[1..7]);
+    }
+    for keys_max in 1..5 {
+        let body = json!({ "collection": "c", "prefix": "a/", "keys_max": keys_max, "folders": true });
+        assert_eq!(page.all("collections/keys", body, "keys", "key"), ["a/1", "a/2/", "a/20", "a/3/"]);
+    }
+    (0..60).for_each(|i| page.add("c", &format!("leased/{i}"), Some(600)));
+    let leases = page.all("collections/leases", json!({ "collection": "c" }), "leases", "lease");
+    assert_eq!((leases.len(), std::collections::BTreeSet::from_iter(&leases).len()), (60, 60));
+}
+
+#[test]
+fn locks_are_listed_in_queue_order_and_a_revocation_passes_one_on() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    let queue = |name: &str, lease: u8| {
+        use base64::Engine;
+        let key = base64::engine::general_purpose::STANDARD.encode(format!("{name}/{lease:x}"));
+        page.post("/v3/lease/grant", json!({ "ID": lease, "TTL": 600 }));
+        assert_eq!(page.post("/v3/kv/put", json!({ "key": key, "lease": lease })).0, 200);
+    };
+    [0xc, 0xa, 0xb].into_iter().for_each(|lease| queue("job", lease));
+    (0..25).for_each(|i| queue(&format!("other-{i:02}"), 0xd));
+    page.add("etcd", "no-lock/1", Some(600));
+    assert_eq!(page.all("collections/locks", json!({ "collection": "etcd" }), "locks", "name").len(), 26);
+    let job =
+        || page.ok("collections/locks", json!({ "collection": "etcd", "prefix": "job" }))["locks"][0].clone();
+    let order =
+        |lock: Json| json!([lock["holder"]["lease"], lock["waiters"][0]["lease"], lock["waiters_count"]]);
+    assert_eq!(order(job()), json!(["c", "a", 2]));
+    page.ok("collections/revoke", json!({ "collection": "etcd", "lease": "c" }));
+    assert_eq!(order(job()), json!(["a", "b", 1]));
+}
+
+#[test]
+fn a_user_sees_only_what_it_may_read_and_revokes_only_what_it_may_write() {
+    let folder = Folder::new("dashboard");
+    let file = folder.path("users.toml");
+    let file = file.to_str().unwrap();
+    let bearer = |args: &[&str]| {
+        let token = kvnode().args(["user", "--users", file, "add"]).args(args).output().unwrap().stdout;
+        format!("Bearer {}", String::from_utf8(token).unwrap().trim())
+    };
+    let (root, reader) = (bearer(&["root", "--write", ""]), bearer(&["reader", "--read", "public"]));
+    let node = launch::node_with(&["--users", file]);
+    let (root, reader) = ([("authorization", &*root)], [("authorization", &*reader)]);
+    let elsewhere = [root[0], ("origin", "http://other.example")];
+    let (root, reader, elsewhere) = (Page(&node, &root), Page(&node, &reader), Page(&node, &elsewhere));
+    for name in ["public", "secret"] {
+        root.add("", name, None);
+        root.add(name, "k", Some(600));
+    }
+    assert_eq!(reader.all("browse", json!({}), "keys", "key"), ["public"]);
+    assert_eq!(reader.all("collections", json!({}), "collections", "name"), ["public"]);
+    for view in ["keys", "value", "leases", "lease", "locks", "services", "services/summary", "changes"] {
+        let body =
+            json!({ "collection": "secret", "key": "k", "lease": "1", "after": "1", "or_stale": true });
+        assert_eq!(reader.ask(&format!("collections/{view}"), body).0, 403, "{view}");
+    }
+    let found = reader.ok("collections/value", json!({ "collection": "public", "key": "k" }));
+    let change = json!({ "collection": "public", "key": "k", "if": found["version"], "value": text("w"), "lease": found["lease"] });
+    for verb in ["collections/put", "collections/delete", "collections/revoke"] {
+        assert_eq!(reader.ask(verb, change.clone()).1["error"]["code"], "KV-ACC-003", "{verb}");
+        assert_eq!(elsewhere.ask(verb, change.clone()).1["error"]["code"], "KV-ACC-001", "{verb}");
+    }
+    root.ok("collections/revoke", change);
+}
+
+#[test]
+fn without_a_quorum_a_page_gets_labelled_stale_data() {
+    let [node, second, third] = launch::ring();
+    let page = Page(&node, &[]);
+    page.add("", "web/127.0.0.1:80", None);
+    page.add("services", "web/127.0.0.1:80", Some(600));
+    let body = json!({ "collection": "services", "key": "web/127.0.0.1:80", "or_stale": true });
+    let views = [
+        ("get", "/value/text"),
+        ("browse", "/keys/0"),
+        ("collections/keys", "/keys/0"),
+        ("collections/value", "/value/text"),
+        ("collections/leases", "/leases/0"),
+        ("collections/services", "/services/0"),
+    ];
+    for key in [&["get", "web/127.0.0.1:80"][..], &["get", "web/127.0.0.1:80", "--collection", "services"]] {
+        use launch::Requests;
+        launch::wait("the replica has the key", || node.run_cli(&[key, &["--stale"]].concat()).0 == Some(0));
+    }
+    drop((second, third));
+    for (verb, found) in views {
+        let answer = page.ok(verb, body.clone());
+        assert!(answer["stale"].is_object() && answer.pointer(found).is_some(), "{verb}: {answer}");
+    }
+}

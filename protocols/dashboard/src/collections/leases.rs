@@ -1,0 +1,51 @@
+//! The leases of a collection.
+
+use super::names::{key_json, lease_field, lease_text, text};
+use super::reader::{LeaseState, Reader};
+use crate::response::{Answer, api_error_json, field};
+use serde_json::{Value as Json, json};
+use store::LeaseId;
+
+/// Limit on leases per response.
+const LEASES_MAX: usize = 50;
+/// Limit on the keys listed for each lease.
+const KEYS_MAX: usize = 20;
+
+/// A lease, or `None` if it has ended. Without a quorum only its ID is known.
+fn lease_json(id: LeaseId, state: LeaseState) -> Option<Json> {
+    match state {
+        LeaseState::Ended => None,
+        LeaseState::UnknownWithoutQuorum => Some(json!({ "lease": lease_text(id) })),
+        LeaseState::Live(lease) => {
+            let keys = || lease.keys.iter().take(KEYS_MAX);
+            Some(json!({
+                "lease": lease_text(id), "ttl_seconds": lease.ttl_s, "left_milliseconds": lease.remaining_ms,
+                "keys": keys().map(text).collect::<Json>(), "attached": keys().map(key_json).collect::<Json>(),
+                "keys_count": lease.keys.len(),
+            }))
+        }
+    }
+}
+
+/// One page of leases, in the order of their IDs and starting at `from`.
+pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
+    let from = if field(body, "from").is_empty() { LeaseId(i64::MIN) } else { lease_field(body, "from")? };
+    let mut ids = reader.lease_ids().await.map_err(|e| api_error_json(&e))?;
+    let count = ids.len();
+    ids.retain(|id| *id >= from);
+    ids.sort_unstable();
+    let mut leases = Vec::new();
+    for id in ids.iter().take(LEASES_MAX) {
+        leases.extend(lease_json(*id, reader.lease(*id).await.map_err(|e| api_error_json(&e))?));
+    }
+    Ok(json!({ "leases": leases, "count": count, "next": ids.get(LEASES_MAX).copied().and_then(lease_text) }))
+}
+
+/// One lease, which is `null` if it does not exist.
+pub(super) async fn one(reader: &mut Reader<'_>, body: &Json) -> Answer {
+    let id = lease_field(body, "lease")?;
+    let state = reader.lease(id).await.map_err(|e| api_error_json(&e))?;
+    let is_missing = matches!(state, LeaseState::UnknownWithoutQuorum)
+        && !reader.lease_ids().await.map_err(|e| api_error_json(&e))?.contains(&id);
+    Ok(json!({ "lease": lease_json(id, state).filter(|_| !is_missing) }))
+}

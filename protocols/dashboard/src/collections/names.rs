@@ -1,0 +1,45 @@
+//! Keys and lease IDs as the pages send and receive them.
+//!
+//! A key in a collection may be any bytes. One that is not UTF-8 has an escaped text for display, and `hex` to name it by.
+
+use crate::response::{JsonResponse, bad_request, field};
+use serde_json::{Value as Json, json};
+use store::{Key, LeaseId};
+
+pub(super) fn text(key: &Key) -> String {
+    let bytes = key.as_bytes();
+    str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+pub(super) fn hex(key: &Key) -> String {
+    key.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(super) fn key_json(key: &Key) -> Json {
+    json!({ "key": text(key), "hex": str::from_utf8(key.as_bytes()).is_err().then(|| hex(key)) })
+}
+
+/// The key in a hexadecimal field, unless that is missing or empty.
+pub(super) fn hex_field(body: &Json, name: &str) -> Result<Option<Key>, JsonResponse> {
+    let digit = |digit: &u8| char::from(*digit).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
+    let bytes: Option<Vec<u8>> = field(body, name).as_bytes().chunks(2).map(byte).collect();
+    let bytes = bytes.ok_or_else(|| bad_request(format!("\"{name}\" is not a hexadecimal string")))?;
+    Ok((!bytes.is_empty()).then(|| Key::new(&bytes)))
+}
+
+/// The key that a request names.
+pub(super) fn key_of(body: &Json) -> Result<Key, JsonResponse> {
+    Ok(hex_field(body, "hex")?.unwrap_or_else(|| Key::new(field(body, "key").as_bytes())))
+}
+
+pub(super) fn lease_text(lease: LeaseId) -> Option<String> {
+    (lease != LeaseId::NONE).then(|| format!("{:x}", lease.0))
+}
+
+pub(super) fn lease_field(body: &Json, name: &str) -> Result<LeaseId, JsonResponse> {
+    let id = u64::from_str_radix(field(body, name), 16);
+    let id =
+        id.map_err(|_| bad_request(format!("\"{name}\" is not a lease ID of up to 16 hexadecimal digits")))?;
+    Ok(LeaseId(id.cast_signed()))
+}

@@ -1,0 +1,112 @@
+//! The reads of one collection that make up a view, with the caller's permissions and a fallback to stale reads.
+
+use crate::fallback::Fallback;
+use core::time::Duration;
+use messages::Reply;
+use messages::collections::{LeaseView, Query, QueryData};
+use messages::stale::Staleness;
+use proto::error::ApiError;
+use serde_json::Value as Json;
+use service::Api;
+use service::collections::{CollectionError, KeyListing, query_request};
+use service::error::{closed, collection_error, unexpected};
+use store::collection::{CollectionItem, KeyRange, RangeQuery, RangeResult};
+use store::{Key, LeaseId};
+
+#[derive(Debug)]
+pub(super) struct Reader<'a> {
+    api: &'a Api,
+    collection: Key,
+    fallback: Fallback<'a>,
+}
+
+/// What is known of a lease.
+#[derive(Debug)]
+pub(super) enum LeaseState {
+    Live(LeaseView),
+    Ended,
+    /// Only the leader keeps a lease's time.
+    UnknownWithoutQuorum,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(api: &'a Api, collection: &str, body: &Json) -> Reader<'a> {
+        Reader { api, collection: Key::new(collection.as_bytes()), fallback: Fallback::new(api, body) }
+    }
+
+    /// Adds the field `stale` to a response.
+    pub(super) fn label(&self, response: Json) -> Json {
+        self.fallback.label(response)
+    }
+
+    fn error(&self, error: CollectionError) -> ApiError {
+        collection_error(&self.collection, error)
+    }
+
+    async fn linearizable<T>(
+        &self,
+        read: impl Future<Output = Result<T, CollectionError>>,
+    ) -> Result<Option<T>, ApiError> {
+        self.fallback.linearizable(async { read.await.map_err(|e| self.error(e)) }).await
+    }
+
+    /// The first keys of a range, in key order.
+    pub(super) async fn list(&mut self, range: &RangeQuery) -> Result<KeyListing, ApiError> {
+        let collections = self.api.collections();
+        if let Some(listed) = self.linearizable(collections.list(&self.collection, range)).await? {
+            return Ok(listed);
+        }
+        let stale = collections.list_stale(&self.collection, range, None).await.map_err(|e| self.error(e))?;
+        self.fallback.record(stale.age);
+        Ok(stale.value)
+    }
+
+    /// A range in any order, with the number of its keys.
+    pub(super) async fn range(&mut self, range: &RangeQuery) -> Result<RangeResult, ApiError> {
+        let collections = self.api.collections();
+        if let Some(found) = self.linearizable(collections.range(&self.collection, range)).await? {
+            return Ok(found);
+        }
+        let stale =
+            collections.range_stale(&self.collection, range, None).await.map_err(|e| self.error(e))?;
+        self.fallback.record(stale.age);
+        Ok(stale.value)
+    }
+
+    pub(super) async fn get(&mut self, key: Key) -> Result<Option<CollectionItem>, ApiError> {
+        Ok(self.list(&RangeQuery::of(KeyRange::one(key))).await?.items.pop())
+    }
+
+    pub(super) async fn lease_ids(&mut self) -> Result<Vec<LeaseId>, ApiError> {
+        if let Some((_, ids)) = self.linearizable(self.api.collections().leases(&self.collection)).await? {
+            return Ok(ids);
+        }
+        let request = query_request(self.collection.clone(), Query::Leases, Some(Staleness::default()));
+        let reply = self.api.handle().request(request).await.map_err(closed)?;
+        if let Reply::Stale { age, .. } = &reply {
+            self.fallback.record(*age);
+        }
+        if let Reply::Failed(failure) = reply {
+            return Err(self.error(CollectionError::Failure(failure)));
+        }
+        if let Reply::Queried(result) = reply.without_age()
+            && let Ok(result) = result.as_ref()
+            && let QueryData::Leases(ids) = &result.data
+        {
+            return Ok(ids.clone());
+        }
+        Err(unexpected(&reply))
+    }
+
+    pub(super) async fn lease(&mut self, id: LeaseId) -> Result<LeaseState, ApiError> {
+        Ok(match self.linearizable(self.api.collections().lease(&self.collection, id)).await? {
+            Some((_, Some(lease))) => LeaseState::Live(lease),
+            Some((_, None)) => LeaseState::Ended,
+            None => {
+                // Later reads of this view need not wait for a quorum.
+                self.fallback.record(Some(Duration::ZERO));
+                LeaseState::UnknownWithoutQuorum
+            }
+        })
+    }
+}

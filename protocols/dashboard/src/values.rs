@@ -1,0 +1,115 @@
+//! Values as the pages send and receive them.
+//!
+//! A value is sent as a type name and a string, so that JavaScript never rounds a large integer.
+
+use super::response::{JsonResponse, bad_request, error_json};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use formats::json as typed;
+use runtime::request_budget;
+use serde_json::{Value as Json, json};
+use store::value::View;
+use store::{Data, Value};
+
+/// Longer values are truncated for display.
+const SHOWN_BYTES_MAX: usize = 256 << 10;
+
+/// Encodes a value as its type name and a string, truncated if large.
+pub(super) fn value_json(value: &Value) -> Json {
+    truncated_json(value, SHOWN_BYTES_MAX)
+}
+
+/// Like [`value_json`], with at most `bytes_max` of text.
+pub(super) fn truncated_json(value: &Value, bytes_max: usize) -> Json {
+    let (kind, mut text) = match value.view() {
+        View::String(s) => ("string", s.to_owned()),
+        View::Bytes(b) => ("bytes", STANDARD.encode(b)),
+        View::Int(i) => ("integer", i.to_string()),
+        View::Double(_) => ("double", typed::to_text(value)),
+        View::Bool(b) => ("bool", b.to_string()),
+        View::Null => ("null", "null".to_owned()),
+        View::List(_) | View::Object(_) => ("json", typed::to_text(value)),
+    };
+    let size = value.as_bytes().len();
+    let is_whole = text.len() <= bytes_max;
+    if !is_whole {
+        let mut end = bytes_max;
+        while !text.is_char_boundary(end) {
+            end -= 1;
+        }
+        text.truncate(end);
+    }
+    json!({ "type": kind, "text": text, "bytes": size, "whole": is_whole })
+}
+
+pub(super) fn value_of(json: &Json) -> Result<Value, JsonResponse> {
+    let field = |name: &str| json.get(name).and_then(Json::as_str);
+    let (Some(kind), Some(text)) = (field("type"), field("text")) else {
+        return Err(bad_request("a value needs a \"type\" and a \"text\""));
+    };
+    let data = match kind {
+        "string" => return Ok(Value::string(text)),
+        "bytes" => {
+            Data::Bytes(STANDARD.decode(text.trim()).map_err(|e| bad_request(format!("base64: {e}")))?)
+        }
+        "integer" | "double" => match (kind, typed::number(text.trim()).map_err(bad_request)?) {
+            ("integer", Data::Double(_)) => return Err(bad_request(format!("\"{text}\" is not an integer"))),
+            // "2" as a double is 2.0.
+            ("double", Data::Int(i)) => Data::Double(
+                i.to_string().parse().map_err(|_| bad_request(format!("\"{text}\" is not a double")))?,
+            ),
+            (_, data) => data,
+        },
+        "bool" => match text.trim() {
+            "true" => Data::Bool(true),
+            "false" => Data::Bool(false),
+            other => return Err(bad_request(format!("\"{other}\" is neither true nor false"))),
+        },
+        "null" => Data::Null,
+        "json" => {
+            let (tree_bytes, _) = request_budget::scan_json(text.as_bytes(), |_| false);
+            request_budget::reserve(tree_bytes).map_err(|report| error_json(&report))?;
+            return typed::parse(text).map_err(|e| bad_request(format!("JSON: {e}")));
+        }
+        other => return Err(bad_request(format!("unknown type \"{other}\""))),
+    };
+    Ok(Value::encode(&data))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_round_trip() {
+        for (kind, text) in [
+            ("string", "</script><img src=x onerror=alert(1)>"),
+            ("bytes", "AAH/"),
+            ("integer", "123456789012345678901234567890"),
+            ("double", "1.5"),
+            ("bool", "true"),
+            ("null", "null"),
+            ("json", "[1,{\"a\":null}]"),
+        ] {
+            let value = value_of(&json!({ "type": kind, "text": text })).expect("valid");
+            let back = value_json(&value);
+            assert_eq!((back["type"].as_str(), back["text"].as_str()), (Some(kind), Some(text)));
+        }
+    }
+
+    #[test]
+    fn invalid_values_are_refused_with_a_reason() {
+        for (kind, text, reason) in [
+            ("integer", "1.5", "not an integer"),
+            ("double", "x", "not a number"),
+            ("bool", "yes", "neither true nor false"),
+            ("json", "{", "JSON"),
+            ("tuple", "", "unknown type"),
+        ] {
+            let (code, json) = value_of(&json!({ "type": kind, "text": text })).expect_err("refused");
+            assert_eq!(code, 400);
+            let cause = json["error"]["cause"].as_str().unwrap_or_default();
+            assert!(cause.contains(reason), "{cause}");
+        }
+    }
+}
