@@ -29,7 +29,8 @@ pub struct LockQueue<T> {
     pub waiters: Vec<T>,
 }
 
-fn lock_name(facts: KeyFacts<'_>) -> Option<&str> {
+/// The name of the lock for which this key queues, if it does.
+pub fn lock_name(facts: KeyFacts<'_>) -> Option<&str> {
     let key = core::str::from_utf8(facts.key).ok().filter(|_| facts.lease != 0)?;
     key.strip_suffix(&format!("/{:x}", facts.lease))
 }

@@ -1,19 +1,17 @@
 //! The locks and elections in a collection.
 //!
-//! The store does not know of locks. Clients queue with a key `NAME/LEASE` that is attached to that lease, and the oldest key
-//! under `NAME/` holds the lock. So locks are found by a scan, which also works as a stale read.
-//!
-//! Source: etcd's lock and election recipes.
+//! The store does not know of locks, so a page of keys is scanned for their names, which also works as a stale read. Each queue is
+//! then read by itself, because it may reach beyond that page.
 
 use super::keys::{span_of, successor};
-use super::names::{hex, key_json, lease_text, text};
+use super::names::{hex, key_json, lease_text};
 use super::reader::Reader;
 use crate::response::{Answer, api_error_json, field};
 use crate::values::truncated_json;
+use formats::locks::{self, KeyFacts};
 use proto::error::ApiError;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
-use store::Key;
 use store::collection::{CollectionItem, KeyRange, OrderBy, Projection, RangeOrder, RangeQuery};
 
 /// Limit on the keys scanned for one response.
@@ -25,15 +23,17 @@ const QUEUE_MAX: u64 = 10;
 /// Limit on the text of an entry's value.
 const VALUE_BYTES_MAX: usize = 200;
 
-/// The name of the lock for which this key queues.
-fn lock_name(item: &CollectionItem) -> Option<Key> {
-    let suffix = format!("/{}", lease_text(item.lease)?);
-    item.key.as_bytes().strip_suffix(suffix.as_bytes()).map(Key::new)
+fn lock_name(item: &CollectionItem) -> Option<&str> {
+    locks::lock_name(KeyFacts {
+        key: item.key.as_bytes(),
+        lease: item.lease.0,
+        create_revision: item.create_revision,
+    })
 }
 
 /// The holder and the first waiters of a lock, or `None` if it has just been released. Any key under the lock's name
 /// takes a place in its queue; `is_queued` marks those that are there to get the lock.
-async fn lock_json(reader: &mut Reader<'_>, name: &Key) -> Result<Option<Json>, ApiError> {
+async fn lock_json(reader: &mut Reader<'_>, name: &str) -> Result<Option<Json>, ApiError> {
     let queue = RangeQuery {
         limit: QUEUE_MAX,
         order: RangeOrder { by: OrderBy::CreateRevision, is_descending: false },
@@ -46,14 +46,14 @@ async fn lock_json(reader: &mut Reader<'_>, name: &Key) -> Result<Option<Json>, 
     let entry = |item: &CollectionItem| {
         let mut json = key_json(&item.key);
         json["lease"] = json!(lease_text(item.lease));
-        json["is_queued"] = json!(lock_name(item).as_ref() == Some(name));
+        json["is_queued"] = json!(lock_name(item) == Some(name));
         json["token"] = json!(item.create_revision.to_string());
         json["value"] = json!(item.value.as_ref().map(|value| truncated_json(value, VALUE_BYTES_MAX)));
         json
     };
     Ok(listed.items.split_first().map(|(holder, waiters)| {
         json!({
-            "name": text(name), "holder": entry(holder), "waiters": waiters.iter().map(entry).collect::<Json>(),
+            "name": name, "holder": entry(holder), "waiters": waiters.iter().map(entry).collect::<Json>(),
             "waiters_count": listed.count.saturating_sub(1),
         })
     }))
@@ -68,14 +68,14 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let mut names = BTreeSet::new();
     for item in &scanned.items {
         let Some(name) = lock_name(item) else { continue };
-        if names.len() == LOCKS_MAX && !names.contains(&name) {
+        if names.len() == LOCKS_MAX && !names.contains(name) {
             next = Some(item.key.clone());
             break;
         }
         names.insert(name);
     }
     let mut locks = Vec::new();
-    for name in &names {
+    for name in names {
         locks.extend(lock_json(reader, name).await.map_err(|e| api_error_json(&e))?);
     }
     Ok(json!({ "locks": locks, "next": next.as_ref().map(hex) }))
