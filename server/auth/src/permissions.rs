@@ -80,6 +80,11 @@ impl Caller {
     /// Any client of a node with authentication off.
     pub const UNAUTHENTICATED: Caller = Caller(Principal::Unauthenticated);
 
+    /// A caller without any permission, for a request that is answered without authentication and must run nothing.
+    pub fn nobody() -> Caller {
+        Caller::user(&User::nobody(), None)
+    }
+
     pub(super) fn user(user: &Arc<User>, token: Option<&str>) -> Caller {
         Caller(Principal::User { user: Arc::clone(user), token: token.map(Arc::from) })
     }

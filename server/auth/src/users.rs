@@ -18,6 +18,11 @@ pub(crate) struct User {
 }
 
 impl User {
+    /// A user who is in no file, and so has no permissions.
+    pub(super) fn nobody() -> Arc<User> {
+        Arc::new(User { name: "nobody".to_owned(), entry: RwLock::new(Some(Arc::default())) })
+    }
+
     /// Its current permissions; none once the credential is revoked.
     pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<UserEntry>>> {
         self.entry.read()

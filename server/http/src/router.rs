@@ -93,11 +93,13 @@ impl Router {
                 "use a gRPC client; with 'curl', use the JSON API at /kvnode/v1/ (see docs/guide/http.md)",
             ));
         }
-        // Pages answer OPTIONS without running anything, but a gRPC service ignores the method.
-        if route.needs_auth && (request.method() != Method::OPTIONS || route.is_grpc_only) {
-            self.access.authenticate(request.headers(), request.extensions())
-        } else {
+        if !route.needs_auth {
             Ok(Caller::UNAUTHENTICATED)
+        } else if request.method() == Method::OPTIONS && !route.is_grpc_only {
+            // Pages answer OPTIONS without credentials. One that overlooks the method must not run the request.
+            Ok(Caller::nobody())
+        } else {
+            self.access.authenticate(request.headers(), request.extensions())
         }
     }
 
