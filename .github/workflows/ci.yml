@@ -37,3 +37,22 @@ jobs:
         with:
           path: ${{ env.CACHE_PATHS }}
           key: ${{ steps.setup.outputs.cache-key }}
+
+  # The other tests need Linux's namespaces, loopback addresses and /proc.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: |
+          rustup toolchain install 1.95 --profile minimal
+          rustup default 1.95
+      - name: Test the fallbacks and the data directory
+        run: cargo test --locked -p kvnode-platform -p kvnode-storage
+      - name: Build the program and run a node
+        run: |
+          cargo build --locked -p kvnode
+          .ci/smoke target/debug/kvnode

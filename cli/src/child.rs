@@ -14,6 +14,8 @@
 //! 3. The tree is gone by its [`Deadline`], whether or not the supervisor runs.
 //! 4. [`Progress::Finished`] is reported only when no process of the tree is left.
 //!
+//! That holds on Linux. Elsewhere there are no subreapers, and the tree lacks the orphans that [`platform::Descendants`] loses.
+//!
 //! Source: prctl(2) on `PR_SET_CHILD_SUBREAPER` and `PR_SET_PDEATHSIG`; credentials(7) on process groups.
 
 mod control;
@@ -30,7 +32,7 @@ use crate::output::print_stderr;
 use control::{Channel, GuardCommand, GuardEvent};
 use errors::{Diagnostic, Exit};
 use exec::{cannot_run, this_program};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use signals::Signals;
 use std::ffi::OsString;
 use std::io;
@@ -83,7 +85,7 @@ impl Running {
             let tree = Tree::adopt()?;
             let (guard, guard_stdin) = Channel::open()?;
             guard.send(&GuardCommand::Deadline(deadline));
-            let mut process = this_program();
+            let mut process = this_program()?;
             process.args(["guard", "--"]).args(command).stdin(guard_stdin);
             process.envs(variables.iter().map(|(name, value)| (name, value))).spawn()?;
             Ok(Running { guard, signals, child_exits, tree, forward, exit_code: None, has_expired: false })
@@ -107,6 +109,11 @@ impl Running {
             tokio::select! {
                 biased;
                 event = self.guard.receive() => match event {
+                    Some(GuardEvent::Started(pid)) => {
+                        if let Some(command) = Pid::from_raw(pid) {
+                            self.tree.follow(command);
+                        }
+                    }
                     Some(GuardEvent::Exited(code)) => {
                         self.exit_code = Some(code);
                         return Progress::Stopping;
@@ -149,7 +156,7 @@ impl Running {
     }
 
     /// Kills the tree at once, without relying on the guard.
-    pub(super) async fn kill(self) {
+    pub(super) async fn kill(mut self) {
         self.tree.kill().await;
     }
 

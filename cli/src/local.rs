@@ -15,11 +15,23 @@ fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Diagnostic> {
     let Some(pid) = pid else {
         return Ok((local_node::server_flags().unwrap_or_default().layers()?, PathBuf::new()));
     };
-    let process = Path::new("/proc").join(pid.to_string());
-    let layers = local_node::read_layers(&process).ok_or_else(|| {
+    let unreadable = |cause: &str, fix: &str| {
         Diagnostic::new(
             errors::CANNOT_CONNECT,
             format!("cannot read the settings of process {pid}"),
+            cause,
+            fix,
+        )
+    };
+    let processes = platform::PROCESS_DIRECTORY.ok_or_else(|| {
+        unreadable(
+            "only Linux shows the settings of another process",
+            "give --endpoint and the credentials instead",
+        )
+    })?;
+    let process = Path::new(processes).join(pid.to_string());
+    let layers = local_node::read_layers(&process).ok_or_else(|| {
+        unreadable(
             "it is not a running kvnode server, or it belongs to another user",
             "give the server's process id, and run this as root or as the server's user",
         )

@@ -6,6 +6,7 @@ use crate::server_flags::ServerFlags;
 use clap::Parser;
 use config::{Layers, Listen, Settings};
 use errors::Diagnostic;
+use platform::PROCESS_DIRECTORY;
 use std::ffi::OsString;
 use std::fs::{read, read_dir, read_link, read_to_string};
 use std::os::unix::ffi::OsStringExt;
@@ -14,7 +15,7 @@ use std::path::Path;
 /// The settings of the node to check: this container's node, otherwise the machine's only node, otherwise the
 /// one whose listen address matches this environment. On `None`, the caller uses its own environment.
 pub(super) fn server_layers() -> Option<Layers> {
-    server_flags().map_or_else(|| find_on_host(Path::new("/proc")), |flags| flags.layers().ok())
+    server_flags().map_or_else(|| find_on_host(Path::new(PROCESS_DIRECTORY?)), |flags| flags.layers().ok())
 }
 
 fn find_on_host(proc: &Path) -> Option<Layers> {
@@ -51,7 +52,7 @@ pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Diagnostic>> 
 /// The flags of the node that is PID 1, or the only child of an init or shell that is PID 1. Returns `None`
 /// outside containers, where PID 1 has several children.
 pub(super) fn server_flags() -> Option<ServerFlags> {
-    container_flags(Path::new("/proc"))
+    container_flags(Path::new(PROCESS_DIRECTORY?))
 }
 
 fn container_flags(proc: &Path) -> Option<ServerFlags> {

@@ -3,7 +3,6 @@
 use std::ffi::OsStr;
 use std::io;
 use std::net::SocketAddr;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{self, UnixDatagram};
 use tracing::warn;
@@ -33,7 +32,7 @@ pub(crate) fn send_state(state: &str) {
 
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => net::SocketAddr::from_abstract_name(name)?,
+        Some(name) => platform::abstract_socket_address(name)?,
         None => net::SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(|_| ())
@@ -60,8 +59,9 @@ mod tests {
             STOPPING
         );
         std::fs::remove_file(&path).expect("removed");
-        let abstract_address = net::SocketAddr::from_abstract_name(&name).expect("a name");
-        assert_eq!(received(&abstract_address, OsStr::new(&format!("@{name}"))), STOPPING);
+        if let Ok(address) = platform::abstract_socket_address(name.as_bytes()) {
+            assert_eq!(received(&address, OsStr::new(&format!("@{name}"))), STOPPING);
+        }
         assert!(send(path.as_os_str(), STOPPING).is_err());
     }
 }

@@ -11,7 +11,7 @@ use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
 use runtime::offload::THREAD_KEEP_ALIVE;
 use runtime::peer::PeerOptions;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use std::sync::Arc;
 use telemetry::logging::{self, LogFormat};
 use telemetry::traces::TraceSettings;
@@ -35,12 +35,10 @@ const FILES_MIN: u64 = 32;
 /// Address space that the allocator and the minimum number of threads reserve, used or not.
 const ADDRESS_SPACE_BYTES_MIN: u64 = 500 << 20;
 
-/// Raises the open-file limit to its hard limit, because the common default of 1024 is below
+/// Raises the open-file limit, because the common default of 1024 is below
 /// `connections-max`. Fails if a resource limit is too low for a node.
 fn raise_and_check_limits() -> Result<(), Diagnostic> {
-    let files = getrlimit(Resource::Nofile);
-    // If it cannot be raised it stays as it is.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    platform::raise_open_files_limit();
     for (resource, min, what, fix) in [
         (
             Resource::Nofile,

@@ -3,11 +3,12 @@
 //! The socket is the guard's standard input, the only descriptor that a process can take over without `unsafe`. The real
 //! standard input is passed through it first. Either side sees the other's death as the end of the stream.
 
+use platform::uptime;
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, send, sendmsg,
 };
-use rustix::time::{ClockId, clock_gettime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -17,11 +18,6 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::time::Instant;
-
-/// The time since boot. All processes share this clock, and it keeps running while the machine is suspended.
-pub(super) fn uptime() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
-}
 
 /// When the process tree must stop, as [`uptime`].
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -51,6 +47,8 @@ pub(super) enum GuardCommand {
 /// From the guard to the supervisor.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum GuardEvent {
+    /// The command runs with this process ID.
+    Started(i32),
     /// The command itself has exited with this code.
     Exited(u8),
     /// The deadline came while the command was running.
@@ -86,12 +84,14 @@ impl Channel {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::empty())?;
         let stdin = match ancillary.drain().next() {
             Some(RecvAncillaryMessage::ScmRights(mut passed)) => passed.next(),
             _ => None,
         };
-        Ok((Channel::new(socket)?, stdin.ok_or_else(|| io::Error::other("no standard input was passed"))?))
+        let stdin = stdin.ok_or_else(|| io::Error::other("no standard input was passed"))?;
+        fcntl_setfd(&stdin, FdFlags::CLOEXEC)?;
+        Ok((Channel::new(socket)?, stdin))
     }
 
     fn new(socket: UnixStream) -> io::Result<Channel> {
@@ -103,7 +103,8 @@ impl Channel {
     /// Never blocks. The message is dropped if the other side is dead, or has been stopped for hundreds of messages.
     pub(super) fn send(&self, message: &impl Serialize) {
         if let Ok(line) = serde_json::to_string(message) {
-            let _ = send(&self.writer, format!("{line}\n").as_bytes(), SendFlags::NOSIGNAL);
+            // Rust programs ignore SIGPIPE.
+            let _ = send(&self.writer, format!("{line}\n").as_bytes(), SendFlags::empty());
         }
     }
 

@@ -4,7 +4,7 @@
 
 use clap::Args;
 use errors::Diagnostic;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, getppid};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -28,8 +28,8 @@ impl RunUnder {
         let Some((program, arguments)) = self.command.split_first() else {
             return failed(io::ErrorKind::InvalidInput.into());
         };
-        if let Err(e) = set_parent_process_death_signal(Some(Signal::KILL)) {
-            return failed(e.into());
+        if let Err(e) = platform::die_with_parent() {
+            return failed(e);
         }
         if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
             return failed(io::Error::other("its parent process has exited"));
@@ -38,11 +38,11 @@ impl RunUnder {
     }
 }
 
-/// The running executable, even if an upgrade has replaced its file.
-pub(super) fn this_program() -> Command {
-    let mut command = Command::new("/proc/self/exe");
+/// A command that runs this executable.
+pub(super) fn this_program() -> io::Result<Command> {
+    let mut command = Command::new(platform::this_program()?);
     command.arg0("kvnode");
-    command
+    Ok(command)
 }
 
 pub(super) fn cannot_run(command: &[OsString], e: &io::Error) -> Diagnostic {

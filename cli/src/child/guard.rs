@@ -1,13 +1,13 @@
 //! `guard`: the parent of a supervised command. It exits only when the command's whole process tree is gone.
 
-use super::control::{Channel, Deadline, GuardCommand, GuardEvent, uptime};
+use super::control::{Channel, Deadline, GuardCommand, GuardEvent};
 use super::exec::{cannot_run, this_program};
 use super::signals::{Signals, has_terminal};
 use super::tree::{self, KILL_INTERVAL, Tree};
 use clap::Args;
 use errors::{Diagnostic, Exit};
+use platform::uptime;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process, setpgid};
-use rustix_libc_wrappers::process::SignalExt;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -18,6 +18,8 @@ use tokio::signal::unix::{SignalKind, signal};
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 /// Timers stand still while the machine is suspended, so the deadline is checked at least this often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to look for processes of the tree that are not children, and so exit without a SIGCHLD.
+const STRAY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Run a command for 'lock' or 'register', which start this themselves.
 #[derive(Debug, Args)]
@@ -38,8 +40,8 @@ impl Guard {
         let _signals = Signals::new()?;
         let mut child_exits = signal(SignalKind::child())?;
         // A name of its own lets it survive `killall -9 kvnode`.
-        let _ = std::fs::write("/proc/self/comm", "kv-guard");
-        let tree = Tree::adopt()?;
+        platform::set_process_name("kv-guard");
+        let mut tree = Tree::adopt()?;
         let (mut supervisor, stdin) = Channel::inherit()?;
         let Some(GuardCommand::Deadline(deadline)) = supervisor.receive().await else { return Ok(()) };
         if deadline.is_some_and(|d| d.terminate <= uptime()) {
@@ -47,21 +49,32 @@ impl Guard {
             return Ok(());
         }
 
-        let mut process = this_program();
+        let mut process = this_program()?;
         process.args(["run-under", &std::process::id().to_string(), "--"]).args(&self.command).stdin(stdin);
         // At a terminal the command stays in the shell's job, so that it can read input and Ctrl-Z suspends it.
         if !has_terminal() {
             process.process_group(0);
         }
-        let command = Some(Pid::from_child(&process.spawn()?));
+        let command = Pid::from_child(&process.spawn()?);
         drop(process);
+        tree.follow(command);
+        supervisor.send(&GuardEvent::Started(command.as_raw_pid()));
         // The guard leaves that job, so that it is neither suspended nor killed with it.
         setpgid(None, None)?;
 
-        let mut state = State { supervisor, tree, command, deadline, kill_at: None, terminated: Vec::new() };
+        let mut state = State {
+            supervisor,
+            tree,
+            command: Some(command),
+            deadline,
+            kill_at: None,
+            terminated: Vec::new(),
+            has_only_strays: false,
+        };
         let mut is_orphan = false;
         while state.reap() {
-            let pause = state.enforce();
+            let pause =
+                state.enforce().min(if state.has_only_strays { STRAY_INTERVAL } else { Duration::MAX });
             tokio::select! {
                 order = state.supervisor.receive(), if !is_orphan => match order {
                     Some(GuardCommand::Deadline(deadline)) => state.deadline = deadline,
@@ -69,7 +82,8 @@ impl Guard {
                     Some(GuardCommand::Stop) => state.terminate(),
                     None => (is_orphan, state.kill_at) = (true, Some(Duration::ZERO)),
                 },
-                _ = child_exits.recv() => {}
+                // Looking for strays runs a child, whose exit would end every pause.
+                _ = child_exits.recv(), if !state.has_only_strays => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -89,16 +103,20 @@ struct State {
     kill_at: Option<Duration>,
     /// Processes that have had their SIGTERM. Many programs skip their cleanup on a second one.
     terminated: Vec<Pid>,
+    /// Whether processes are left, but no child.
+    has_only_strays: bool,
 }
 
 impl State {
     /// Reaps children, and returns whether any process is left.
     fn reap(&mut self) -> bool {
-        let is_any_left = tree::reap(|pid, status| {
+        let has_children = tree::reap(|pid, status| {
             if self.command.take_if(|command| *command == pid).is_some() {
                 self.supervisor.send(&GuardEvent::Exited(exit_code(status)));
             }
         });
+        self.has_only_strays = !has_children && self.tree.has_strays();
+        let is_any_left = has_children || self.has_only_strays;
         if is_any_left && self.command.is_none() && self.kill_at.is_none() {
             self.warn("the command has exited; stopping the processes that it left running".to_owned());
             self.terminate();
@@ -153,7 +171,9 @@ impl State {
     }
 
     fn forward(&mut self, number: i32, to_group: bool) {
-        let (Some(command), Some(signal)) = (self.command, Signal::from_raw(number)) else { return };
+        let (Some(command), Some(signal)) = (self.command, platform::signal_with_number(number)) else {
+            return;
+        };
         let mut receivers = vec![command];
         if to_group {
             // Not killpg(2): at a terminal the group also holds the supervisor and the rest of its pipeline.

@@ -6,7 +6,8 @@
 //! 2. A signal that was ignored at startup, as under `nohup`, stays ignored here and in the command, except
 //!    SIGINT and SIGTERM.
 
-use runtime::signals::{REAL_TIME, not_ignored};
+use platform::{POWER_FAILURE_SIGNAL, is_from_terminal, other_fatal_signals};
+use runtime::signals::not_ignored;
 use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
@@ -15,11 +16,8 @@ use std::io;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-/// `si_code` of a signal that the kernel sent, rather than a process.
-const SI_KERNEL: i32 = 0x80;
-
-/// All that can be caught, except those that report this process's own faults, children and I/O.
-const FORWARDED: [Signal; 16] = [
+/// All signals of every Unix system that can be caught, except those that report this process's own faults, children and I/O.
+const FORWARDED: [Signal; 14] = [
     Signal::HUP,
     Signal::INT,
     Signal::QUIT,
@@ -27,7 +25,6 @@ const FORWARDED: [Signal; 16] = [
     Signal::USR2,
     Signal::ALARM,
     Signal::TERM,
-    Signal::STKFLT,
     Signal::URG,
     Signal::XCPU,
     Signal::XFSZ,
@@ -35,7 +32,6 @@ const FORWARDED: [Signal; 16] = [
     Signal::PROF,
     Signal::WINCH,
     Signal::IO,
-    Signal::POWER,
 ];
 /// Forwarded only without a terminal. At a terminal, the shell suspends and resumes the whole process group.
 const JOB_CONTROL: [Signal; 2] = [Signal::TSTP, Signal::CONT];
@@ -57,7 +53,8 @@ pub(super) struct Signals {
 impl Signals {
     pub(super) fn new() -> io::Result<Signals> {
         let job_control = if has_terminal() { &[][..] } else { &JOB_CONTROL };
-        let numbers = not_ignored(FORWARDED.iter().chain(job_control).map(|s| s.as_raw()).chain(REAL_TIME));
+        let common = FORWARDED.iter().chain(job_control).map(|s| s.as_raw());
+        let numbers = not_ignored(common.chain(POWER_FAILURE_SIGNAL).chain(other_fatal_signals()));
         let (reader, writer) = UnixStream::pair()?;
         let delivery = SignalDelivery::with_pipe(reader, writer.into_std()?, WithRawSiginfo, numbers)?;
         Ok(Signals { delivery, pending: VecDeque::new() })
@@ -72,7 +69,9 @@ impl Signals {
             // The byte is only a wake-up, and `delivery` keeps the writing end open.
             let _ = self.delivery.get_read_mut().read_u8().await;
             for info in self.delivery.pending() {
-                if info.si_code != SI_KERNEL || !FROM_TERMINAL.map(Signal::as_raw).contains(&info.si_signo) {
+                if !FROM_TERMINAL.map(Signal::as_raw).contains(&info.si_signo)
+                    || !is_from_terminal(info.si_code)
+                {
                     self.pending.push_back(info.si_signo);
                 }
             }

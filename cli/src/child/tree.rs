@@ -1,103 +1,50 @@
-//! The descendants of this process, read from `/proc`.
-//!
-//! Source: proc_pid_status(5), pid_namespaces(7).
+//! The processes that a supervised command has started.
 
+use platform::Descendants;
+use platform::types::Process;
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait,
-};
-use std::collections::BTreeMap;
-use std::path::Path;
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 /// The pause between two rounds of SIGKILL. A process may have forked just before the last round reached it.
 pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A process, with IDs that are valid in this process's PID namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Process {
-    pub(super) pid: Pid,
-    /// `None` if the group's leader is outside the namespace.
-    pub(super) group: Option<Pid>,
-}
-
-/// The fields of `/proc/PID/status` that are needed here.
-#[derive(Debug, PartialEq, Eq)]
-struct ProcStatus {
-    /// The ID in each nested PID namespace, starting with that of `/proc`. `unshare --pid` keeps the outer `/proc`.
-    pids: Vec<i32>,
-    groups: Vec<i32>,
-    /// In the namespace of `/proc`.
-    parent: i32,
-}
-
-impl ProcStatus {
-    fn read(directory: &Path) -> Option<ProcStatus> {
-        // The process name in it need not be UTF-8.
-        ProcStatus::parse(&String::from_utf8_lossy(&fs::read(directory.join("status")).ok()?))
-    }
-
-    fn parse(text: &str) -> Option<ProcStatus> {
-        let field = |name: &str| -> Option<Vec<i32>> {
-            let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-            line.split_whitespace().map(|number| number.parse().ok()).collect()
-        };
-        Some(ProcStatus {
-            pids: field("NSpid:").or_else(|| field("Pid:"))?,
-            groups: field("NSpgid:").unwrap_or_default(),
-            parent: *field("PPid:")?.first()?,
-        })
-    }
-}
-
 /// The descendants of this process.
 #[derive(Debug)]
 pub(super) struct Tree {
-    /// This process's ID in `/proc`.
-    root: i32,
-    /// How many levels this process's PID namespace is below that of `/proc`.
-    depth: usize,
+    descendants: Descendants,
     /// Descendants that existed before, as after `logger & exec kvnode lock`. They are not part of the tree.
     inherited: Vec<Pid>,
 }
 
 impl Tree {
-    /// Makes this process the parent of every descendant that is orphaned from now on.
+    /// The descendants that are started from now on.
     pub(super) fn adopt() -> io::Result<Tree> {
-        set_child_subreaper(Some(getpid()))?;
-        let own = ProcStatus::read(Path::new("/proc/self")).map(|status| status.pids).unwrap_or_default();
-        let root = *own.first().ok_or_else(|| io::Error::other("/proc is not mounted"))?;
-        let mut tree = Tree { root, depth: own.len() - 1, inherited: Vec::new() };
+        let mut tree = Tree { descendants: Descendants::track()?, inherited: Vec::new() };
         if reap(|_, _| ()) {
             tree.inherited = tree.processes().iter().map(|process| process.pid).collect();
         }
         Ok(tree)
     }
 
+    /// Keeps the command and its process group in the tree on a system that gives orphans to init.
+    pub(super) fn follow(&mut self, command: Pid) {
+        self.descendants.follow(command);
+    }
+
     /// All its processes, parents first: a script that is signalled after its child would go on to its next line.
-    pub(super) fn processes(&self) -> Vec<Process> {
-        let mut children: BTreeMap<i32, Vec<ProcStatus>> = BTreeMap::new();
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let entries = entries.filter(|e| e.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
-        for status in entries.filter_map(|entry| ProcStatus::read(&entry.path())) {
-            children.entry(status.parent).or_default().push(status);
-        }
-        let local = |ids: &[i32]| ids.get(self.depth).copied().filter(|id| *id > 0).and_then(Pid::from_raw);
-        let (mut found, mut parents) = (Vec::new(), vec![self.root]);
-        while let Some(parent) = parents.pop() {
-            for child in children.remove(&parent).unwrap_or_default() {
-                if let Some(pid) = local(&child.pids).filter(|pid| !self.inherited.contains(pid)) {
-                    found.push(Process { pid, group: local(&child.groups) });
-                    parents.extend(child.pids.first());
-                }
-            }
-        }
-        found
+    pub(super) fn processes(&mut self) -> Vec<Process> {
+        self.descendants.list(&self.inherited)
+    }
+
+    /// Whether processes are left although this process has no child.
+    pub(super) fn has_strays(&mut self) -> bool {
+        !Descendants::ADOPTS_ORPHANS && !self.processes().is_empty()
     }
 
     /// Kills all its processes, and waits until those that this user may signal are gone.
-    pub(super) async fn kill(&self) {
+    pub(super) async fn kill(&mut self) {
         loop {
             reap(|_, _| ());
             let killed = self.processes().into_iter().filter(|p| kill_process(p.pid, Signal::KILL).is_ok());
@@ -117,21 +64,5 @@ pub(super) fn reap(mut on_exit: impl FnMut(Pid, WaitStatus)) -> bool {
             Ok(None) => return true,
             Err(e) => return e != Errno::CHILD,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn status_is_read_with_and_without_namespace_fields() {
-        let plain = "Name:\tPPid: 9\nPid:\t41\nPPid:\t40\nTracerPid:\t0\n";
-        assert_eq!(ProcStatus::parse(plain), Some(ProcStatus { pids: vec![41], groups: vec![], parent: 40 }));
-        let nested = format!("{plain}NSpid:\t41\t2\nNSpgid:\t39\t0\n");
-        assert_eq!(
-            ProcStatus::parse(&nested),
-            Some(ProcStatus { pids: vec![41, 2], groups: vec![39, 0], parent: 40 })
-        );
     }
 }

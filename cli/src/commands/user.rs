@@ -9,7 +9,6 @@ use clap::{Args, Subcommand};
 use config::env_value;
 use errors::Diagnostic;
 use permissions::UserPermissions;
-use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -20,9 +19,6 @@ use text::shell_word;
 
 /// Linux follows no more symlinks in one path either.
 const SYMLINKS_MAX: usize = 40;
-/// The extended attribute that holds a file's POSIX ACL, and the size limit of such attributes.
-const ACL: &str = "system.posix_acl_access";
-const ACL_BYTES_MAX: usize = 64 << 10;
 
 /// Manage users, tokens and permissions in the users file
 #[derive(Debug, Args)]
@@ -286,12 +282,7 @@ fn copy_permissions(old: &File, new: &File) -> io::Result<()> {
     let metadata = old.metadata()?;
     fchown(new, Some(metadata.uid()), Some(metadata.gid()))?;
     new.set_permissions(metadata.permissions())?;
-    let mut acl = vec![0; ACL_BYTES_MAX];
-    if let Ok(length) = fgetxattr(old, ACL, acl.as_mut_slice()) {
-        acl.truncate(length);
-        fsetxattr(new, ACL, &acl, XattrFlags::empty())?;
-    }
-    Ok(())
+    platform::copy_acl(old, new)
 }
 
 /// Replaces the file atomically. A new file is readable by its owner only.

@@ -91,8 +91,8 @@ impl NodeNames {
 
 /// The addresses to which this machine's host name resolves.
 pub(crate) async fn host_addresses() -> Vec<IpAddr> {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let resolved = timeout(LOOKUP_TIMEOUT, lookup_host((host.trim(), 0))).await;
+    let host = platform::host_name();
+    let resolved = timeout(LOOKUP_TIMEOUT, lookup_host((host.as_str(), 0))).await;
     let mut addresses: Vec<IpAddr> = resolved.into_iter().flatten().flatten().map(|addr| addr.ip()).collect();
     addresses.sort_unstable();
     addresses.dedup();

@@ -168,9 +168,8 @@ impl ServerState {
     ) -> io::Result<()> {
         let from = stream.peer_addr()?;
         stream.set_nodelay(true)?;
-        let socket = SockRef::from(&stream);
-        socket.set_tcp_user_timeout(Some(UNRESPONSIVE_MAX))?;
-        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(UNRESPONSIVE_MAX))?;
+        platform::set_send_timeout(&stream, UNRESPONSIVE_MAX)?;
+        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(UNRESPONSIVE_MAX))?;
         let handshake = handshake::accept(&mut stream, &self.names, self.cookie.as_str(), self.creation);
         let Some(accepted) =
             self.api.info().shutdown.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, handshake)).await

@@ -38,7 +38,7 @@ impl TrustedHosts {
     /// Trusts the configured names, this machine's host name and its DNS search domains.
     pub(crate) fn new(configured: &[String]) -> TrustedHosts {
         let read = |path: &str| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
-        let own = normalize(&read("/proc/sys/kernel/hostname"));
+        let own = normalize(&platform::host_name());
         let exact = configured.iter().map(|n| normalize(n)).chain([own]).filter(|n| !n.is_empty()).collect();
         TrustedHosts { exact, domains: search_domains(&read("/etc/resolv.conf")) }
     }

@@ -88,8 +88,8 @@ fn pick(source: IpAddr, why: AddressReason, default: Option<IpAddr>, named: &[Ip
 
 /// The local addresses that `/etc/hosts` lists for this machine's hostname.
 fn hostname_addresses() -> Vec<IpAddr> {
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let mut ips = addresses_of(read("/proc/sys/kernel/hostname").trim(), &read("/etc/hosts"));
+    let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+    let mut ips = addresses_of(&platform::host_name(), &hosts);
     ips.retain(|ip| UdpSocket::bind((*ip, 0)).is_ok());
     ips
 }

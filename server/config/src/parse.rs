@@ -3,8 +3,7 @@
 use core::fmt;
 use fundu::{CustomDurationParser, CustomTimeUnit, TimeUnit};
 use parse_size::UnitSystem;
-use rustix::net::netdevice::name_to_index;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -95,8 +94,7 @@ fn zoned(text: &str, address: &str, rest: &str, port: u16) -> Result<SocketAddr,
     if !is_name || zone.starts_with('.') {
         return Err(wrong());
     }
-    let number = || name_to_index(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?, zone).ok();
-    let scope: Option<u32> = zone.parse().ok().or_else(number);
+    let scope: Option<u32> = zone.parse().ok().or_else(|| platform::interface_index(zone));
     let scope = scope
         .ok_or_else(|| format!("the interface \"{zone}\" in \"{text}\" does not exist on this machine"))?;
     Ok(SocketAddr::V6(SocketAddrV6::new(ip, port, 0, scope)))

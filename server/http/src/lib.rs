@@ -42,7 +42,6 @@ use service::Api;
 use service::info::ServerInfo;
 use service::readiness::Readiness;
 use service::sampler::sample_periodically;
-use socket2::{SockFilter, SockRef};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -370,18 +369,8 @@ fn client_reserve_bytes(info: &ServerInfo) -> usize {
 /// Makes the kernel drop new SYN packets. Closing a listener resets the connections in its backlog, and a
 /// client that had sent a write on one would not know its outcome. A client whose SYN is dropped retries,
 /// here or at another node.
-///
-/// Source: Linux, "Linux Socket Filtering": a filter on a listening socket sees the TCP header first.
 fn drop_new_connections(listener: &TcpListener) {
-    const FLAGS: u32 = 13;
-    const SYN: u32 = 2;
-    let filter = [
-        SockFilter::new(0x30, 0, 0, FLAGS), // load the TCP flags
-        SockFilter::new(0x45, 0, 1, SYN),   // skip the next instruction unless SYN is set
-        SockFilter::new(0x06, 0, 0, 0),     // drop the packet
-        SockFilter::new(0x06, 0, 0, u32::MAX),
-    ];
-    if let Err(e) = SockRef::from(listener).attach_filter(&filter) {
+    if let Err(e) = platform::drop_new_connections(listener) {
         tracing::debug!(error = %e, "cannot block new connections; late clients may see a reset");
     }
 }
@@ -400,5 +389,5 @@ async fn accept_either(
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_user_timeout(Some(UNREAD_MAX))
+    platform::set_send_timeout(stream, UNREAD_MAX)
 }

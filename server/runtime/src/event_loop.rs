@@ -14,7 +14,6 @@
 //!    start within `BATCH_TIME_MAX`, plus one.
 
 mod admission;
-mod alarm;
 mod thread;
 mod waiter;
 
@@ -22,7 +21,6 @@ use crate::memory_budget::MemoryBudget;
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
 use crate::wal::{BatchSender, WalInput};
 use admission::RequestAdmission;
-use alarm::Alarm;
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::ops::RangeInclusive;
@@ -31,6 +29,7 @@ use core::time::Duration;
 use dht::Core;
 use messages::counters::MessageKind;
 use messages::{Effect, Event, Message, Reply, Request, RequestId, Trace};
+use platform::Alarm;
 use ring::{NodeRef, Time};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
@@ -317,7 +316,7 @@ impl EventLoop {
                 armed = Some(due);
                 sets.pop_front();
                 sets.push_back(now);
-                alarm.set(due.since(self.now())).expect("a timerfd accepts any duration");
+                alarm.set(due.since(self.now())).expect("a timer accepts any duration");
             }
         }
     }

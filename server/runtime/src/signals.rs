@@ -9,9 +9,9 @@
 //! 2. Only a second deliberate signal interrupts a graceful leave. Closing a terminal sends several signals:
 //!    from the terminal, its shell and its session.
 //!
-//! Source: signal(7), nohup(1), proc(5).
+//! Source: signal(7), nohup(1).
 
-use core::ops::RangeInclusive;
+use rustix::process::Signal as Number;
 use std::io;
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -38,28 +38,25 @@ pub enum StopSignal {
     Other(i32),
 }
 
-/// The named signals and their numbers on Linux.
-const NAMED: [(StopSignal, i32); 7] = [
-    (StopSignal::Interrupt, 2),
-    (StopSignal::Terminate, 15),
-    (StopSignal::Hangup, 1),
-    (StopSignal::Quit, 3),
-    (StopSignal::Alarm, 14),
-    (StopSignal::CpuLimit, 24),
-    (StopSignal::Power, 30),
+/// The named signals that every Unix system has.
+const NAMED: [(StopSignal, Number); 6] = [
+    (StopSignal::Interrupt, Number::INT),
+    (StopSignal::Terminate, Number::TERM),
+    (StopSignal::Hangup, Number::HUP),
+    (StopSignal::Quit, Number::QUIT),
+    (StopSignal::Alarm, Number::ALARM),
+    (StopSignal::CpuLimit, Number::XCPU),
 ];
-/// SIGSTKFLT, SIGVTALRM and SIGPROF.
-const TIMERS: [i32; 3] = [16, 26, 27];
-/// The real-time signals available to applications; the C library reserves the first ones. Container managers
-/// send SIGRTMIN+3 to stop a container.
-pub const REAL_TIME: RangeInclusive<i32> = 35..=64;
-/// SIGUSR1, SIGUSR2, SIGIO and SIGXFSZ. The last would kill the process when its log reaches the size limit.
-const NON_STOP_SIGNALS: [i32; 4] = [10, 12, 29, 25];
+const TIMERS: [Number; 2] = [Number::VTALARM, Number::PROF];
+/// SIGXFSZ would kill the process when its log reaches the size limit.
+const NON_STOP_SIGNALS: [Number; 4] = [Number::USR1, Number::USR2, Number::IO, Number::XFSZ];
 
 /// All shutdown signals.
 fn stops() -> impl Iterator<Item = (StopSignal, i32)> {
-    let others = TIMERS.into_iter().chain(REAL_TIME).map(|number| (StopSignal::Other(number), number));
-    NAMED.into_iter().chain(others)
+    let named = NAMED.map(|(signal, number)| (signal, number.as_raw()));
+    let power = platform::POWER_FAILURE_SIGNAL.map(|number| (StopSignal::Power, number));
+    let others = TIMERS.map(Number::as_raw).into_iter().chain(platform::other_fatal_signals());
+    named.into_iter().chain(power).chain(others.map(|number| (StopSignal::Other(number), number)))
 }
 
 impl StopSignal {
@@ -101,32 +98,24 @@ impl ShutdownState {
     }
 }
 
-/// The mask of ignored signals in `/proc/PID/status`. Bit 0 is signal 1.
-fn ignored(status: &str) -> u64 {
-    let mask = status.lines().find_map(|l| l.strip_prefix("SigIgn:"));
-    mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok()).unwrap_or(0)
-}
-
-fn is_handled(number: i32, ignored: u64) -> bool {
-    let is_always = number == 2 || number == 15;
-    let bit = u32::try_from(number - 1).unwrap_or(63);
-    is_always || ignored.checked_shr(bit).unwrap_or(0) & 1 == 0
-}
-
 /// The signal numbers among `numbers` that this process may handle: those that its parent did not set to be ignored, and
 /// always SIGINT and SIGTERM.
 pub fn not_ignored(numbers: impl IntoIterator<Item = i32>) -> Vec<i32> {
-    let ignored = ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
-    numbers.into_iter().filter(|number| is_handled(*number, ignored)).collect()
+    let mut numbers: Vec<i32> = numbers.into_iter().collect();
+    let ignored = platform::ignored_signals(&numbers);
+    let always = [Number::INT, Number::TERM].map(Number::as_raw);
+    numbers.retain(|number| always.contains(number) || !ignored.contains(number));
+    numbers
 }
 
 impl StopSignals {
     /// Installs the handlers, which replace the signals' default actions.
     pub fn new() -> io::Result<StopSignals> {
-        let ignored = ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
+        let others = NON_STOP_SIGNALS.map(Number::as_raw);
+        let handled = not_ignored(stops().map(|(_, number)| number).chain(others));
         let register = |number| signal(SignalKind::from_raw(number));
-        let stops = stops().filter(|(_, number)| is_handled(*number, ignored));
-        let others = NON_STOP_SIGNALS.into_iter().filter(|number| is_handled(*number, ignored));
+        let stops = stops().filter(|(_, number)| handled.contains(number));
+        let others = others.into_iter().filter(|number| handled.contains(number));
         Ok(StopSignals {
             stops: stops.map(|(s, number)| Ok((s, register(number)?))).collect::<io::Result<_>>()?,
             others: others.map(|number| Ok((number, register(number)?))).collect::<io::Result<_>>()?,
@@ -160,15 +149,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inherited_ignores_are_kept_except_for_sigint_and_sigterm() {
-        let status = "Name:\tkvnode\nSigIgn:\t0000000000001007\nSigCgt:\t0\n";
-        let mask = ignored(status);
-        assert!(!is_handled(1, mask) && !is_handled(3, mask), "nohup, and a shell's background");
-        assert!(is_handled(2, mask) && is_handled(15, mask) && is_handled(30, mask));
-        assert_eq!(ignored("Name:\tkvnode\n"), 0);
-    }
-
-    #[test]
     fn only_a_second_deliberate_signal_interrupts_a_graceful_leave() {
         use StopSignal::{Hangup, Interrupt, Power, Terminate};
         let taken = |all: &[StopSignal]| {
@@ -183,7 +163,9 @@ mod tests {
     #[test]
     fn exit_codes_name_the_signal() {
         let codes: Vec<u8> = stops().map(|(s, _)| s.exit_code()).collect();
-        assert_eq!(codes[..10], [130, 143, 129, 131, 142, 152, 158, 144, 154, 155]);
-        assert_eq!(codes.last(), Some(&192));
+        assert_eq!(codes[..6], [130, 143, 129, 131, 142, 152]);
+        for (signal, number) in stops() {
+            assert_eq!(i32::from(signal.exit_code()), 128 + number);
+        }
     }
 }

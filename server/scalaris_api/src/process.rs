@@ -63,8 +63,5 @@ pub fn other_processes(members: &[MemberView], own: SocketAddr) -> Vec<OtherProc
 
 /// The resident set size of the process, or 0 if the kernel does not report it.
 pub fn resident_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or_default();
-    let kib = line.trim().strip_suffix("kB").and_then(|k| k.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
+    platform::resident_bytes().unwrap_or(0)
 }

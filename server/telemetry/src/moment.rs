@@ -3,10 +3,7 @@
 //! Invariants:
 //! 1. Moments keep their true order and distance, including suspended time, however the wall clock is set.
 //! 2. Wall-clock times are derived from the current clock. Once it is corrected, so are all past times.
-//!
-//! Source: clock_getres(2), `CLOCK_BOOTTIME`.
 
-use rustix::time::{ClockId, clock_gettime};
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -27,9 +24,7 @@ fn wall_clock_ms() -> u64 {
 impl Moment {
     /// This moment.
     pub fn now() -> Moment {
-        let t = clock_gettime(ClockId::Boottime);
-        let milliseconds = t.tv_sec.saturating_mul(1000).saturating_add(t.tv_nsec / 1_000_000);
-        Moment(PRE_BOOT_OFFSET_MS + u64::try_from(milliseconds).unwrap_or(0))
+        Moment(PRE_BOOT_OFFSET_MS + u64::try_from(platform::uptime().as_millis()).unwrap_or(0))
     }
 
     /// The moment `milliseconds` earlier.

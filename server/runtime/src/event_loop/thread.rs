@@ -1,6 +1,5 @@
 //! Starts the event loop's thread and its listeners.
 
-use super::alarm::Alarm;
 use super::{AdmissionTicket, Clock, EventLoop};
 use crate::handle::QueuedRequest;
 use crate::peer::{PeerInputHandler, Peers, serve_peers};
@@ -9,6 +8,7 @@ use crate::{offload, task};
 use core::fmt;
 use dht::Core;
 use messages::Event;
+use platform::Alarm;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -124,7 +124,7 @@ async fn socket(addr: SocketAddr, peers: &Peers, mtu_limit: Option<u16>) -> Resu
         .map_err(|e| failed(e.to_string()))?;
     let prepared = stream
         .set_nodelay(true)
-        .and_then(|()| SockRef::from(&stream).set_tcp_user_timeout(Some(options.unacknowledged_max)));
+        .and_then(|()| platform::set_send_timeout(&stream, options.unacknowledged_max));
     if let Err(e) = prepared {
         debug!(peer = %addr, "cannot set a socket option: {e}");
     }

@@ -4,9 +4,10 @@
 //!
 //! Invariant: a check fails only if a restart would not find a file that it needs, as this process wrote it.
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use platform::fingerprint;
+use platform::types::Fingerprint;
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -17,22 +18,6 @@ pub(super) enum Vanished {
     Missing(PathBuf),
     #[error("{} was truncated or replaced by another file", .0.display())]
     Replaced(PathBuf),
-}
-
-/// What stays the same for as long as a file of the log exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Fingerprint {
-    inode: u64,
-    bytes: u64,
-}
-
-fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
-    // Asking for a file's times would make the kernel update its inode at the next write.
-    match statx(CWD, path, AtFlags::empty(), StatxFlags::INO | StatxFlags::SIZE) {
-        Ok(status) => Ok(Fingerprint { inode: status.stx_ino, bytes: status.stx_size }),
-        // Old kernels and some sandboxes have no `statx`.
-        Err(_) => path.metadata().map(|status| Fingerprint { inode: status.ino(), bytes: status.len() }),
-    }
 }
 
 /// The files of a log, as they were when they were first checked.

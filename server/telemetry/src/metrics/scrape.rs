@@ -227,8 +227,5 @@ fn peers(e: &mut Exposition, traffic: &Traffic) {
 
 /// Resident memory, if the operating system reports it.
 pub fn resident_bytes() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = text.lines().find(|l| l.starts_with("VmRSS:"))?;
-    let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kib * 1024)
+    platform::resident_bytes()
 }

@@ -1,4 +1,4 @@
-//! The event loop's single timer, backed by a timerfd.
+//! A timer for an event loop, backed by a timerfd.
 //!
 //! A tokio timer wakes an idle thread up to five times per deadline: at the level boundaries of its timer
 //! wheel, and whenever it is reset. A kernel timer wakes it once.
@@ -13,11 +13,13 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+/// A timer that fires once each time that it is set.
 #[derive(Debug)]
-pub(super) struct Alarm(AsyncFd<OwnedFd>);
+pub struct Alarm(AsyncFd<OwnedFd>);
 
 impl Alarm {
-    pub(super) fn new() -> io::Result<Alarm> {
+    /// An alarm that is not set.
+    pub fn new() -> io::Result<Alarm> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         #[expect(
@@ -29,7 +31,7 @@ impl Alarm {
     }
 
     /// Arms the alarm to fire after this delay, replacing the previous deadline.
-    pub(super) fn set(&self, after: Duration) -> io::Result<()> {
+    pub fn set(&self, after: Duration) -> io::Result<()> {
         // Zero would disarm the timer.
         let after = after.max(Duration::from_nanos(1));
         let it_value = Timespec {
@@ -42,35 +44,12 @@ impl Alarm {
     }
 
     /// Registers the task's waker, and returns whether the alarm has fired since the last call.
-    pub(super) fn poll_fired(&self, context: &mut Context<'_>) -> io::Result<bool> {
+    pub fn poll_fired(&self, context: &mut Context<'_>) -> io::Result<bool> {
         let mut has_fired = false;
         while let Poll::Ready(ready) = self.0.poll_read_ready(context) {
             ready?.clear_ready();
             has_fired = true;
         }
         Ok(has_fired)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use core::future::poll_fn;
-    use tokio::time::{Instant, timeout};
-
-    #[tokio::test]
-    async fn only_the_latest_deadline_fires() {
-        let alarm = Alarm::new().expect("a timerfd can be created");
-        let began = Instant::now();
-        alarm.set(Duration::from_secs(600)).expect("it is set");
-        alarm.set(Duration::from_millis(20)).expect("it is set");
-        let mut polls = 0;
-        let fired_signal = poll_fn(|context| {
-            polls += 1;
-            assert_eq!(alarm.poll_fired(context).expect("it is read"), polls == 2);
-            if polls == 2 { Poll::Ready(()) } else { Poll::Pending }
-        });
-        timeout(Duration::from_secs(60), fired_signal).await.expect("it rings");
-        assert!(began.elapsed() >= Duration::from_millis(20));
     }
 }

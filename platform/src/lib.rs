@@ -1,0 +1,20 @@
+//! Everything that kvnode does differently on Linux and on other Unix systems.
+//!
+//! `linux` and [`portable`] have the same items, and the root of the crate exports those of the target. Callers use only
+//! the root. `docs/reference/platforms.md` lists what the fallbacks cannot do.
+//!
+//! Invariants:
+//! 1. No other crate of the program has a platform condition, or makes a call that macOS lacks.
+//! 2. The fallbacks also compile on Linux, where one suite of tests runs against both modules.
+//!
+//! Syncs need no fallback: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which flushes the drive's cache.
+
+#[cfg(target_os = "linux")]
+pub mod linux;
+pub mod portable;
+pub mod types;
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub use linux::*;
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+pub use portable::*;
