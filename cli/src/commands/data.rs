@@ -45,7 +45,8 @@ enum DataCommand {
         an empty directory instead, and retire its old id with 'kvnode remove'.\n\nThis also makes a node accept a directory \
         that it has refused as an old copy, and undoes its removal, for when a minority has removed the majority by mistake. \
         The original files are moved to DIR/set-aside-N and never deleted, so the disk \
-        needs space for a second copy of the data. It is safe to interrupt and repeat. Run it as the user that runs the node.",
+        needs space for a second copy of the data. It is safe to interrupt and repeat. Run it as the node's user or as root, which gives the \
+        new files to that user.",
         after_help = "Examples:\n  kvnode data recover /var/lib/kvnode --dry-run\n  kvnode data recover /var/lib/kvnode --yes"
     )]
     Recover {
@@ -84,7 +85,7 @@ impl Data {
 }
 
 fn open_read_only(path: &Path) -> Result<DataDir, Diagnostic> {
-    DataDir::open_read_only(Arc::new(OsDisk), path).map_err(|e| diagnose(&e))
+    DataDir::open_read_only(Arc::new(OsDisk::default()), path).map_err(|e| diagnose(&e))
 }
 
 /// An intact directory is rewritten too: it may be an old copy that no peer has refused yet.
@@ -93,9 +94,11 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
     if !path.exists() {
         return Err(diagnose(&storage::Error::NotFound { path: path.to_owned() }));
     }
-    let was_interrupted =
-        matches!(DataDir::open_read_only(Arc::new(OsDisk), path), Err(storage::Error::Interrupted { .. }));
-    let dir = DataDir::open(Arc::new(OsDisk), path).map_err(|e| diagnose(&e))?;
+    let was_interrupted = matches!(
+        DataDir::open_read_only(Arc::new(OsDisk::default()), path),
+        Err(storage::Error::Interrupted { .. })
+    );
+    let dir = DataDir::open(Arc::new(OsDisk::for_directory(path)), path).map_err(|e| diagnose(&e))?;
     let survey = Survey::read(&dir)?;
     let node = survey.check_recoverable()?.id;
     let kept = format!(
@@ -103,10 +106,13 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
         errors::count_text(survey.summary.keys, "key"),
         errors::count_text(survey.summary.replicas, "replica")
     );
+    let target = format!("node {node} in {}", std::path::absolute(path).as_deref().unwrap_or(path).display());
     if !is_confirmed {
-        confirm(&format!("{kept} are readable. {RECOVERY_WARNING}"))?;
+        confirm(&format!(
+            "This rebuilds the log of {target} from what is readable: {kept}. {RECOVERY_WARNING}"
+        ))?;
     }
-    let mut output = survey.output(&format!("recovered {kept}; the node can be started"));
+    let mut output = survey.output(&format!("recovered {kept} of {target}; the node can be started"));
     output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
     let sizes = WalSizes::for_capacity(dir.free_bytes().map_err(|e| diagnose(&e))?);
     let original =

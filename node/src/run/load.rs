@@ -23,11 +23,13 @@ use text::shell_path;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 /// Clients wait in the listen backlog for a load that takes less than this. After it, they get the progress.
 const QUIET_TIME: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a start that has found no space tries again.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A core that has not been started.
 pub(super) struct Loaded {
@@ -58,7 +60,7 @@ impl Stored {
 
 /// Locks a data directory, which is created if it is missing.
 pub(super) fn lock(path: &Path) -> Result<DataDir, RunError> {
-    Ok(DataDir::open(Arc::new(OsDisk), path)?)
+    Ok(DataDir::open(Arc::new(OsDisk::for_directory(path)), path)?)
 }
 
 /// Creates the core, and answers probes on the client port for as long as that takes.
@@ -180,8 +182,9 @@ impl Loader {
                 return Err(Diagnostic::new(DATA_DAMAGED, "the data directory is damaged", cause, fix).into());
             }
         };
-        let wal = if let Some(replayed) = replayed {
+        let wal = if let Some(mut replayed) = replayed {
             log_findings(replayed.report());
+            repair_when_there_is_space(&mut replayed)?;
             let wal = replayed.into_wal(sizes.segment_bytes)?;
             let (replicas, keys) = (summary.replicas, summary.keys);
             let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -197,6 +200,20 @@ impl Loader {
         let is_restored = summary.node.is_some_and(|node| node.ring.is_some());
         Ok(Loaded { core, node, clock, is_restored, wal: Some(wal), disk: Some(disk), repair: None })
     }
+}
+
+/// Repairs the end of the log. On a full copy-on-write file system, that has to wait.
+fn repair_when_there_is_space(replayed: &mut Replayed) -> Result<(), Error> {
+    let mut result = replayed.repair();
+    if let Err(full @ Error::Full { .. }) = &result {
+        let Diagnostic { code, message, cause, fix, .. } = wal::diagnose(full);
+        error!(code = code.code, fix, "{message}: {cause}; this node starts once there is space");
+    }
+    while matches!(result, Err(Error::Full { .. })) {
+        std::thread::sleep(SPACE_INTERVAL);
+        result = replayed.repair();
+    }
+    result
 }
 
 fn log_findings(report: &Report) {

@@ -6,6 +6,7 @@ use crate::common::launch::{self, Requests, kvnode};
 use harness::address::address;
 use serde_json::Value as Json;
 use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -61,7 +62,14 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     let (exit, damaged) = run(&check);
     assert_eq!((exit, damaged["damage"][0]["file"].as_str()), (8, file.to_str()), "{damaged}");
     assert_eq!(run(&["data", "recover", path, "--dry-run"]).1["executed"], false);
+    assert_eq!(damaged["log_damaged"], true);
+    let text = String::from_utf8(kvnode().args(check).output().unwrap().stdout).unwrap();
+    let count = text.lines().find(|line| line.starts_with("replicas_damaged"));
+    assert!(count.unwrap().ends_with("any replica may have lost writes"), "{text}");
     assert_eq!(error_code(&["data", "recover", path]), "KV-CFG-006");
+    let question =
+        String::from_utf8(kvnode().args(["data", "recover", path]).output().unwrap().stderr).unwrap();
+    assert!(question.contains(path) && question.contains(status["node"].as_str().unwrap()), "{question}");
     assert_eq!(run(&check).1, damaged);
 
     // The file size limit kills the command while it writes the new log.
@@ -70,7 +78,11 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     assert!(!killed.unwrap().status.success() && dir.join("recovered.tmp").exists());
     assert_eq!(run(&check).1, damaged);
 
+    // As with sudo, if this test runs as root.
+    let _ = chown(&dir, Some(61_234), Some(61_235));
+    let owner = |path: &Path| fs::metadata(path).map(|entry| (entry.uid(), entry.gid())).unwrap();
     let (exit, recovered) = run(&["data", "recover", path, "--yes"]);
+    assert!(fs::read_dir(&dir).unwrap().all(|entry| owner(&entry.unwrap().path()) == owner(&dir)));
     assert_eq!(exit, 0, "{recovered}");
     let original = Path::new(recovered["set_aside"].as_str().unwrap()).join(file.file_name().unwrap());
     assert!(fs::read(original).unwrap() == bytes);

@@ -287,7 +287,7 @@ impl Writer {
         self.notify(WalInput::DiskFull(is_full));
         let dir = self.stats.path.display();
         if is_full {
-            let fix = "free space on that volume, enlarge it, delete keys, or add nodes";
+            let fix = "free space on that volume, enlarge it or its quota, delete keys, or add nodes";
             warn!(%dir, used_bytes, free_bytes, reserve_bytes, fix, "the disk is nearly full: refusing writes that add data");
         } else {
             info!(%dir, used_bytes, free_bytes, "the disk has free space again: accepting all writes");
@@ -324,7 +324,7 @@ mod tests {
         fn new(name: &str) -> Log {
             let dir =
                 std::env::temp_dir().join(format!("kvnode-wal-{}-{name}", std::process::id())).join("data");
-            let wal = DataDir::open(Arc::new(OsDisk), &dir)
+            let wal = DataDir::open(Arc::new(OsDisk::default()), &dir)
                 .unwrap()
                 .create(NodeId(1), SIZES.segment_bytes)
                 .unwrap();

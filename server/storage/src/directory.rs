@@ -3,7 +3,8 @@
 use crate::disk::{Access, Disk, DiskLock};
 use crate::error::{Damage, DamageKind, Error, IoContext};
 use crate::header::FileHeader;
-use crate::layout::{Folder, IDENTITY, IDENTITY_PENDING, RECOVERED_PENDING, segment_name};
+use crate::layout::Folder;
+use crate::names::{IDENTITY, IDENTITY_PENDING, LOCK, RECOVERED_PENDING, segment_name};
 use crate::relocate;
 use crate::scan::{Found, LogState, Progress, Report, Scanner};
 use crate::wal::{Wal, usable_segment_bytes};
@@ -27,13 +28,12 @@ pub struct DataDir {
 
 impl DataDir {
     /// Opens a directory for writing, and creates it if it is missing. Finishes an interrupted
-    /// [`DataDir::set_aside`] or [`DataDir::install`], and modifies nothing else.
+    /// [`DataDir::set_aside`] or [`DataDir::install`], creates the lock file, and modifies nothing else.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<DataDir, Error> {
         let folder = Folder { disk, path: path.to_owned() };
         folder.create().map_err(|error| error.or_read_only(path))?;
         let dir = DataDir::lock(folder, true)?;
         let folder = &dir.folder;
-        folder.disk.check_writable(path).context("access", path).map_err(|error| error.or_read_only(path))?;
         for name in folder.list()?.segments().into_iter().map(segment_name) {
             folder.open(&name, Access::Write).map_err(|error| error.or_read_only(&path.join(&name)))?;
         }
@@ -50,9 +50,11 @@ impl DataDir {
         Ok(dir)
     }
 
+    /// Takes two locks. The one on the directory excludes release 0.3, which takes no other, but on NFS only on this
+    /// machine. The one on a file is taken last, so that a directory which is refused does not get that file.
     fn lock(folder: Folder, is_writable: bool) -> Result<DataDir, Error> {
         let path = folder.path.clone();
-        let lock = match folder.disk.lock(&path) {
+        let local_lock = match folder.disk.lock(&path) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Error::Locked { path }),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NotFound { path }),
             result => result.context("lock", &path)?,
@@ -65,7 +67,18 @@ impl DataDir {
         {
             return Err(Error::Foreign { path, entry: entry.to_string_lossy().into_owned() });
         }
-        Ok(DataDir { folder, is_writable, lock: Arc::new(lock) })
+        if is_writable {
+            folder.disk.check_writable(&path).context("access", &path).map_err(|e| e.or_read_only(&path))?;
+        }
+        let file = path.join(LOCK);
+        let shared_lock = match folder.disk.lock_file(&file, is_writable) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Error::Locked { path }),
+            result if is_writable => {
+                result.context("lock", &file).map_err(|error| error.or_read_only(&file))?
+            }
+            result => result.context("lock", &file)?,
+        };
+        Ok(DataDir { folder, is_writable, lock: Arc::new(Box::new([local_lock, shared_lock])) })
     }
 
     /// The path of the directory.
@@ -113,7 +126,7 @@ impl DataDir {
                 .map_err(|error| Error::Rejected { location: location(), reason: error.to_string() }),
             Found::Damage(damage) => Err(damage.into()),
         })?;
-        Ok(Replayed { dir: self.clone(), node, report, state })
+        Ok(Replayed { dir: self.clone(), node, report, state, is_repaired: false })
     }
 
     /// Like [`DataDir::replay`], but reports damage to `visit` and continues at the next intact batch.
@@ -161,7 +174,7 @@ impl DataDir {
         let written = staging
             .create(node, segment_bytes)
             .and_then(|mut wal| batches.into_iter().try_for_each(|batch| wal.append(&batch).map(drop)));
-        if matches!(written, Err(Error::Full { .. })) {
+        if written.as_ref().is_err_and(Error::is_out_of_space) {
             relocate::delete_log(&staging.folder)?;
         }
         written?;
@@ -193,6 +206,7 @@ pub struct Replayed {
     node: NodeId,
     report: Report,
     state: LogState,
+    is_repaired: bool,
 }
 
 impl Replayed {
@@ -201,10 +215,20 @@ impl Replayed {
         &self.report
     }
 
-    /// Opens the log for appending. Cuts off a torn tail, and makes everything that was replayed durable.
-    pub fn into_wal(self, segment_bytes: u64) -> Result<Wal, Error> {
+    /// Cuts off a torn tail, and makes everything that was replayed durable. That overwrites parts of the log, for which a
+    /// copy-on-write file system needs space. It may be called again only after [`Error::Full`].
+    pub fn repair(&mut self) -> Result<(), Error> {
         self.dir.check_writable()?;
-        crate::wal::repair_tail(&self.dir.folder, &self.state)?;
+        if !self.is_repaired {
+            crate::wal::repair_tail(&self.dir.folder, &self.state)?;
+            self.is_repaired = true;
+        }
+        Ok(())
+    }
+
+    /// Opens the log for appending, after [`Replayed::repair`].
+    pub fn into_wal(mut self, segment_bytes: u64) -> Result<Wal, Error> {
+        self.repair()?;
         Wal::new(self.dir.folder, self.dir.lock, self.node, self.state, usable_segment_bytes(segment_bytes))
     }
 }

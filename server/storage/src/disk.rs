@@ -1,6 +1,7 @@
 //! The file system operations that storage needs.
 
 mod os;
+mod owner;
 
 pub use os::OsDisk;
 
@@ -44,9 +45,14 @@ pub trait Disk: Debug + Send + Sync {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Locks a directory without modifying it. Fails with [`io::ErrorKind::WouldBlock`] if it is locked.
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
+    /// Locks a regular file, which also excludes other machines that share the file system. For writing, the file is created
+    /// if it is missing. Fails as [`Disk::lock`]. A disk that no other machine can reach does nothing.
+    fn lock_file(&self, _path: &Path, _is_writing: bool) -> io::Result<DiskLock> {
+        Ok(Box::new(()))
+    }
     /// Fails if this process cannot create files in a directory. Modifies nothing.
     fn check_writable(&self, path: &Path) -> io::Result<()>;
-    /// The space that this process can still use on the file system of `path`.
+    /// The space that this process can still use on the file system of `path`. It may ignore quotas.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 }
 
@@ -56,9 +62,10 @@ pub trait DiskFile: Debug + Send {
     fn size(&self) -> io::Result<u64>;
     /// Fills `buffer` from `offset`.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-    /// Writes all of `bytes` at `offset`.
+    /// Writes all of `bytes` at `offset`. If space is lacking, it may have written some of the sectors.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Extends the file with zeros to at least `size`, and reserves the space if the file system can.
+    /// Extends the file with zeros to at least `size`, and reserves the space. A copy-on-write file system may still
+    /// need more for a later write.
     fn allocate(&self, size: u64) -> io::Result<()>;
     /// Makes its contents and size durable.
     fn sync(&self) -> io::Result<()>;

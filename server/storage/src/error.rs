@@ -119,8 +119,8 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// There is no space for a new file. The log is unchanged, and the operation may be retried.
-    #[error("no space is left on the device for {}", path.display())]
+    /// The file system or a quota has no space. The log has the same batches, and the operation may be retried.
+    #[error("no space is left on the device or in the quota for {}", path.display())]
     Full {
         /// The file.
         path: PathBuf,
@@ -152,6 +152,12 @@ impl<T> IoContext<T> for io::Result<T> {
 }
 
 impl Error {
+    /// Whether the cause is a lack of space. Only [`Error::Full`] may also be retried.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, Error::Full { .. })
+            || matches!(self.io_kind(), Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    }
+
     pub(crate) fn io_kind(&self) -> Option<io::ErrorKind> {
         if let Error::Io { source, .. } = self { Some(source.kind()) } else { None }
     }
@@ -168,11 +174,6 @@ impl Error {
 
     /// Turns a lack of space for `path` into [`Error::Full`].
     pub(crate) fn or_full(self, path: &Path) -> Error {
-        match self.io_kind() {
-            Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                Error::Full { path: path.to_owned() }
-            }
-            _ => self,
-        }
+        if self.is_out_of_space() { Error::Full { path: path.to_owned() } } else { self }
     }
 }

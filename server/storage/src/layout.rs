@@ -1,38 +1,16 @@
-//! The names in a data directory, and operations on them.
+//! Operations on the entries of a data directory.
 
 use crate::disk::{Access, Disk};
 use crate::error::{Error, IoContext};
 use crate::file::OpenFile;
-use std::ffi::{OsStr, OsString};
+use crate::names::{
+    IDENTITY_PENDING, LOCK, NEXT_SEGMENT, NFS_DELETED_PREFIX, RECOVERED_COMPLETE, RECOVERED_MOVING,
+    RECOVERED_PENDING, SET_ASIDE_PENDING, SET_ASIDE_PREFIX, SPARE_SEGMENT, SYSTEM_ENTRIES, segment_number,
+};
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-pub(crate) const IDENTITY: &str = "identity";
-/// The identity file while a log is created or deleted. The segments beside it hold nothing of value.
-pub(crate) const IDENTITY_PENDING: &str = "identity.tmp";
-/// The next segment, prepared in the background.
-pub(crate) const SPARE_SEGMENT: &str = "spare.tmp";
-/// The next segment, prepared by the writer because no spare one was ready.
-pub(crate) const NEXT_SEGMENT: &str = "next.tmp";
-/// Receives the contents of the directory, and is then renamed to `set-aside-N`.
-pub(crate) const SET_ASIDE_PENDING: &str = "set-aside.tmp";
-pub(crate) const SET_ASIDE_PREFIX: &str = "set-aside-";
-/// Holds a recovered log while it is written.
-pub(crate) const RECOVERED_PENDING: &str = "recovered.tmp";
-/// Holds a complete recovered log while the old one is set aside.
-pub(crate) const RECOVERED_COMPLETE: &str = "recovered.complete";
-/// Holds the files of a recovered log that are not yet moved into place.
-pub(crate) const RECOVERED_MOVING: &str = "recovered.moving";
-
-pub(crate) fn segment_name(number: u64) -> String {
-    format!("{number:016x}.wal")
-}
-
-fn segment_number(name: &OsStr) -> Option<u64> {
-    let number = u64::from_str_radix(name.to_str()?.strip_suffix(".wal")?, 16).ok()?;
-    (*name == *segment_name(number)).then_some(number)
-}
 
 /// The sorted names in a directory.
 #[derive(Debug)]
@@ -48,13 +26,13 @@ impl Listing {
         self.0.iter().filter_map(|name| segment_number(name)).collect()
     }
 
-    /// All entries except `lost+found` and the folders of set-aside and recovered logs.
+    /// All entries except the system's, the lock, and the folders of set-aside and recovered logs.
     pub(crate) fn contents(&self) -> impl Iterator<Item = &OsString> {
-        let folders =
-            ["lost+found", SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];
+        let own = [LOCK, SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];
         self.0.iter().filter(move |name| {
-            !folders.iter().any(|folder| name == folder)
-                && !name.to_string_lossy().starts_with(SET_ASIDE_PREFIX)
+            let name = name.to_string_lossy();
+            !own.iter().chain(&SYSTEM_ENTRIES).any(|known| name == *known)
+                && ![SET_ASIDE_PREFIX, NFS_DELETED_PREFIX].iter().any(|prefix| name.starts_with(prefix))
         })
     }
 
@@ -117,11 +95,17 @@ impl Folder {
     /// Creates a file of `size` zeros, without syncing it. Leaves no file behind on a full disk.
     pub(crate) fn create_zeroed(&self, name: &str, size: u64) -> Result<OpenFile, Error> {
         let created = self.open(name, Access::Create).and_then(|file| file.allocate(size).map(|()| file));
-        let created = created.map_err(|error| error.or_full(&self.path.join(name)));
-        if matches!(created, Err(Error::Full { .. })) {
+        self.discard_if_full(name, created)
+    }
+
+    /// Deletes a file that holds nothing of value if preparing it has failed for lack of space. That includes a failed
+    /// sync, which is not retried because the file is gone.
+    pub(crate) fn discard_if_full<T>(&self, name: &str, result: Result<T, Error>) -> Result<T, Error> {
+        let result = result.map_err(|error| error.or_full(&self.path.join(name)));
+        if matches!(result, Err(Error::Full { .. })) {
             self.remove(name)?;
         }
-        created
+        result
     }
 
     /// Creates the directory and its parents, where they are missing.

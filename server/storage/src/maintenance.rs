@@ -7,7 +7,8 @@
 
 use crate::disk::DiskLock;
 use crate::error::Error;
-use crate::layout::{Folder, SPARE_SEGMENT, segment_name};
+use crate::layout::Folder;
+use crate::names::{SPARE_SEGMENT, segment_name};
 use crate::scan::Segment;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -36,6 +37,8 @@ struct State {
     retain_from: u64,
     /// While this is true, the spare file belongs to the writer.
     has_spare: bool,
+    /// Whether the last attempt to allocate the spare file found no space.
+    is_spare_refused: bool,
     is_poisoned: bool,
 }
 
@@ -83,9 +86,17 @@ impl Maintenance {
         if self.has_spare() {
             return Ok(());
         }
-        self.0.folder.create_zeroed(SPARE_SEGMENT, self.0.segment_bytes)?.sync()?;
-        self.0.state.lock().has_spare = true;
-        Ok(())
+        let folder = &self.0.folder;
+        let created = folder.create_zeroed(SPARE_SEGMENT, self.0.segment_bytes);
+        let synced = created.and_then(|spare| folder.discard_if_full(SPARE_SEGMENT, spare.sync()));
+        let mut state = self.0.state.lock();
+        (state.has_spare, state.is_spare_refused) =
+            (synced.is_ok(), matches!(synced, Err(Error::Full { .. })));
+        synced
+    }
+
+    pub(crate) fn is_spare_refused(&self) -> bool {
+        self.0.state.lock().is_spare_refused
     }
 
     pub(crate) fn segment_bytes(&self) -> u64 {

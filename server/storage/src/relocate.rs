@@ -7,9 +7,10 @@
 
 use crate::error::{Error, IoContext};
 use crate::header::FileHeader;
-use crate::layout::{
-    Folder, IDENTITY, IDENTITY_PENDING, Listing, NEXT_SEGMENT, RECOVERED_COMPLETE, RECOVERED_MOVING,
-    RECOVERED_PENDING, SET_ASIDE_PENDING, SET_ASIDE_PREFIX, SPARE_SEGMENT, segment_name,
+use crate::layout::{Folder, Listing};
+use crate::names::{
+    IDENTITY, IDENTITY_PENDING, NEXT_SEGMENT, RECOVERED_COMPLETE, RECOVERED_MOVING, RECOVERED_PENDING,
+    SET_ASIDE_PENDING, SET_ASIDE_PREFIX, SPARE_SEGMENT, segment_name,
 };
 use ring::NodeId;
 use std::path::{Path, PathBuf};

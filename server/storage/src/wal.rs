@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! 1. At most one frame is unsynced.
-//! 2. The active segment is durably zero after its last frame, and has space for a seal.
+//! 2. The active segment is durably zero after its last frame, whole or torn, and has space for a seal.
 //! 3. A segment gets its name only when its header and size are durable.
+//! 4. A frame that found no space may be written in part, which is a torn tail. Only the same frame is written over it.
 
 use crate::codec;
 use crate::disk::{Access, DiskLock};
@@ -11,8 +12,9 @@ use crate::error::Error;
 use crate::file::{OpenFile, SECTOR};
 use crate::frame::{self, BatchHeader};
 use crate::header::FileHeader;
-use crate::layout::{Folder, IDENTITY, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
+use crate::layout::Folder;
 use crate::maintenance::Maintenance;
+use crate::names::{IDENTITY, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
 use crate::scan::{LogState, Segment};
 use messages::storage::WriteBatch;
 use ring::NodeId;
@@ -69,6 +71,10 @@ pub struct Wal {
     /// The unused space after the seals.
     skipped_bytes: u64,
     has_unsynced_batch: bool,
+    /// The frame that has found no space.
+    refused: Option<BatchHeader>,
+    /// The next segment and its file, from when it has its name until the active one is sealed.
+    next: Option<(Segment, OpenFile)>,
 }
 
 impl Wal {
@@ -89,6 +95,8 @@ impl Wal {
             last_header: state.last_header,
             skipped_bytes: state.skipped_bytes,
             has_unsynced_batch: false,
+            refused: None,
+            next: None,
         };
         wal.update_maintenance();
         Ok(wal)
@@ -106,12 +114,19 @@ impl Wal {
     /// Writes a batch. It is durable only after [`Wal::sync`].
     ///
     /// # Panics
-    /// If the previous batch is not synced, or `batch` does not have the next number.
+    /// If the previous batch is not synced, `batch` does not have the next number, or it differs from a batch that got
+    /// [`Error::Full`].
     pub fn write(&mut self, batch: &WriteBatch) -> Result<(), Error> {
         self.maintenance.check_not_poisoned()?;
         assert!(!self.has_unsynced_batch, "the previous batch is not synced");
         assert_eq!(batch.number.checked_sub(1), Some(self.last_header.number), "batch numbers have a gap");
-        let result = self.write_frame(batch);
+        let result = match self.write_frame(batch) {
+            // On a copy-on-write file system even an allocated sector needs space. The spare segment holds some for that.
+            Err(Error::Full { .. }) if self.maintenance.has_spare() => {
+                self.release_spare().and_then(|()| self.write_frame(batch))
+            }
+            result => result,
+        };
         self.maintenance.poison_on_error(result)
     }
 
@@ -158,9 +173,12 @@ impl Wal {
         self.active.bytes + self.maintenance.used_bytes()
     }
 
-    /// The space that is left on the file system.
+    /// The space that is left on the file system. It is 0 while a limit that the file system does not report, such as a
+    /// user's quota, refuses the spare segment.
     pub fn free_bytes(&self) -> Result<u64, Error> {
-        self.folder.free_bytes()
+        let reported = self.folder.free_bytes()?;
+        let is_limited = self.maintenance.is_spare_refused() && reported >= self.maintenance.segment_bytes();
+        Ok(if is_limited { 0 } else { reported })
     }
 
     /// Whether `free_bytes` is too little for the next two segments, counting a preallocated one.
@@ -186,10 +204,15 @@ impl Wal {
         };
         let frame_bytes = header.frame_bytes();
         header.end_position = self.last_header.end_position.saturating_add(frame_bytes);
+        assert!(
+            self.refused.replace(header).is_none_or(|refused| refused == header),
+            "a refused batch has changed"
+        );
         if self.offset + frame_bytes + SECTOR > self.active.bytes {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
         frame::write_batch(&self.file, self.offset, &header, &encoded)?;
+        self.refused = None;
         self.offset += frame_bytes;
         self.active.last_batch = batch.number;
         self.last_header = header;
@@ -211,40 +234,52 @@ impl Wal {
         }
     }
 
-    /// Seals the active segment, and continues in a new one of at least `bytes_min`.
-    fn start_segment(&mut self, bytes_min: u64) -> Result<(), Error> {
+    fn release_spare(&self) -> Result<(), Error> {
+        self.folder.remove(SPARE_SEGMENT)?;
+        self.maintenance.forget_spare();
+        Ok(())
+    }
+
+    /// Creates the next segment with at least `bytes_min`, durably. Leaves no file behind on a full disk.
+    fn create_segment(&self, bytes_min: u64) -> Result<(Segment, OpenFile), Error> {
         let folder = &self.folder;
         let bytes = bytes_min.max(self.maintenance.segment_bytes());
         let number = self.active.number.saturating_add(1);
-        let spare = self.open_spare()?;
-        let has_spare = spare.is_some();
-        let mut file = if let Some(spare) = spare {
-            if let Err(error) = spare.allocate(bytes) {
-                // A failed allocation may have extended the file in part.
-                folder.remove(SPARE_SEGMENT)?;
-                self.maintenance.forget_spare();
-                return Err(error.or_full(&spare.path));
-            }
-            spare
-        } else {
-            folder.create_zeroed(NEXT_SEGMENT, bytes)?
+        let (temporary, mut file) = match self.open_spare()? {
+            Some(spare) => (SPARE_SEGMENT, spare),
+            None => (NEXT_SEGMENT, folder.create_zeroed(NEXT_SEGMENT, bytes)?),
         };
-        file.write_at(0, &FileHeader { node: self.node, segment: number, file_bytes: bytes }.encode())?;
-        file.sync()?;
-        folder.rename(if has_spare { SPARE_SEGMENT } else { NEXT_SEGMENT }, segment_name(number))?;
+        let is_spare = temporary == SPARE_SEGMENT;
+        let complete = || {
+            if is_spare {
+                file.allocate(bytes)?;
+            }
+            file.write_at(0, &FileHeader { node: self.node, segment: number, file_bytes: bytes }.encode())?;
+            file.sync()?;
+            folder.rename(temporary, segment_name(number))
+        };
+        let completed = folder.discard_if_full(temporary, complete());
+        if is_spare && matches!(completed, Ok(()) | Err(Error::Full { .. })) {
+            self.maintenance.forget_spare();
+        }
+        completed?;
         file.path = folder.path.join(segment_name(number));
         folder.sync()?;
-        frame::write_seal(&self.file, self.offset)?;
+        Ok((Segment { number, bytes, ..self.active }, file))
+    }
+
+    /// Seals the active segment, and continues in a new one of at least `bytes_min`.
+    fn start_segment(&mut self, bytes_min: u64) -> Result<(), Error> {
+        let (segment, file) = self.next.take().map_or_else(|| self.create_segment(bytes_min), Ok)?;
+        if let Err(error) = frame::write_seal(&self.file, self.offset) {
+            self.next = Some((segment, file));
+            return Err(error);
+        }
         self.file.sync()?;
 
         self.skipped_bytes += self.active.bytes.saturating_sub(self.offset + SECTOR);
         self.maintenance.add_sealed(self.active);
-        if has_spare {
-            self.maintenance.forget_spare();
-        }
-        self.active = Segment { number, bytes, ..self.active };
-        self.file = file;
-        self.offset = SECTOR;
+        (self.active, self.file, self.offset) = (segment, file, SECTOR);
         Ok(())
     }
 }

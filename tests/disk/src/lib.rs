@@ -10,10 +10,11 @@ use rand_core::SeedableRng;
 use ring::to_u64;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
-use storage::{Access, Disk, DiskFile, DiskLock};
+use storage::{Access, Disk, DiskFile, DiskLock, SECTOR_BYTES};
 use volume::{FileData, Inode, Volume, survival};
 
 /// A deterministic disk in memory. A clone is another handle on the same disk.
@@ -33,6 +34,10 @@ struct State {
     volume: Volume,
     rng: ChaCha8Rng,
     capacity_bytes: Option<u64>,
+    quota_bytes: Option<u64>,
+    is_copy_on_write: bool,
+    /// The numbers of the operations that find no space.
+    without_space: Range<u64>,
     is_read_only: bool,
     operations: u64,
     /// Counts kills. Files and locks of an earlier process are void.
@@ -75,11 +80,30 @@ impl State {
         if self.is_read_only { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(()) }
     }
 
+    /// Fails if the current operation is one of those that find no space.
+    fn check_space(&self) -> io::Result<()> {
+        let is_refused = self.without_space.contains(&(self.operations - 1));
+        if is_refused { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// How much of a write finds space.
+    fn writable_bytes(&self, bytes: usize) -> usize {
+        let fitting = match self.check_space() {
+            Err(_) => bytes / 2,
+            Ok(()) if self.is_copy_on_write => to_usize(self.free_bytes()),
+            Ok(()) => bytes,
+        };
+        if fitting < bytes { fitting - fitting % SECTOR_BYTES } else { bytes }
+    }
+
     fn extend(&mut self, inode: Inode, size: u64) -> io::Result<()> {
         let growth = size.saturating_sub(to_u64(self.volume.file(inode)?.cached.len()));
         if growth > 0 {
             if growth > self.free_bytes() {
                 return Err(io::ErrorKind::StorageFull.into());
+            }
+            if self.quota_bytes.is_some_and(|quota| to_u64(self.volume.used_bytes()) + growth > quota) {
+                return Err(io::ErrorKind::QuotaExceeded.into());
             }
             self.volume.file(inode)?.cached.resize(to_usize(size), 0);
         }
@@ -94,6 +118,9 @@ impl MemoryDisk {
             volume: Volume::default(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             capacity_bytes: None,
+            quota_bytes: None,
+            is_copy_on_write: false,
+            without_space: 0..0,
             is_read_only: false,
             operations: 0,
             process: 0,
@@ -148,6 +175,22 @@ impl MemoryDisk {
     /// Limits the total size of the files, or removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.lock().capacity_bytes = bytes;
+    }
+
+    /// Like [`MemoryDisk::set_capacity`], but the free space does not show this limit.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.0.lock().quota_bytes = bytes;
+    }
+
+    /// From now on, a write needs as much free space as it writes, even over allocated sectors.
+    pub fn make_copy_on_write(&self) {
+        self.0.lock().is_copy_on_write = true;
+    }
+
+    /// Among the modifying operations with these numbers, those that create, extend, write, sync or rename a file find
+    /// no space. A write then ends halfway, and a sync fails as in [`MemoryDisk::fail_sync_after`].
+    pub fn refuse_space(&self, operations: Range<u64>) {
+        self.0.lock().without_space = operations;
     }
 
     /// The total size of the files.
@@ -228,6 +271,7 @@ impl Disk for MemoryDisk {
             state.check_writable()?;
         }
         if access == Access::Create {
+            state.check_space()?;
             let inode = state.volume.create(path)?;
             state.volume.files.insert(inode, FileData::default());
         }
@@ -237,7 +281,9 @@ impl Disk for MemoryDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.modify()?.volume.rename(from, to)
+        let mut state = self.modify()?;
+        state.check_space()?;
+        state.volume.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -336,20 +382,24 @@ impl DiskFile for MemoryFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.modify()?;
         state.extend(self.inode, offset + to_u64(bytes.len()))?;
-        state.volume.file(self.inode)?.write(to_usize(offset), bytes);
-        Ok(())
+        let written = state.writable_bytes(bytes.len());
+        state.volume.file(self.inode)?.write(to_usize(offset), &bytes[..written]);
+        if written < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
-        self.modify()?.extend(self.inode, size)
+        let mut state = self.modify()?;
+        state.check_space()?;
+        state.extend(self.inode, size)
     }
 
     fn sync(&self) -> io::Result<()> {
         let state = &mut *self.modify()?;
+        let space = state.check_space();
         let file = state.volume.file(self.inode)?;
-        if is_due(&mut state.syncs_until_failure) {
+        if is_due(&mut state.syncs_until_failure) || space.is_err() {
             file.fail_sync(&mut survival(Loss::Random, &mut state.rng));
-            return Err(io::Error::other("simulated input/output error"));
+            return space.and(Err(io::Error::other("simulated input/output error")));
         }
         file.sync();
         Ok(())

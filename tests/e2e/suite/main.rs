@@ -25,6 +25,7 @@ mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
 mod expansion;
+mod file_systems;
 mod gate;
 mod kube_apiserver;
 mod kubernetes;
@@ -70,6 +71,8 @@ enum Need {
     Clocks,
     /// A private network.
     Network,
+    /// Private mounts, and loop devices with each file system.
+    FileSystems,
     /// A network with faults.
     Faults,
     /// The same, and the program of exactly this release.
@@ -143,6 +146,7 @@ impl Need {
         matches!(
             self,
             Need::Network
+                | Need::FileSystems
                 | Need::Faults
                 | Need::FaultsAndRelease(_)
                 | Need::Dns(_)
@@ -369,6 +373,24 @@ const CASES: &[Case] = &[
     ),
     case("lasting_faults::compared_with_etcd", lasting_faults::compared, Need::AllLastingFaults),
     case("life_cycle::every_interface_works_from_bootstrap_to_restore", life_cycle::run, Need::LifeCycle),
+    concurrent("file_systems::a_full_ext4_serves_reads_and_deletes", file_systems::ext4, Need::FileSystems),
+    concurrent("file_systems::a_full_xfs_serves_reads_and_deletes", file_systems::xfs, Need::FileSystems),
+    concurrent("file_systems::a_full_ext3_serves_reads_and_deletes", file_systems::ext3, Need::FileSystems),
+    concurrent(
+        "file_systems::a_full_btrfs_without_copy_on_write_serves_reads_and_deletes",
+        file_systems::btrfs_without_copy_on_write,
+        Need::FileSystems,
+    ),
+    concurrent(
+        "file_systems::a_full_btrfs_ends_neither_a_node_nor_its_start",
+        file_systems::btrfs,
+        Need::FileSystems,
+    ),
+    concurrent(
+        "file_systems::one_that_reports_no_size_is_not_full",
+        file_systems::without_a_size,
+        Need::FileSystems,
+    ),
     case("backlog::large_writes_behind_a_paused_node_block_nothing", backlog::behind_a_pause, Need::Faults),
     case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
     case(
@@ -431,6 +453,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Nothing => None,
         Need::Clocks => clocks::missing(),
         Need::Network => machines::network_missing(),
+        Need::FileSystems => file_systems::missing(),
         Need::Faults => faults::missing(),
         Need::FaultsAndRelease(release) => faults::missing().or_else(|| release::missing(release)),
         Need::Engine => docker::missing(),

@@ -6,6 +6,7 @@ use errors::{Diagnostic, Exit};
 use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord};
 use runtime::wal::diagnose;
 use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 use storage::{DataDir, FORMAT_VERSION, Found, Location, Report};
@@ -127,7 +128,9 @@ impl Survey {
     /// The description, below the line `heading`. Its exit code says whether anything is wrong.
     pub(super) fn output(&self, heading: &str) -> Output {
         let (summary, report, node) = (&self.summary, &self.report, self.summary.node.as_ref());
-        let fields: [(&str, Json); 12] = [
+        let is_log_damaged = !self.log_damage.is_empty();
+        let damaged = summary.damaged.iter().chain(&summary.truncated).collect::<BTreeSet<_>>().len();
+        let fields: [(&str, Json); 13] = [
             ("state", self.state().0.into()),
             ("node", node.map(|n| n.id.to_string()).into()),
             ("ring", node.and_then(|n| n.ring.as_ref()).map(|r| r.info.ring.to_string()).into()),
@@ -135,19 +138,25 @@ impl Survey {
             ("format", FORMAT_VERSION.into()),
             ("feature_level", node.map(|n| n.feature_level).into()),
             ("replicas", summary.replicas.into()),
-            ("replicas_damaged", summary.damaged.len().into()),
+            ("log_damaged", is_log_damaged.into()),
+            ("replicas_damaged", damaged.into()),
             ("keys", summary.keys.into()),
             ("memory_bytes", summary.bytes.into()),
             ("disk_bytes", report.bytes.into()),
             ("torn_tail", report.torn_tail.is_some().into()),
         ];
-        let text = |value: &Json| match value.as_str() {
+        let text = |name: &str, value: &Json| match value.as_str() {
+            // The lost part of the log may hold the last writes of any replica, which leaves no gap.
+            _ if name == "replicas_damaged" && is_log_damaged => match damaged {
+                0 => "unknown: any replica may have lost writes".to_owned(),
+                _ => format!("at least {damaged}: any replica may have lost writes"),
+            },
             Some(text) => text.to_owned(),
             None if value.is_null() => "-".to_owned(),
             None => value.to_string(),
         };
         let mut table: Vec<Vec<String>> =
-            fields.iter().map(|(name, value)| vec![(*name).to_owned(), text(value)]).collect();
+            fields.iter().map(|(name, value)| vec![(*name).to_owned(), text(name, value)]).collect();
         let chunks = report.damaged_chunks.iter().map(|chunk| {
             (Some(&chunk.location), format!("a snapshot chunk of partition {} is corrupt", chunk.partition))
         });

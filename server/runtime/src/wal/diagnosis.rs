@@ -1,9 +1,16 @@
 //! The code and the fix for each error of a data directory.
 
 use errors::{
-    DATA_DAMAGED, DATA_IO, DATA_LOCKED, DATA_NEWER, DATA_NO_SPACE, DATA_READ_ONLY, Diagnostic, NOT_A_DATA_DIR,
+    Code, DATA_DAMAGED, DATA_IO, DATA_LOCKED, DATA_NEWER, DATA_NO_SPACE, DATA_READ_ONLY, Diagnostic,
+    NOT_A_DATA_DIR,
 };
 use storage::Error;
+
+const NO_SPACE: (&Code, &str, &str) = (
+    DATA_NO_SPACE,
+    "the disk is full",
+    "free space on the volume of the data directory, enlarge it, or raise the quota of the node's user",
+);
 
 /// Describes a storage error to an operator.
 pub fn diagnose(error: &Error) -> Diagnostic {
@@ -11,7 +18,7 @@ pub fn diagnose(error: &Error) -> Diagnostic {
         Error::Locked { .. } => (
             DATA_LOCKED,
             "the data directory is in use",
-            "stop the process that uses it, or give each node its own --data-dir (KVNODE_DATA_DIR)",
+            "stop the process that uses it, which on a network file system may be on another machine, or give each node its own --data-dir (KVNODE_DATA_DIR)",
         ),
         Error::NotFound { .. } => (
             NOT_A_DATA_DIR,
@@ -44,11 +51,8 @@ pub fn diagnose(error: &Error) -> Diagnostic {
             "the data directory is in an intermediate state",
             "start the node or run 'kvnode data recover DIR': both finish the interrupted step",
         ),
-        Error::Full { .. } => (
-            DATA_NO_SPACE,
-            "the disk is full",
-            "free space on the volume of the data directory, or enlarge it",
-        ),
+        Error::Full { .. } => NO_SPACE,
+        Error::Io { .. } if error.is_out_of_space() => NO_SPACE,
         Error::Io { .. } | Error::Poisoned => (
             DATA_IO,
             "the data directory cannot be read or written",

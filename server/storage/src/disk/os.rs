@@ -1,23 +1,61 @@
 //! The operating system's file system.
 
+use super::owner::Owner;
 use super::{Access, Disk, DiskFile, DiskLock};
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
+use crate::to_usize;
+use rustix::fs::{OFlags, StatVfs};
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+
+/// The free space of a file system that reports no size. It fits the signed integers of clients.
+const UNLIMITED_BYTES: u64 = u64::MAX >> 1;
+
+/// The size of one write that fills a file with zeros.
+const ZEROS_BYTES: usize = 256 << 10;
 
 /// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct OsDisk;
+pub struct OsDisk {
+    owner: Option<Owner>,
+}
+
+impl OsDisk {
+    /// The disk of a data directory. If this process is root, the files that it creates go to the directory's user.
+    pub fn for_directory(path: &Path) -> OsDisk {
+        OsDisk { owner: Owner::of(path) }
+    }
+
+    fn hand_over(&self, file: &File) -> io::Result<()> {
+        self.owner.map_or(Ok(()), |owner| owner.take(file))
+    }
+}
+
+/// Options with which root follows no link that the directory's user has placed.
+fn without_links() -> fs::OpenOptions {
+    let mut options = File::options();
+    options.read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
+    options
+}
+
+fn free_bytes(stats: &StatVfs) -> u64 {
+    if stats.f_blocks == 0 && stats.f_bavail == 0 {
+        return UNLIMITED_BYTES;
+    }
+    stats.f_bavail.saturating_mul(stats.f_frsize)
+}
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn DiskFile>> {
         let mut options = File::options();
         options.read(true).write(access != Access::Read).create_new(access == Access::Create).mode(0o600);
-        Ok(Box::new(OsFile(options.open(path)?)))
+        let file = options.open(path)?;
+        if access == Access::Create {
+            self.hand_over(&file)?;
+        }
+        Ok(Box::new(OsFile(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -29,7 +67,8 @@ impl Disk for OsDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        DirBuilder::new().mode(0o700).create(path)
+        DirBuilder::new().mode(0o700).create(path)?;
+        self.owner.map_or(Ok(()), |owner| owner.take(&without_links().open(path)?))
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
@@ -50,13 +89,31 @@ impl Disk for OsDisk {
         Ok(Box::new(directory))
     }
 
+    fn lock_file(&self, path: &Path, is_writing: bool) -> io::Result<DiskLock> {
+        // NFS grants an exclusive lock only on a file that is open for writing.
+        let file = match without_links().write(is_writing).create(is_writing).mode(0o600).open(path) {
+            // Release 0.3 has no such file.
+            Err(error) if error.kind() == ErrorKind::NotFound && !is_writing => return Ok(Box::new(())),
+            result => result?,
+        };
+        if is_writing {
+            file.try_lock()?;
+            let metadata = file.metadata()?;
+            if (metadata.uid(), metadata.len(), metadata.nlink()) == (0, 0, 1) {
+                self.hand_over(&file)?;
+            }
+        } else {
+            file.try_lock_shared()?;
+        }
+        Ok(Box::new(file))
+    }
+
     fn check_writable(&self, path: &Path) -> io::Result<()> {
         Ok(rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?)
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let stats = rustix::fs::statvfs(path)?;
-        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+        Ok(free_bytes(&rustix::fs::statvfs(path)?))
     }
 }
 
@@ -77,13 +134,18 @@ impl DiskFile for OsFile {
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
-        if size <= self.size()? {
+        let old_size = self.size()?;
+        if size <= old_size || platform::preallocate(&self.0, size)? {
             return Ok(());
         }
-        match rustix::io::retry_on_intr(|| rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, size)) {
-            Err(Errno::OPNOTSUPP) => self.0.set_len(size),
-            result => Ok(result?),
+        // A full disk is tried many times a second, which must not write to it.
+        if free_bytes(&rustix::fs::fstatvfs(&self.0)?) < size - old_size {
+            return Err(ErrorKind::StorageFull.into());
         }
+        let zeros = vec![0; ZEROS_BYTES];
+        (old_size..size)
+            .step_by(ZEROS_BYTES)
+            .try_for_each(|offset| self.write_at(offset, &zeros[..ZEROS_BYTES.min(to_usize(size - offset))]))
     }
 
     fn sync(&self) -> io::Result<()> {

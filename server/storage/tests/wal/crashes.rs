@@ -138,36 +138,6 @@ fn a_torn_tail_is_reported_and_cut() {
 }
 
 #[test]
-fn a_full_disk_refuses_a_batch_until_there_is_space() {
-    // With and without a spare segment, which is too small for the third batch.
-    for has_spare in [false, true] {
-        let mut node = Node::new(0);
-        let mut wal = node.start().unwrap();
-        wal.append(&BATCHES[0]).unwrap();
-        wal.append(&BATCHES[1]).unwrap();
-        if has_spare {
-            wal.maintenance().run().unwrap();
-        }
-        node.disk.set_capacity(Some(node.disk.used_bytes() + 100));
-        assert_eq!(wal.free_bytes().unwrap(), 100);
-        assert!(matches!(wal.append(&BATCHES[2]), Err(Error::Full { .. })));
-        node.disk.set_capacity(Some(node.disk.used_bytes()));
-        assert!(matches!(wal.maintenance().run(), Err(Error::Full { .. })));
-
-        let mut restarted = Node::new(0);
-        restarted.disk = node.disk.fork();
-        restarted.start().expect("a start needs no space");
-        assert_eq!(restarted.acknowledged, 2);
-
-        node.disk.set_capacity(None);
-        wal.append(&BATCHES[2]).unwrap();
-        node.acknowledged = 3;
-        node.disk.power_cut(Loss::All);
-        node.finish();
-    }
-}
-
-#[test]
 fn endless_appends_use_bounded_space_and_one_sync_each() {
     let disk = MemoryDisk::new(0);
     let mut wal = open(&disk).unwrap().create(NODE, 16 << 10).unwrap();

@@ -44,7 +44,7 @@ fn batches() -> Vec<WriteBatch> {
 
 #[test]
 fn format_1_replays_to_its_pinned_contents() {
-    let dir = DataDir::open_read_only(Arc::new(OsDisk), Path::new(GOLDEN)).unwrap();
+    let dir = DataDir::open_read_only(Arc::new(OsDisk::default()), Path::new(GOLDEN)).unwrap();
     assert_eq!(dir.node_id().unwrap(), Some(NODE));
     assert_eq!(replay(&dir).unwrap().0, batches());
 

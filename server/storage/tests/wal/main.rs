@@ -4,6 +4,7 @@ mod codec;
 mod crashes;
 mod damage;
 mod directory;
+mod full_disks;
 mod golden;
 mod os_disk;
 mod samples;

@@ -1,0 +1,41 @@
+//! The user who gets the files that root creates in a data directory.
+
+use crate::names::{IDENTITY, LOCK};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::Path;
+
+/// The user and group of the node of a data directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Owner {
+    user: u32,
+    group: u32,
+}
+
+impl Owner {
+    /// The owner of a directory's log, or else of the directory. `None` unless this process is root and the owner is not.
+    ///
+    /// The log comes first, because a volume's top directory may belong to root and be writable by the node's group.
+    pub(super) fn of(directory: &Path) -> Option<Owner> {
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
+        let files = [IDENTITY, LOCK].map(|name| fs::symlink_metadata(directory.join(name)));
+        let found =
+            files.into_iter().chain([fs::metadata(directory)]).flatten().find(|entry| entry.uid() != 0)?;
+        Some(Owner { user: found.uid(), group: found.gid() })
+    }
+
+    /// Makes this the owner of a new file or folder, durably.
+    pub(super) fn take(self, file: &File) -> io::Result<()> {
+        use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+        match fchown(file, Some(self.user), Some(self.group)) {
+            // `fdatasync` need not write the owner.
+            Ok(()) => file.sync_all(),
+            // Root may lack the capability, as in a container. It is then the node's own user.
+            Err(e) if matches!(e.kind(), InvalidInput | PermissionDenied | Unsupported) => Ok(()),
+            Err(e) => Err(e),
+        }
+    }
+}
