@@ -74,7 +74,8 @@ impl Lock {
     fn owner(&self, env: &BTreeMap<String, String>) -> String {
         let variable = |name| env_value(env, name).map(str::to_owned);
         let user = variable("USER").unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(|| variable("HOSTNAME"));
+        let host =
+            Some(platform::host_name()).filter(|name| !name.is_empty()).or_else(|| variable("HOSTNAME"));
         let host = host.map(|host| format!("@{}", host.trim())).unwrap_or_default();
         let program =
             self.command.first().and_then(|program| Path::new(program).file_name()).unwrap_or_default();

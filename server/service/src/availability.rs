@@ -97,10 +97,14 @@ pub(crate) fn named<T>(items: &[T], name: impl Fn(&T) -> String) -> Option<Strin
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-fn impaired_finding(&(NodeRef { id, addr }, why): &(NodeRef, Impairment)) -> String {
+fn impaired_finding(s: &NodeStatus, &(NodeRef { id, addr }, why): &(NodeRef, Impairment)) -> String {
     match why {
+        // A write that waits for space stalls the disk. Only the member itself knows that cause.
+        Impairment::DiskStalled if id == s.node.id && s.durability.is_disk_full => format!(
+            "the disk is full at {addr}, so that member cannot vote: free space outside its data directory, or enlarge the volume"
+        ),
         Impairment::DiskStalled => format!(
-            "the disk has stalled at {addr}, so that member does not count as a replica: check the disk and its load"
+            "the disk has stalled at {addr}, so that member does not count as a replica: check the disk, its load and its free space"
         ),
         Impairment::DiskFull => format!(
             "the disk is nearly full at {addr}, and writes are refused unless the members with space are a quorum: free space, \
@@ -133,8 +137,10 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<Line> {
     });
     let refused =
         refusals(&a.replicas_refused).map(|named| format!("replicas do not fit: {named}; {ROOM_FIX}"));
-    let critical =
-        [stuck, unserved, stopped].into_iter().flatten().chain(a.impaired.iter().map(impaired_finding));
+    let critical = [stuck, unserved, stopped]
+        .into_iter()
+        .flatten()
+        .chain(a.impaired.iter().map(|member| impaired_finding(s, member)));
     critical.map(Line::critical).chain([relayed, refused].into_iter().flatten().map(Line::warning)).collect()
 }
 

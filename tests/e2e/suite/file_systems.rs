@@ -72,10 +72,10 @@ fn start_with_keys() -> Res<Node> {
     Ok(node)
 }
 
-fn wait_reported_full(node: &Node) -> Res<()> {
-    until("status reports a full disk", READY_WITHIN, || {
-        let status = cli(node, &["status", "-o", "json"]).unwrap_or_else(|findings| findings);
-        ensure(status.contains("disk_full"), || status)
+fn wait_finding(node: &Node, finding: &str) -> Res<()> {
+    until(&format!("status says {finding:?}"), READY_WITHIN, || {
+        let status = cli(node, &["status"]).unwrap_or_else(|findings| findings);
+        ensure(status.contains(finding), || status)
     })
 }
 
@@ -99,7 +99,7 @@ fn serves_when_full(mount: &str) -> Res<()> {
     let mut node = start_with_keys()?;
     for round in 1..=2 {
         fill()?;
-        wait_reported_full(&node)?;
+        wait_finding(&node, "the disk is nearly full")?;
         let put = cli(&node, &["put", "refused", "value"]);
         ensure(put.as_ref().is_err_and(|e| e.contains("KV-OP-004")), || format!("{put:?}"))?;
         let deleted = round * KEYS / 2;
@@ -136,7 +136,7 @@ pub(crate) fn btrfs() -> Res<()> {
     shell(&mount_script("btrfs"))?;
     let mut node = start_with_keys()?;
     fill()?;
-    wait_reported_full(&node)?;
+    wait_finding(&node, "the disk is nearly full")?;
     // These use the space of the spare segment.
     (0..KEYS / 2).try_for_each(|key| cli(&node, &["del", &key.to_string()]).map(drop))?;
 
@@ -148,7 +148,7 @@ pub(crate) fn btrfs() -> Res<()> {
         cli(&node, &["--timeout", "2s", "del", &next.to_string()]).ok();
         next += 1;
     }
-    wait_reported_full(&node)?;
+    wait_finding(&node, "the disk is full")?;
     free()?;
     wait_writable(&node)?;
     ensure(node.ended().is_none(), || node.log())?;
