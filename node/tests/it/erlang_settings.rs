@@ -85,6 +85,11 @@ fn scalaris_local_cfg_is_read() {
         read.log
     );
 
+    let capitals = folder.path("SCALARIS.CFG");
+    std::fs::write(&capitals, text).unwrap();
+    let same = Layers::resolve(&BTreeMap::new(), &BTreeMap::new(), Some(&capitals)).unwrap();
+    assert_eq!(same.get("join").0, layers.get("join").0);
+
     let (wildcard, _) = parse_scalaris_file(b"{listen_ip, {0,0,0,0}}.\n{port, 14196}.", "f").unwrap();
     assert_eq!(settings(&[("listen", &wildcard["listen"].0)]).unwrap().listen, Listen::Auto { port: 14196 });
     assert_eq!(wildcard["http-listen"].0, "0.0.0.0:8000");

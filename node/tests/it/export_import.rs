@@ -177,8 +177,8 @@ async fn files_are_read_as_people_save_them() {
     assert_eq!(kv.get("f").await.unwrap().unwrap().value, Value::bytes(&[0xff]));
     let empty = import(&node, &[], "");
     assert!(empty.counts() == (8, [0; 4]) && empty.out.contains("no records"), "{empty:?}");
-    let misspelt = import(&node, &["--dry-run"], "key,value,ttl\nt,1,5\n");
-    assert!(misspelt.code == 8 && misspelt.out.contains(r#"\"ttl\" is not imported"#), "{misspelt:?}");
+    let misspelt = import(&node, &["--dry-run"], "key,value,TTL s\nt,1,5\n");
+    assert!(misspelt.code == 8 && misspelt.out.contains(r#"\"TTL s\" is not imported"#), "{misspelt:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,9 @@ pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnost
     })?;
     // A TOML file may have this extension too, but never begins with a brace or a percent sign.
     let is_scalaris = |text: &str| text.trim_start().starts_with(['{', '%']);
-    if path.extension().is_some_and(|e| e == "cfg") && decode(&bytes).is_ok_and(|text| is_scalaris(&text)) {
+    if path.extension().is_some_and(|e| e.eq_ignore_ascii_case("cfg"))
+        && decode(&bytes).is_ok_and(|text| is_scalaris(&text))
+    {
         return crate::scalaris_file::parse(&bytes, &display_path);
     }
     Ok((parse(&bytes, &display_path)?, None))

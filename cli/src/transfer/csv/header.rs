@@ -27,6 +27,8 @@ fn column_name(cell: &Cell) -> String {
 pub(super) struct Header {
     pub(super) dialect: Dialect,
     names: Vec<String>,
+    /// The first columns that are not imported, as the file spells them.
+    ignored: Vec<String>,
     is_key_quoted: bool,
     /// The index of each of [`COLUMNS`] in a row.
     indexes: [Option<usize>; COLUMNS.len()],
@@ -82,7 +84,13 @@ impl Header {
         let names: Vec<String> = cells.iter().map(column_name).collect();
         let indexes = COLUMNS.map(|column| names.iter().position(|name| name == column));
         let is_key_quoted = cells[indexes[VALUE].and(indexes[KEY])?].is_quoted;
-        Some(Header { dialect, names, is_key_quoted, indexes })
+        let ignored = names
+            .iter()
+            .zip(&cells)
+            .filter(|(name, _)| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
+        let ignored =
+            ignored.take(NAMED_COLUMNS_MAX).map(|(_, cell)| errors::abbreviate(&cell.text)).collect();
+        Some(Header { dialect, names, ignored, is_key_quoted, indexes })
     }
 
     fn without_duplicates(self, line: u64) -> Result<Header, ReadError> {
@@ -93,9 +101,7 @@ impl Header {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let ignored = self.names.iter().filter(|name| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
-        let warning = |name: &String| format!("the column \"{}\" is not imported", errors::abbreviate(name));
-        ignored.take(NAMED_COLUMNS_MAX).map(warning).collect()
+        self.ignored.iter().map(|name| format!("the column \"{name}\" is not imported")).collect()
     }
 
     /// Whether the file has all the columns of an export.
