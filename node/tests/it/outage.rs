@@ -4,11 +4,13 @@
 use crate::common::folder::{ExitAndOutput, Folder, run};
 use crate::common::launch::{self, Requests, wait};
 use crate::common::{SILENT_KEY, fake_node};
+use crate::json_api::{assert_error, call_with};
 use client::{Client, Error, Outcome, Value};
 use harness::address::addresses;
 use harness::process::Node;
 use serde_json::Value as Json;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 fn cli(folder: &Folder, endpoints: &str, args: &[&str]) -> ExitAndOutput {
     run(folder.kvnode().args(["--endpoint", endpoints, "--timeout", "1500ms"]).args(args))
@@ -31,6 +33,8 @@ fn survivor(folder: &Folder) -> (Node, [String; 3]) {
     for args in [["put", "k", "v"].as_slice(), &["put", "k", "v", "--collection", "jobs"]] {
         wait("it is written", || nodes[0].run_cli(args).0 == Some(0));
     }
+    // The other two are a quorum, so an acknowledged write need not have reached the survivor.
+    wait("its own replicas have both keys", || has_metric(&nodes[0], "kvnode_keys 2"));
     let [first, others @ ..] = nodes;
     drop(others);
     wait("it has noticed", || has_metric(&first, "kvnode_members_absent 2"));
@@ -76,7 +80,7 @@ fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
         }
     });
     for args in [["members"].as_slice(), &["ring"], &["ls"], &["locate", "k"]] {
-        wait("it warns", || {
+        wait(&format!("{args:?} warns"), || {
             let (code, text) = cli(&folder, &own, args);
             code == Some(0)
                 && text.lines().any(|line| line.starts_with("warning: no quorum") && names_both(line))
@@ -96,6 +100,24 @@ fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
     assert!(has_metric(&node, "etcd_server_has_leader 0"));
     assert!(has_metric(&node, "kvnode_partitions_under_replicated 1024"));
     assert!(!has_metric(&node, "etcd_server_proposals_failed_total 0"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_that_wait_for_a_quorum_all_end_and_delay_no_stale_one() {
+    let folder = Folder::new("outage-listings");
+    let (node, _) = tokio::task::block_in_place(|| survivor(&folder));
+    let addr = node.client_addr();
+    // Four at a time, these would take longer than the timeout.
+    let mut waiting: JoinSet<_> = (0..400).map(|_| call_with(addr, "kv/list_keys", &[], "{}")).collect();
+    let all = async {
+        assert_error(waiting.join_next().await.unwrap().unwrap(), (503, "KV-OP-001"));
+        let (_, stale) = call_with(addr, "kv/list_keys", &[], r#"{"stale": {}}"#).await;
+        assert_eq!(stale["keys"][0]["key"], "k", "{stale}");
+        for refusal in waiting.join_all().await {
+            assert_error(refusal, (503, "KV-OP-001"));
+        }
+    };
+    tokio::time::timeout(launch::TIMEOUT, all).await.unwrap();
 }
 
 #[test]

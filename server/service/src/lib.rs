@@ -34,7 +34,6 @@ use discovery::Catalog;
 use info::ServerInfo;
 use runtime::handle::NodeHandle;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// A node as one caller may use it. Clones share their state.
 #[derive(Clone, Debug)]
@@ -44,14 +43,14 @@ pub struct Api {
     catalog: Arc<Catalog>,
     info: Arc<ServerInfo>,
     /// Bounds the listings of plain keys that run at once.
-    listings: Arc<Semaphore>,
+    listings: Arc<plain_keys::ListingPermits>,
 }
 
 impl Api {
     /// The API of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
         let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
-        let listings = Arc::new(Semaphore::new(plain_keys::LISTINGS_MAX));
+        let listings = Arc::default();
         Api { catalog: Arc::new(Catalog::new(collections.clone())), collections, handle, info, listings }
     }
 

@@ -10,6 +10,9 @@
 //! Source: `docs/design/protocol.md`, "Listing plain keys".
 
 mod merge;
+mod permits;
+
+pub(crate) use permits::ListingPermits;
 
 use crate::Api;
 use crate::collections::Stale;
@@ -35,8 +38,7 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 const PARTITION_BYTES_MAX: u64 = 8 << 10;
 /// A partition is asked for twice its share of a page and this many more keys, so that it rarely ends the page early.
 const SPARE_KEYS: usize = 8;
-/// How many pages a node assembles at once, and how many partitions each of them reads at once.
-pub(crate) const LISTINGS_MAX: usize = 4;
+/// How many partitions a page reads at once.
 const READS_MAX: usize = 256;
 /// How many locked keys of a page are read at once. Each read returns a value.
 const LOCKED_READS_MAX: usize = 8;
@@ -154,8 +156,15 @@ impl Api {
             after.is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
         });
         let limit = if limit == 0 { PAGE_KEYS_DEFAULT } else { limit.min(PAGE_KEYS_MAX) };
-        let _permit = self.listings.acquire().await;
-        let partitions = self.on_behalf_of(Caller::default()).node_status().await?.partitions;
+        let permit = self.listings.acquire(staleness.is_some()).await;
+        let status = self.on_behalf_of(Caller::default()).node_status().await?;
+        let _permit = match permit {
+            Err(_) if staleness.is_none() && status.partitions_without_quorum > 0 => {
+                return Err(listing_failure(&Failure::Unavailable { waited: permits::WAIT_MAX }, prefix));
+            }
+            permit => permit?,
+        };
+        let partitions = status.partitions;
         let (mut page, mut age, mut bytes) = (PlainKeyPage::default(), Some(Duration::ZERO), 0);
         let mut after = after.map(|after| Key::new(after.as_bytes()));
         for prefix in &prefixes {
