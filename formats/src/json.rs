@@ -19,7 +19,8 @@ pub const INTEGER_DIGITS_MAX: usize = 1 << 16;
 const BYTES_KEY: &str = "$bytes";
 /// Very large integers are written in hexadecimal, because decimal conversion takes quadratic time.
 const HEX_KEY: &str = "$hex";
-const INTEGER_BITS_MAX: u64 = 200_000;
+/// The size of the largest integer that is written in decimal.
+pub const INTEGER_BITS_MAX: u64 = 200_000;
 
 /// A value as JSON.
 pub fn to_json(data: &Data) -> Json {

@@ -191,3 +191,44 @@ fn without_a_quorum_a_page_gets_labelled_stale_data() {
         assert!(answer["stale"].is_object() && answer.pointer(found).is_some(), "{verb}: {answer}");
     }
 }
+
+#[test]
+fn long_keys_make_pages_shorter_instead_of_larger() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    for lease in 1..=30 {
+        let name = format!("{lease:02}{}", "x".repeat(60_000));
+        page.post(
+            "/kvnode/v1/collections/grant",
+            json!({ "collection": "c", "lease": lease, "ttl_seconds": 600 }),
+        );
+        page.post("/kvnode/v1/collections/lock", json!({ "collection": "c", "lease": lease, "name": name }));
+        page.add(&name, "k", None);
+    }
+    for (list, name) in [("keys", "key"), ("leases", "lease"), ("locks", "name")] {
+        let (verb, body) = (format!("collections/{list}"), json!({ "collection": "c" }));
+        assert!(page.ok(&verb, body.clone()).to_string().len() < 1 << 20, "{verb}");
+        assert_eq!(page.all(&verb, body, list, name).len(), 30, "{verb}");
+    }
+    let collections = page.ok("collections", json!({}));
+    assert!(collections["whole"] == false && collections.to_string().len() < 1 << 20);
+}
+
+#[test]
+fn a_large_value_is_cut_off_and_a_huge_integer_is_not_converted_to_decimal() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    let long = "€".repeat(100_000);
+    for (value, start) in [
+        (json!({ "$hex": "f".repeat(300_000) }), r#"{"$hex":"fff"#),
+        (json!({ "$bytes": "AAH/".repeat(100_000) }), "AAH/"),
+        (json!([long]), "[\"€"),
+        (json!(long), "€"),
+    ] {
+        assert_eq!(page.post("/kvnode/v1/kv/put", json!({ "key": "k", "value": value })).0, 200);
+        let shown = page.ok("get", json!({ "key": "k" }))["value"].take();
+        let text = shown["text"].as_str().unwrap();
+        assert!(text.starts_with(start) && shown["whole"] == false, "{start}");
+        assert!((255 << 10..=256 << 10).contains(&text.len()), "{start}: {}", text.len());
+    }
+}

@@ -70,7 +70,7 @@ export function leases() {
       cells: [
         { text: l.lease, cls: "mono", href: href("leases", { ...params, lease: l.lease }) },
         { text: l.keys ? span(l.ttl_seconds) : "–", cls: "num" }, { text: l.keys ? timeLeft(l.left_milliseconds) : "–", cls: "num" },
-        l.keys?.length ? { text: [...l.keys.slice(0, ROW_KEYS_MAX).map(shown), andMore(l, ROW_KEYS_MAX)].filter(Boolean).join(", "), cls: "wrap mono" }
+        l.keys?.length ? { text: [...l.keys.slice(0, ROW_KEYS_MAX).map(shown), andMore(l, Math.min(l.keys.length, ROW_KEYS_MAX))].filter(Boolean).join(", "), cls: "wrap mono" }
           : { text: l.keys ? "none" : UNKNOWN, cls: "wrap soft" },
         revokeCell(l.lease, "Revoke…", Boolean(answer.stale)),
       ],

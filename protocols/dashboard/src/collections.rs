@@ -20,6 +20,7 @@ use auth::Caller;
 use formats::discovery;
 use messages::collections::CollectionSummary;
 use messages::{Reply, Request};
+use names::NameBudget;
 use reader::Reader;
 use serde_json::{Value as Json, json};
 use service::Api;
@@ -70,10 +71,12 @@ async fn all(api: &Api, body: &Json) -> Answer {
         Err(e) => return Err(api_error_json(&closed(e))),
     };
     let may_read = |name: &Key| api.collections().check_read_permission(name).is_ok();
-    let mut readable = listed.collections.iter().filter(|c| may_read(&c.name));
+    let readable = listed.collections.iter().filter(|c| may_read(&c.name));
     let one = |c: &CollectionSummary| json!({ "name": names::text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes });
-    let collections: Json = readable.by_ref().take(COLLECTIONS_MAX).map(one).collect();
-    let is_whole = listed.is_complete && readable.next().is_none();
+    let mut budget = NameBudget::default();
+    let collections: Vec<Json> =
+        readable.clone().take(COLLECTIONS_MAX).take_while(|c| budget.admit(&c.name)).map(one).collect();
+    let is_whole = listed.is_complete && readable.count() == collections.len();
     let etcd = Some(&api.info().etcd_collection).filter(|name| may_read(&Key::new(name.as_bytes())));
     let mut fallback = Fallback::new(api, body);
     if lacks_quorum(api).await {

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use formats::json as typed;
 use runtime::request_budget;
 use serde_json::{Value as Json, json};
+use std::io;
 use store::value::View;
 use store::{Data, Value};
 
@@ -21,25 +22,47 @@ pub(super) fn value_json(value: &Value) -> Json {
 
 /// Like [`value_json`], with at most `bytes_max` of text.
 pub(super) fn truncated_json(value: &Value, bytes_max: usize) -> Json {
-    let (kind, mut text) = match value.view() {
-        View::String(s) => ("string", s.to_owned()),
-        View::Bytes(b) => ("bytes", STANDARD.encode(b)),
-        View::Int(i) => ("integer", i.to_string()),
-        View::Double(_) => ("double", typed::to_text(value)),
-        View::Bool(b) => ("bool", b.to_string()),
-        View::Null => ("null", "null".to_owned()),
-        View::List(_) | View::Object(_) => ("json", typed::to_text(value)),
-    };
-    let size = value.as_bytes().len();
-    let is_whole = text.len() <= bytes_max;
-    if !is_whole {
-        let mut end = bytes_max;
-        while !text.is_char_boundary(end) {
-            end -= 1;
+    let (kind, (text, is_whole)) = match value.view() {
+        View::String(s) => {
+            ("string", (s[..s.floor_char_boundary(bytes_max)].to_owned(), s.len() <= bytes_max))
         }
-        text.truncate(end);
+        View::Bytes(b) => {
+            let shown = b.len().min(bytes_max / 4 * 3);
+            ("bytes", (STANDARD.encode(&b[..shown]), shown == b.len()))
+        }
+        // Decimal conversion takes quadratic time, so such an integer is shown as `{"$hex": ...}`.
+        View::Int(i) if i.bits() > typed::INTEGER_BITS_MAX => ("json", json_start(value, bytes_max)),
+        View::Int(_) => ("integer", json_start(value, bytes_max)),
+        View::Double(_) => ("double", json_start(value, bytes_max)),
+        View::Bool(b) => ("bool", (b.to_string(), true)),
+        View::Null => ("null", ("null".to_owned(), true)),
+        View::List(_) | View::Object(_) => ("json", json_start(value, bytes_max)),
+    };
+    json!({ "type": kind, "text": text, "bytes": value.as_bytes().len(), "whole": is_whole })
+}
+
+/// The start of a value's JSON, and whether that is all of it. The rest is never rendered.
+fn json_start(value: &Value, bytes_max: usize) -> (String, bool) {
+    let mut start = BoundedText { bytes: Vec::new(), bytes_max };
+    let is_whole = typed::write(value, &mut start).is_ok();
+    (start.bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned(), is_whole)
+}
+
+/// A buffer that accepts nothing beyond its limit.
+struct BoundedText {
+    bytes: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl io::Write for BoundedText {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let room = self.bytes_max - self.bytes.len();
+        self.bytes.write(&data[..data.len().min(room)])
     }
-    json!({ "type": kind, "text": text, "bytes": size, "whole": is_whole })
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 pub(super) fn value_of(json: &Json) -> Result<Value, JsonResponse> {

@@ -10,7 +10,6 @@ mod cursor;
 mod hub;
 mod list;
 mod lock_queue;
-mod locks;
 mod range;
 mod stale;
 mod watch;
@@ -20,7 +19,6 @@ pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
 pub use lock_queue::{Predecessor, QueueEntry, QueuePosition, WaitQueue};
-pub use locks::LockListing;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
@@ -134,6 +132,7 @@ pub struct Collections {
     /// The node's memory budget, which determines how large a response may be.
     memory: Arc<MemoryBudget>,
     unlimited_bytes_max: usize,
+    page_bytes_max: usize,
     /// If set, ranges and the list of leases are stale reads.
     staleness: Option<Staleness>,
     /// Collects the ages of the pages of one stale read.
@@ -154,6 +153,7 @@ impl Collections {
             large_ranges: Arc::new(Semaphore::new(LARGE_RANGES_MAX)),
             memory,
             unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
+            page_bytes_max: RANGE_BYTES_MAX,
             staleness: None,
             oldest: None,
         }
@@ -167,6 +167,11 @@ impl Collections {
     /// A handle for responses that are converted to JSON, which takes several times their size.
     pub fn for_json(self) -> Collections {
         Collections { unlimited_bytes_max: RANGE_BYTES_MAX, ..self }
+    }
+
+    /// A handle whose ranges with a limit end at this size, or earlier if memory is short.
+    pub fn with_page_bytes_max(self, page_bytes_max: usize) -> Collections {
+        Collections { page_bytes_max, ..self }
     }
 
     /// A handle that acts with the permissions of `caller`.

@@ -1,6 +1,6 @@
 //! The keys of a collection: pages of them, one with its value, and the changes that make a page outdated.
 
-use super::names::{hex, hex_field, key_json, key_of, lease_text, text};
+use super::names::{NameBudget, hex, hex_field, key_json, key_of, lease_text, text};
 use super::reader::{LeaseState, Reader};
 use crate::response::{Answer, JsonResponse, api_error_json, bad_request, field};
 use crate::values::value_json;
@@ -63,7 +63,7 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
         span.from = span.from.max(successor(&Key::new(after)));
     }
     let (mut entries, mut room, mut times) = (Vec::new(), limit, BTreeMap::new());
-    let (mut revision, mut next) = (None, None);
+    let (mut revision, mut next, mut budget) = (None, None, NameBudget::default());
     // Every round but the last adds an entry.
     'rounds: while !span.is_empty() {
         let range =
@@ -74,7 +74,7 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
             if item.key < span.from {
                 continue;
             }
-            if room == 0 {
+            if room == 0 || !budget.admit(&item.key) {
                 next = Some(hex(&item.key));
                 break 'rounds;
             }
@@ -143,7 +143,10 @@ pub(super) async fn changes(api: &Api, name: &Key, body: &Json) -> Answer {
     // The last state of each key counts.
     let events = batch.revisions.iter().flat_map(|r| &r.events);
     let latest: BTreeMap<&Key, &CollectionItem> = events.map(|e| (&e.current.key, &e.current)).collect();
-    if latest.len() > usize::try_from(KEYS_MAX).unwrap_or(usize::MAX) {
+    let mut budget = NameBudget::default();
+    if latest.len() > usize::try_from(KEYS_MAX).unwrap_or(usize::MAX)
+        || !latest.keys().all(|key| budget.admit(key))
+    {
         return Ok(json!({ "lost": true }));
     }
     let (present, gone): (Vec<&CollectionItem>, Vec<_>) =

@@ -1,6 +1,6 @@
 //! The leases of a collection.
 
-use super::names::{key_json, lease_field, lease_text, text};
+use super::names::{NameBudget, key_json, lease_field, lease_text, text};
 use super::reader::{LeaseState, Reader};
 use crate::response::{Answer, api_error_json, field};
 use serde_json::{Value as Json, json};
@@ -12,12 +12,13 @@ const LEASES_MAX: usize = 50;
 const KEYS_MAX: usize = 20;
 
 /// A lease, or `None` if it has ended. Without a quorum only its ID is known.
-fn lease_json(id: LeaseId, state: LeaseState) -> Option<Json> {
+fn lease_json(id: LeaseId, state: LeaseState, budget: &mut NameBudget) -> Option<Json> {
     match state {
         LeaseState::Ended => None,
         LeaseState::UnknownWithoutQuorum => Some(json!({ "lease": lease_text(id) })),
         LeaseState::Live(lease) => {
-            let keys = || lease.keys.iter().take(KEYS_MAX);
+            let shown = lease.keys.iter().take(KEYS_MAX).take_while(|key| budget.admit(key)).count();
+            let keys = || lease.keys.iter().take(shown);
             Some(json!({
                 "lease": lease_text(id), "ttl_seconds": lease.ttl_s, "left_milliseconds": lease.remaining_ms,
                 "keys": keys().map(text).collect::<Json>(), "attached": keys().map(key_json).collect::<Json>(),
@@ -34,11 +35,15 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let count = ids.len();
     ids.retain(|id| *id >= from);
     ids.sort_unstable();
-    let mut leases = Vec::new();
-    for id in ids.iter().take(LEASES_MAX) {
-        leases.extend(lease_json(*id, reader.lease(*id).await.map_err(|e| api_error_json(&e))?));
+    let (mut leases, mut next, mut budget) = (Vec::new(), None, NameBudget::default());
+    for (index, id) in ids.into_iter().enumerate() {
+        if index == LEASES_MAX || budget.is_spent() {
+            next = lease_text(id);
+            break;
+        }
+        leases.extend(lease_json(id, reader.lease(id).await.map_err(|e| api_error_json(&e))?, &mut budget));
     }
-    Ok(json!({ "leases": leases, "count": count, "next": ids.get(LEASES_MAX).copied().and_then(lease_text) }))
+    Ok(json!({ "leases": leases, "count": count, "next": next }))
 }
 
 /// One lease, which is `null` if it does not exist.
@@ -47,5 +52,5 @@ pub(super) async fn one(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let state = reader.lease(id).await.map_err(|e| api_error_json(&e))?;
     let is_missing = matches!(state, LeaseState::UnknownWithoutQuorum)
         && !reader.lease_ids().await.map_err(|e| api_error_json(&e))?.contains(&id);
-    Ok(json!({ "lease": lease_json(id, state).filter(|_| !is_missing) }))
+    Ok(json!({ "lease": lease_json(id, state, &mut NameBudget::default()).filter(|_| !is_missing) }))
 }

@@ -4,14 +4,14 @@
 //! then read by itself, because it may reach beyond that page.
 
 use super::keys::{span_of, successor};
-use super::names::{hex, key_json, lease_text};
+use super::names::{NameBudget, hex, key_json, lease_text};
 use super::reader::Reader;
 use crate::response::{Answer, api_error_json, field};
 use crate::values::truncated_json;
 use formats::locks::{self, KeyFacts};
 use proto::error::ApiError;
 use serde_json::{Value as Json, json};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use store::collection::{CollectionItem, KeyRange, OrderBy, Projection, RangeOrder, RangeQuery};
 
 /// Limit on the keys scanned for one response.
@@ -33,7 +33,11 @@ fn lock_name(item: &CollectionItem) -> Option<&str> {
 
 /// The holder and the first waiters of a lock, or `None` if it has just been released. Any key under the lock's name
 /// takes a place in its queue; `is_queued` marks those that are there to get the lock.
-async fn lock_json(reader: &mut Reader<'_>, name: &str) -> Result<Option<Json>, ApiError> {
+async fn lock_json(
+    reader: &mut Reader<'_>,
+    name: &str,
+    budget: &mut NameBudget,
+) -> Result<Option<Json>, ApiError> {
     let queue = RangeQuery {
         limit: QUEUE_MAX,
         order: RangeOrder { by: OrderBy::CreateRevision, is_descending: false },
@@ -51,9 +55,11 @@ async fn lock_json(reader: &mut Reader<'_>, name: &str) -> Result<Option<Json>, 
         json["value"] = json!(item.value.as_ref().map(|value| truncated_json(value, VALUE_BYTES_MAX)));
         json
     };
-    Ok(listed.items.split_first().map(|(holder, waiters)| {
+    let shown: Vec<&CollectionItem> =
+        listed.items.iter().take_while(|item| budget.admit(&item.key)).collect();
+    Ok(shown.split_first().map(|(holder, waiters)| {
         json!({
-            "name": name, "holder": entry(holder), "waiters": waiters.iter().map(entry).collect::<Json>(),
+            "name": name, "holder": entry(holder), "waiters": waiters.iter().copied().map(entry).collect::<Json>(),
             "waiters_count": listed.count.saturating_sub(1),
         })
     }))
@@ -65,18 +71,15 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let range = RangeQuery { projection: Projection::Keys, limit: SCANNED_MAX, ..RangeQuery::of(span) };
     let scanned = reader.list(&range).await.map_err(|e| api_error_json(&e))?;
     let mut next = scanned.items.last().filter(|_| scanned.has_more).map(|item| successor(&item.key));
-    let mut names = BTreeSet::new();
+    let (mut locks, mut budget) = (BTreeMap::new(), NameBudget::default());
     for item in &scanned.items {
-        let Some(name) = lock_name(item) else { continue };
-        if names.len() == LOCKS_MAX && !names.contains(name) {
+        let Some(name) = lock_name(item).filter(|name| !locks.contains_key(name)) else { continue };
+        if locks.len() == LOCKS_MAX || budget.is_spent() {
             next = Some(item.key.clone());
             break;
         }
-        names.insert(name);
+        locks.insert(name, lock_json(reader, name, &mut budget).await.map_err(|e| api_error_json(&e))?);
     }
-    let mut locks = Vec::new();
-    for name in names {
-        locks.extend(lock_json(reader, name).await.map_err(|e| api_error_json(&e))?);
-    }
+    let locks: Json = locks.into_values().flatten().collect();
     Ok(json!({ "locks": locks, "next": next.as_ref().map(hex) }))
 }

@@ -6,6 +6,28 @@ use crate::response::{JsonResponse, bad_request, field};
 use serde_json::{Value as Json, json};
 use store::{Key, LeaseId};
 
+/// The total length of the names in one response. Their JSON can be seven times as long.
+const NAMES_BYTES_MAX: usize = 256 << 10;
+
+/// Counts the names in a response, so that long ones end a page early.
+#[derive(Debug, Default)]
+pub(super) struct NameBudget {
+    bytes: usize,
+}
+
+impl NameBudget {
+    pub(super) fn is_spent(&self) -> bool {
+        self.bytes >= NAMES_BYTES_MAX
+    }
+
+    /// Counts a name, and says whether there was room for it. The last one may exceed the limit.
+    pub(super) fn admit(&mut self, name: &Key) -> bool {
+        let has_room = !self.is_spent();
+        self.bytes += name.as_bytes().len();
+        has_room
+    }
+}
+
 pub(super) fn text(key: &Key) -> String {
     let bytes = key.as_bytes();
     str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)

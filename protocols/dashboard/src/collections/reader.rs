@@ -8,10 +8,13 @@ use messages::stale::Staleness;
 use proto::error::ApiError;
 use serde_json::Value as Json;
 use service::Api;
-use service::collections::{CollectionError, KeyListing, query_request};
+use service::collections::{CollectionError, Collections, KeyListing, query_request};
 use service::error::{closed, collection_error, unexpected};
 use store::collection::{CollectionItem, KeyRange, RangeQuery, RangeResult};
 use store::{Key, LeaseId};
+
+/// The size at which one read of a view ends.
+const READ_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
@@ -39,6 +42,10 @@ impl<'a> Reader<'a> {
         self.fallback.label(response)
     }
 
+    fn paged(&self) -> Collections {
+        self.api.collections().clone().with_page_bytes_max(READ_BYTES_MAX)
+    }
+
     fn error(&self, error: CollectionError) -> ApiError {
         collection_error(&self.collection, error)
     }
@@ -52,7 +59,7 @@ impl<'a> Reader<'a> {
 
     /// The first keys of a range, in key order.
     pub(super) async fn list(&mut self, range: &RangeQuery) -> Result<KeyListing, ApiError> {
-        let collections = self.api.collections();
+        let collections = self.paged();
         if let Some(listed) = self.linearizable(collections.list(&self.collection, range)).await? {
             return Ok(listed);
         }
@@ -63,7 +70,7 @@ impl<'a> Reader<'a> {
 
     /// A range in any order, with the number of its keys.
     pub(super) async fn range(&mut self, range: &RangeQuery) -> Result<RangeResult, ApiError> {
-        let collections = self.api.collections();
+        let collections = self.paged();
         if let Some(found) = self.linearizable(collections.range(&self.collection, range)).await? {
             return Ok(found);
         }

@@ -1,6 +1,6 @@
 //! Paged key listing for callers that do not need the total count.
 
-use super::range::{count_fitting, size_bytes};
+use super::range::{LARGE_BYTES, count_fitting, size_bytes};
 use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX};
 use messages::collections::{Query, QueryData};
 use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery};
@@ -38,7 +38,7 @@ impl Collections {
             if next.limit == 0 || next.projection == Projection::Count { u64::MAX } else { next.limit };
         let page_bytes_max = (next.limit > 0).then(|| self.size_limits().page_bytes);
         next.limit = 0;
-        let (mut listed, mut bytes) = (KeyListing::default(), 0);
+        let (mut listed, mut bytes, mut permit) = (KeyListing::default(), 0, None);
         loop {
             // One extra key shows whether more follow. Tombstones also count towards the page's budget.
             let remaining = limit.saturating_add(1).saturating_sub(listed.count);
@@ -67,6 +67,10 @@ impl Collections {
                 return Err(CollectionError::ResponseTooLarge);
             }
             let Some(from) = page.next else { return Ok(listed) };
+            if permit.is_none() && bytes > LARGE_BYTES {
+                // The semaphore is never closed.
+                permit = self.large_ranges.acquire().await.ok();
+            }
             next.span.from = from;
         }
     }

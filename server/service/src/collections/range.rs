@@ -15,7 +15,7 @@ use store::collection::{
 use store::{CollectionEdit, EditResult, Key, StoreError};
 
 /// A response larger than this waits for one of the node's permits before it grows further.
-const LARGE_BYTES: usize = 2 << 20;
+pub(super) const LARGE_BYTES: usize = 2 << 20;
 /// The largest response to a range without a limit. gRPC clients accept messages below 2 GiB.
 pub(super) const UNLIMITED_BYTES_MAX: usize = 1792 << 20;
 /// One response may use this fraction of the free memory: it exists twice while it is encoded, and two are assembled at once.
@@ -48,7 +48,7 @@ impl Collections {
     pub(super) fn size_limits(&self) -> SizeLimits {
         let share = self.memory.available() / MEMORY_DIVISOR;
         SizeLimits {
-            page_bytes: share.min(RANGE_BYTES_MAX),
+            page_bytes: share.min(self.page_bytes_max),
             unlimited_bytes: share.min(self.unlimited_bytes_max).max(RANGE_BYTES_MAX),
         }
     }
