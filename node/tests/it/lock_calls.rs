@@ -4,11 +4,17 @@
 use crate::common::launch::{self, Requests, TIMEOUT};
 use crate::json_api::{assert_error, call, call_with};
 use client::Client;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use harness::process::Node;
+use proto::error::ApiError;
+use proto::v1::{self, collections_client::CollectionsClient};
 use serde_json::{Value as Json, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
 
 /// A request for the lock `job`, with a new lease.
 async fn contender(addr: SocketAddr) -> Json {
@@ -116,4 +122,45 @@ async fn a_wait_ends_at_a_node_without_a_quorum_and_can_be_repeated() {
     launch::wait_fully_replicated(&nodes);
     call(addr, "collections/unlock", holder).await;
     call(nodes[1].client_addr(), "collections/lock", waiter).await;
+}
+
+/// More waiting calls than fit into the memory of [`small_node`], although their HTTP/2 streams do.
+const TOO_MANY_CALLS: usize = 1500;
+
+async fn small_node() -> (Node, CollectionsClient<Channel>) {
+    let node = launch::node_with(&["--max-memory", "16MiB"]);
+    let endpoint = Endpoint::from_shared(format!("http://{}", node.client_addr())).unwrap();
+    (node, CollectionsClient::new(endpoint.connect().await.unwrap()))
+}
+
+fn assert_out_of_memory(status: &Status) {
+    assert_eq!(ApiError::from_status(status).unwrap().diagnostic().code.code, "KV-REQ-007");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waits_count_towards_the_memory_limit() {
+    let (node, client) = small_node().await;
+    let addr = node.client_addr();
+    call(addr, "collections/lock", contender(addr).await).await;
+    let lease = contender(addr).await["lease"].as_str().unwrap().parse().unwrap();
+    let lock = v1::LockRequest { collection: "locks".to_owned(), name: "job".to_owned(), lease, value: None };
+    let mut waits: FuturesUnordered<_> =
+        (0..TOO_MANY_CALLS).map(|_| async { client.clone().lock(lock.clone()).await }).collect();
+    assert_out_of_memory(&timeout(TIMEOUT, waits.next()).await.unwrap().unwrap().unwrap_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_count_towards_the_memory_limit() {
+    let (_node, mut client) = small_node().await;
+    let watch = v1::WatchRequest { collection: "locks".to_owned(), ..Default::default() };
+    let mut open = Vec::new();
+    let refusal = loop {
+        assert!(open.len() < TOO_MANY_CALLS);
+        match client.watch(watch.clone()).await {
+            Ok(stream) => open.push(stream),
+            Err(status) => break status,
+        }
+    };
+    assert_out_of_memory(&refusal);
+    assert!(open.len() > 100, "{}", open.len());
 }

@@ -3,6 +3,8 @@
 use super::Etcd;
 use super::errors::to_status;
 use bytes::Bytes;
+use proto::error::ApiError;
+use runtime::request_budget;
 use service::collections::{QueueEntry, QueuePosition, WaitQueue};
 use store::{CollectionEdit, Key, LeaseId, Value};
 use tokio::runtime::Handle;
@@ -36,6 +38,7 @@ impl Etcd {
 
     /// Adds a lease to a queue, or a new lease if `lease` is 0.
     pub(super) async fn enqueue(&self, name: &[u8], lease: i64, value: &Value) -> Result<QueueEntry, Status> {
+        request_budget::reserve_wait().map_err(ApiError::from)?;
         let lease = match lease {
             0 => self.collections().grant(&self.collection, None, TTL).await.map_err(to_status)?.0,
             id => LeaseId(id),

@@ -177,12 +177,15 @@ impl Service for GrpcApi {
         let name = collection_key(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
         let ring = self.current_ring();
+        let reservation =
+            request_budget::reserve_stream(&self.info().memory_budget).map_err(ApiError::from)?;
         let watch = self.collections().watch(&name, span_from_wire(r.span), from, r.shows_before).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
         // Backpressure: responses are built only as fast as the client reads them.
         let (responses, stream) = mpsc::channel(1);
         let api = self.clone();
         task::spawn(async move {
+            let _reservation = reservation;
             let end = tokio::select! {
                 () = api.info().shutdown.cancelled() => closed(runtime::handle::HandleError::NotSubmitted),
                 () = responses.closed() => return,

@@ -8,18 +8,20 @@
 use crate::GrpcApi;
 use crate::collections::collection_key;
 use crate::kv::malformed;
+use core::pin::pin;
 use core::time::Duration;
 use errors::{Diagnostic, key_text};
 use proto::client_api::value_from_wire;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::handle::HandleError;
+use runtime::request_budget;
 use service::collections::{CollectionError, QueueEntry, QueuePosition, WaitQueue};
 use service::error::collection_error;
 use store::collection::{KeyRange, Op, Txn, TxnOpResult};
 use store::{CollectionEdit, Key, LeaseId, Value};
 
-/// A waiter reads its position at least this often. That ends the call if the node is cut off or the user has lost access.
+/// A waiter reads its own entry this often. That ends the call if the node is cut off or the user has lost access.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Validates the fields that name a place in a queue.
@@ -44,8 +46,16 @@ async fn await_ownership(queue: WaitQueue<'_>, entry: &QueueEntry) -> Result<boo
             QueuePosition::Owner(_) => return Ok(true),
             QueuePosition::Lost => return Ok(false),
             QueuePosition::Behind(predecessor) => {
-                let changed = tokio::time::timeout(RECHECK_INTERVAL, queue.await_change(entry, predecessor));
-                changed.await.unwrap_or(Ok(()))?;
+                // If each waiter polled its position, an idle queue would cause quadratic work.
+                let mut change = pin!(queue.await_change(entry, predecessor));
+                loop {
+                    if let Ok(changed) = tokio::time::timeout(RECHECK_INTERVAL, &mut change).await {
+                        break changed?;
+                    }
+                    if queue.confirm(entry).await?.is_none() {
+                        return Ok(false);
+                    }
+                }
             }
         }
     }
@@ -56,6 +66,7 @@ impl GrpcApi {
         let (collection, lease) = validate(&r.collection, &r.name, r.lease)?;
         let value =
             r.value.map_or_else(|| Ok(Value::string("")), |v| value_from_wire(Some(v))).map_err(malformed)?;
+        request_budget::reserve_wait()?;
         let queue = self.collections().lock_queue(&collection, r.name.as_bytes());
         let entry = queue.enqueue(lease, &value).await.map_err(|e| collection_error(&collection, e))?;
         let is_owner = tokio::select! {

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use errors::{Diagnostic, size_text};
+use errors::{Diagnostic, rounded_size_text};
 use std::sync::Arc;
 
 /// Shorter messages are not counted.
@@ -225,7 +225,7 @@ struct QuotaExceeded {
 
 impl QuotaExceeded {
     fn cause(&self) -> String {
-        let text = |n: usize| size_text(u64::try_from(n).unwrap_or(u64::MAX));
+        let text = |n: usize| rounded_size_text(u64::try_from(n).unwrap_or(u64::MAX));
         let (own_bytes, bytes, most) = (text(self.own_bytes), text(self.bytes), text(self.most));
         format!(
             "the connection holds {own_bytes} in requests and responses, and {bytes} more would exceed its quota of {most}"

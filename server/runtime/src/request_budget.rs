@@ -15,6 +15,8 @@ use store::collection::{CollectionItem, RevisionEvents, TxnOpResult, TxnResult};
 
 /// A text request is copied this often after it was received: into one buffer, into parsed strings, and into a value.
 const TEXT_COPIES: usize = 3;
+/// The futures, buffers and subscriptions of a call that waits for changes.
+const WAITING_CALL_BYTES: usize = 12 << 10;
 
 struct CallBudget {
     reservation: Reservation,
@@ -51,6 +53,18 @@ pub fn reserve(bytes: usize) -> Result<(), Diagnostic> {
     }
     // The node's own requests run outside of any call.
     CALL.try_with(|call| call.reservation.grow(bytes)).unwrap_or(Ok(()))
+}
+
+/// Reserves memory for a call that waits without a deadline, such as one for a lock.
+pub fn reserve_wait() -> Result<(), Diagnostic> {
+    reserve(WAITING_CALL_BYTES)
+}
+
+/// The same for the task behind a stream, which outlives its call and must keep the reservation.
+pub fn reserve_stream(budget: &Arc<MemoryBudget>) -> Result<Reservation, Diagnostic> {
+    // On its connection's quota, one open stream would halve the largest request and response of that connection.
+    let reservation = ConnectionQuota::new(budget).new_reservation();
+    reservation.grow(WAITING_CALL_BYTES).map(|()| reservation)
 }
 
 /// Reserves memory for the copies of a request in a text encoding.

@@ -106,7 +106,15 @@ impl WaitQueue<'_> {
         Ok(entry)
     }
 
-    /// Reads an entry's position.
+    /// The current revision, if the entry is still queued. It reads one key.
+    pub async fn confirm(&self, entry: &QueueEntry) -> Result<Option<u64>, CollectionError> {
+        let own =
+            RangeQuery { projection: Projection::Keys, ..RangeQuery::of(KeyRange::one(entry.key.clone())) };
+        let own = self.collections.range(self.collection, &own).await?;
+        Ok(own.items.iter().any(|item| item.create_revision == entry.create_revision).then_some(own.revision))
+    }
+
+    /// Finds an entry's position. It reads the whole queue.
     pub async fn position(&self, entry: &QueueEntry) -> Result<QueuePosition, CollectionError> {
         let earlier = RangeQuery {
             limit: 1,
@@ -117,15 +125,10 @@ impl WaitQueue<'_> {
         };
         let earlier = self.collections.range(self.collection, &earlier).await?;
         // No earlier entry can appear between the two reads.
-        let own =
-            RangeQuery { projection: Projection::Keys, ..RangeQuery::of(KeyRange::one(entry.key.clone())) };
-        let own = self.collections.range(self.collection, &own).await?;
-        if !own.items.iter().any(|item| item.create_revision == entry.create_revision) {
-            return Ok(QueuePosition::Lost);
-        }
+        let Some(revision) = self.confirm(entry).await? else { return Ok(QueuePosition::Lost) };
         Ok(match earlier.items.into_iter().next() {
             Some(item) => QueuePosition::Behind(Predecessor { key: item.key, revision: earlier.revision }),
-            None => QueuePosition::Owner(own.revision),
+            None => QueuePosition::Owner(revision),
         })
     }
 
