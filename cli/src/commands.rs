@@ -72,7 +72,7 @@ pub(super) enum Command {
     /// Register a service for as long as it is healthy
     Register(services::Register),
     /// List healthy services
-    Services(services::Services),
+    Services(services::list::Services),
     #[command(hide = true)]
     RunUnder(child::RunUnder),
     #[command(hide = true)]

@@ -11,7 +11,6 @@ mod child;
 mod client_error;
 mod commands;
 mod confirm;
-mod http_client;
 mod input;
 mod keys;
 mod local;

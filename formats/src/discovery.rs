@@ -2,8 +2,14 @@
 //!
 //! An instance is a key `NAME/ADDRESS:PORT` in the collection [`COLLECTION`], attached to the lease of the
 //! process that registered it. The key exists while the instance is healthy. Its value holds the [`Details`].
+//!
+//! Failing instances, and those that are registered over HTTP, are [`records`] of a second collection. [`instance`] joins the two.
 
 mod details;
+pub mod instance;
+pub mod records;
+pub mod registry;
+pub mod table;
 
 pub use details::{DETAILS_BYTES_MAX, Details, parse_meta, parse_tag};
 

@@ -344,6 +344,7 @@ fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) ->
         etcd_collection: settings.etcd_collection.clone(),
         consul_collection: settings.consul_collection.clone(),
         datacenter: settings.discovery.datacenter.clone(),
+        trusted_proxies: settings.discovery.trusted_proxies.clone(),
         ..ServerInfo::new(sockets.addr, sockets.client_addr)
     }
 }

@@ -4,6 +4,7 @@ use crate::Error;
 use crate::certificate::Certificate;
 use crate::diagnosis::{Diagnosing, diagnose};
 use crate::node::NodeVerifier;
+use crate::unverified::Unverified;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -81,6 +82,22 @@ impl Credentials {
             roots.add(authority).map_err(|e| Error::Malformed(e.to_string()))?;
         }
         Ok(Credentials { roots: Arc::new(roots), trusted, own, expiry })
+    }
+
+    /// Credentials that present no certificate. They trust the CAs of `base`, and those of `further` that can be parsed.
+    pub fn anonymous(
+        base: Option<&Credentials>,
+        further: Vec<CertificateDer<'static>>,
+    ) -> Result<Credentials, Error> {
+        let mut credentials = base.cloned().map_or_else(|| Credentials::new(Vec::new(), None), Ok)?;
+        Arc::make_mut(&mut credentials.roots).add_parsable_certificates(further);
+        Ok(Credentials { own: None, ..credentials })
+    }
+
+    /// A client configuration that presents no certificate and accepts any.
+    pub fn danger_to_any_server(protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
+        let verifier = Unverified(provider().signature_verification_algorithms.supported_schemes());
+        Credentials::new(Vec::new(), None)?.client_config(Arc::new(verifier), CLIENT_VERSIONS, protocols)
     }
 
     /// When this process's certificate and its CA expire.

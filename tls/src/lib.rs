@@ -14,6 +14,7 @@ mod files;
 mod node;
 mod pem;
 mod stream;
+mod unverified;
 
 pub use certificate::{Certificate, now};
 pub use credentials::{Credentials, Expiry};

@@ -1,6 +1,5 @@
 //! `healthcheck`: probes `/readyz` on the local node, so that images need no HTTP client.
 
-use crate::http_client::{self, explain_tls_error};
 use crate::local_node;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
@@ -9,6 +8,7 @@ use clap::Args;
 use config::{Host, Settings};
 use errors::{Diagnostic, Exit};
 use http::StatusCode;
+use probe::http_client::{self, explain_tls_error};
 use serde_json::json;
 use std::io;
 use std::time::Duration;

@@ -1,34 +1,32 @@
 //! `register` and `services`: service discovery by name.
 
 mod docker;
-mod grpc_health;
 mod health;
+pub(super) mod list;
 mod registration;
 mod thresholds;
 
 use crate::child::{Forward, Progress, Running};
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
-use crate::output::{Output, rows};
-use crate::stale::StaleFlags;
 use clap::{Args, value_parser};
-use client::{Error, Span, Stale, Value};
+use client::Error;
 use docker::Engine;
-use errors::{Diagnostic, Exit, abbreviate, key_text};
-use formats::discovery::{
-    COLLECTION, DETAILS_BYTES_MAX, Details, check_name, instance_of, key_of, parse_meta, parse_tag,
-};
-use health::HealthCheck;
-use registration::{Health, Registration};
-use serde_json::json;
-use std::convert::Infallible;
+use errors::{Diagnostic, Exit, key_text};
+use formats::discovery::records::{Kind, REGISTRY, ReportedCheck};
+use formats::discovery::{COLLECTION, DETAILS_BYTES_MAX, Details, check_name, key_of, parse_meta, parse_tag};
+use health::Monitor;
+use probe::check::HealthCheck;
+use registration::Registration;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::time::Duration;
 use thresholds::Thresholds;
 use tls::Files;
 use tokio::sync::watch;
-use tokio::time::sleep;
+
+/// The outputs of this many checks fit into a report beside the largest tags.
+const CHECKS_MAX: usize = 10;
 
 /// Register a service for as long as it is healthy.
 #[derive(Debug, Args)]
@@ -62,10 +60,13 @@ pub(crate) struct Register {
     /// A named value for clients, such as version=2.1; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_meta)]
     meta: Vec<(String, String)>,
-    /// The health check: http:// or https:// must answer 2xx, tcp://HOST:PORT must accept a connection, and
+    /// A health check, which may be repeated: http:// or https:// must answer 2xx, tcp://HOST:PORT must accept a connection, and
     /// grpc://HOST:PORT[/SERVICE] or grpcs:// must report SERVING; TLS is verified against --ca-file
     #[arg(long, value_name = "URL", value_parser = HealthCheck::parse)]
-    health: Option<HealthCheck>,
+    health: Vec<HealthCheck>,
+    /// Keep a failing instance listed as critical in 'kvnode services --all', the dashboard and Consul's API, but not in DNS
+    #[arg(long)]
+    keep_failing: bool,
     /// The pause between two checks, and the timeout of each
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = crate::options::duration)]
     interval: Duration,
@@ -92,14 +93,19 @@ impl Register {
             let message = format!("\"{}\" is not a valid service name", key_text(name));
             Diagnostic::new(errors::USAGE, message, cause, "choose a name such as web or mail-2")
         })?;
-        let value = self.value()?;
-        let registration = Registration::new(
-            target.connect().await?.collection(COLLECTION),
-            format!("{name} at {address}"),
-            key_of(name, address),
-            value,
-            self.ttl,
-        );
+        self.check_size()?;
+        let (client, label, key) =
+            (target.connect().await?, format!("{name} at {address}"), key_of(name, address));
+        let report_key = format!("{}{key}", Kind::Report.prefix());
+        let registration = Registrations {
+            report: Registration::new(
+                client.collection(REGISTRY),
+                format!("the health of {label}"),
+                report_key,
+                self.ttl,
+            ),
+            entry: Registration::new(client.collection(COLLECTION), label, key, self.ttl),
+        };
         if self.command.is_empty() {
             self.run_alone(registration, &target.files).await
         } else {
@@ -113,16 +119,36 @@ impl Register {
             let fix = "name the engine with --docker-host";
             Diagnostic::new(errors::SETTING_INVALID, "the variable DOCKER_HOST is not valid", cause, fix)
         })?;
-        docker::run(engine, self.network, target.connect().await?.collection(COLLECTION), self.ttl).await
+        docker::run(engine, self.network, &target.connect().await?, self.ttl, self.keep_failing).await
     }
 
-    /// The value of the instance's key.
-    fn value(&self) -> Result<Value, Diagnostic> {
-        let check = self.health.as_ref().map(|check| check.url.clone()).unwrap_or_default();
-        let value =
-            Details { check, tags: self.tags.clone(), meta: self.meta.iter().cloned().collect() }.to_value();
+    fn details(&self) -> Details {
+        let check = self.health.first().map(|check| check.url.clone()).unwrap_or_default();
+        Details { check, tags: self.tags.clone(), meta: self.meta.iter().cloned().collect(), is_copy: false }
+    }
+
+    fn check_size(&self) -> Result<(), Diagnostic> {
+        if self.health.len() > CHECKS_MAX {
+            let cause =
+                format!("--health is given {} times, and the limit is {CHECKS_MAX}", self.health.len());
+            return Err(Diagnostic::new(
+                errors::USAGE,
+                "there are too many checks",
+                cause,
+                "combine them behind one URL",
+            ));
+        }
+        let checks = self
+            .health
+            .iter()
+            .map(|check| ReportedCheck { url: check.url.clone(), ..ReportedCheck::default() });
+        let value = if self.keep_failing {
+            health::report(&self.details(), checks.collect())
+        } else {
+            self.details().to_value()
+        };
         match value.as_bytes().len() {
-            ..=DETAILS_BYTES_MAX => Ok(value),
+            ..=DETAILS_BYTES_MAX => Ok(()),
             bytes => Err(Diagnostic::new(
                 errors::USAGE,
                 "the tags and metadata are too large",
@@ -132,7 +158,7 @@ impl Register {
         }
     }
 
-    async fn run_alone(&self, mut registration: Registration, files: &Files) -> Result<Exit, Diagnostic> {
+    async fn run_alone(&self, mut registration: Registrations, files: &Files) -> Result<Exit, Diagnostic> {
         let mut signals = crate::process::stop_signals()?;
         let result = tokio::select! {
             _ = signals.next() => Ok(Exit::Done),
@@ -142,7 +168,7 @@ impl Register {
         result
     }
 
-    async fn supervise(&self, mut registration: Registration, files: &Files) -> Result<Exit, Diagnostic> {
+    async fn supervise(&self, mut registration: Registrations, files: &Files) -> Result<Exit, Diagnostic> {
         let mut command = Running::start(&self.command, &[], Forward::ToCommand, None)?;
         let progress = tokio::select! {
             progress = command.next() => Ok(progress),
@@ -164,82 +190,32 @@ impl Register {
     }
 
     /// Returns only if the ring refuses the first registration.
-    async fn keep_registered(&self, registration: &mut Registration, files: &Files) -> Error {
-        let (results, health) = watch::channel(None);
-        tokio::select! {
-            refusal = registration.follow(health) => refusal,
-            never = self.check_health(files, results) => match never {},
-        }
-    }
-
-    /// Publishes every change of health. It runs beside the calls to the ring, so that an outage delays no check.
-    async fn check_health(&self, files: &Files, results: watch::Sender<Health>) -> Infallible {
-        let mut thresholds = Thresholds::new(self.success_threshold, self.failure_threshold);
-        loop {
-            let result = thresholds.record(match &self.health {
-                Some(check) => check.run(files, self.interval).await,
-                None => Ok(()),
-            });
-            if result.is_some() && *results.borrow() != result {
-                results.send_replace(result);
-            }
-            sleep(self.interval).await;
-        }
-    }
-}
-
-/// List healthy services.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode services\n  kvnode services web --tag v2 -o json")]
-pub(crate) struct Services {
-    /// Only list instances of this service
-    name: Option<String>,
-    /// Only list instances with this tag; may be repeated
-    #[arg(long = "tag", value_name = "TAG")]
-    tags: Vec<String>,
-    #[command(flatten)]
-    stale: StaleFlags,
-}
-
-impl Services {
-    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let services = target.connect().await?.collection(COLLECTION);
-        let span = self.name.as_ref().map_or_else(Span::all, |name| Span::prefix(&format!("{name}/")));
-        let read = match self.stale.is_set() {
-            true => services.list_stale(span, self.stale.max_age).await,
-            false => services.list(span).await.map(|value| Stale { value, age: None }),
+    async fn keep_registered(&self, registration: &mut Registrations, files: &Files) -> Error {
+        let monitor = Monitor {
+            checks: &self.health,
+            thresholds: Thresholds::new(self.success_threshold, self.failure_threshold),
+            interval: self.interval,
+            files,
+            details: self.details(),
+            has_warnings: self.keep_failing,
         };
-        let Stale { value: found, age } = read.map_err(diagnose)?;
-        let (mut plain, mut all, mut table) = (String::new(), Vec::new(), Vec::new());
-        for item in &found.items {
-            let Some((name, address)) = instance_of(&item.key) else { continue };
-            let details = item.value.as_ref().map(Details::from_value).unwrap_or_default();
-            if !self.tags.iter().all(|tag| details.has_tag(tag.as_bytes())) {
-                continue;
-            }
-            let Details { check, tags, meta } = details;
-            plain.push_str(&format!("{name} {address}\n"));
-            all.push(json!({ "name": name, "address": address.to_string(), "check": check, "tags": tags, "meta": meta }));
-            let meta: Vec<String> = meta.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            let [tags, meta] = [tags, meta].map(|texts| abbreviate(&texts.join(",")));
-            table.push(vec![name.to_owned(), address.to_string(), check, tags, meta]);
+        let ((entry_sender, entry), (report_sender, report)) = (watch::channel(None), watch::channel(None));
+        tokio::select! {
+            refusal = registration.entry.follow(entry) => refusal,
+            refusal = registration.report.follow(report), if self.keep_failing => refusal,
+            never = monitor.run([entry_sender, report_sender]) => match never {},
         }
-        if let (true, Some(name)) = (all.is_empty(), &self.name) {
-            let message = format!("there is no healthy service \"{}\"", key_text(name));
-            let cause = match self.tags.is_empty() {
-                true => "it is not registered, or its health checks fail",
-                false => "no healthy instance has these tags",
-            };
-            let fix = "'kvnode services' lists all services; 'kvnode register' registers one";
-            return Err(self
-                .stale
-                .annotate_error(Diagnostic::new(errors::SERVICE_NOT_FOUND, message, cause, fix), age));
-        }
-        let mut output =
-            Output::new(plain, json!(all), rows(&["NAME", "ADDRESS", "CHECK", "TAGS", "META"], table));
-        if all.is_empty() {
-            output.notes.push("there are no services; 'kvnode register' registers one".to_owned());
-        }
-        Ok(self.stale.annotate(output, age))
+    }
+}
+
+/// The keys of one instance: its entry while it is healthy, and with `--keep-failing` its report.
+struct Registrations {
+    entry: Registration,
+    report: Registration,
+}
+
+impl Registrations {
+    async fn deregister(&mut self, why: &str) {
+        tokio::join!(self.entry.deregister(why), self.report.deregister(why));
     }
 }

@@ -241,10 +241,11 @@ fn list(file: &UsersFile) -> Output {
             e.tokens.len().to_string(),
             e.certificates.join(" "),
             inside(e).join(", "),
+            if e.checks { "yes" } else { "" }.to_owned(),
         ]
     };
     let table = rows(
-        &["USER", "READS", "WRITES", "RING", "TOKENS", "CERTIFICATES", "IN_COLLECTIONS"],
+        &["USER", "READS", "WRITES", "RING", "TOKENS", "CERTIFICATES", "IN_COLLECTIONS", "CHECKS"],
         file.users.iter().map(row).collect(),
     );
     let all: Vec<_> = file
@@ -253,7 +254,7 @@ fn list(file: &UsersFile) -> Output {
         .map(|(name, e)| {
             json!({
                 "user": name, "read": e.read, "write": e.write, "watch": e.monitor, "administer": e.administer,
-                "tokens": e.tokens.len(), "certificates": e.certificates, "collections": e.collections,
+                "tokens": e.tokens.len(), "certificates": e.certificates, "collections": e.collections, "checks": e.checks,
             })
         })
         .collect();

@@ -3,6 +3,7 @@
 //! The value is an object `{"check": URL, "tags": [..], "meta": {..}}`. Empty `tags` and `meta` are left out, so an instance without
 //! them has the value that release 0.2 writes. That release ignores members other than `check`.
 
+use super::records::REGISTRY;
 use std::collections::BTreeMap;
 use store::{Data, Value};
 
@@ -21,6 +22,8 @@ pub struct Details {
     pub tags: Vec<String>,
     /// Named values for clients.
     pub meta: BTreeMap<String, String>,
+    /// Whether the ring wrote this key for an instance in the registry. The value then has the member `"source": "kvnode/registry"`.
+    pub is_copy: bool,
 }
 
 impl Details {
@@ -30,7 +33,8 @@ impl Details {
         let Some(Data::Object(mut members)) = data else { return Details::default() };
         let text = |data| if let Data::String(text) = data { Some(text) } else { None };
         let check = members.remove("check").and_then(text).unwrap_or_default();
-        let mut details = Details { check, ..Details::default() };
+        let is_copy = members.remove("source").and_then(text).is_some_and(|source| source == REGISTRY);
+        let mut details = Details { check, is_copy, ..Details::default() };
         if let Some(Data::List(tags)) = members.remove("tags") {
             details.tags = tags.into_iter().filter_map(text).collect();
         }
@@ -50,6 +54,9 @@ impl Details {
         if !self.meta.is_empty() {
             let meta = self.meta.iter().map(|(name, value)| (name.clone(), text(value)));
             members.insert("meta".to_owned(), Data::Object(meta.collect()));
+        }
+        if self.is_copy {
+            members.insert("source".to_owned(), Data::String(REGISTRY.to_owned()));
         }
         Value::encode(&Data::Object(members))
     }

@@ -1,7 +1,9 @@
 //! Consul's API on a real node: blocking queries, tokens and errors. `tests/e2e/suite/consul` compares it with Consul.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod checks;
 mod keys;
+mod registration;
 
 use crate::common::folder::Folder;
 use crate::common::http1::{self, Headers, Response};
@@ -64,9 +66,9 @@ fn a_blocking_query_ends_with_a_change_of_its_service_or_at_its_timeout() {
         index = changed.header("x-consul-index").to_owned();
     }
 
-    let unsupported = request(&node, "PUT", "/v1/agent/service/register", &[]);
+    let unsupported = request(&node, "PUT", "/v1/acl/bootstrap", &[]);
     assert!(
-        unsupported.status == 501 && unsupported.body.contains("/v1/agent/service/register is not supported"),
+        unsupported.status == 501 && unsupported.body.contains("/v1/acl/bootstrap is not supported"),
         "{unsupported:?}"
     );
 }

@@ -1,10 +1,11 @@
-//! `agent/self` and `status`. The partition of the collection `services` stands for Consul's Raft cluster.
+//! `agent/self`, `agent/members` and `status`. The partition of the collection `services` stands for Consul's Raft cluster.
 
 use crate::response::Error;
 use core::time::Duration;
 use formats::discovery::COLLECTION;
 use messages::api::PartitionView;
 use messages::{Reply, Request};
+use ring::members::MemberState;
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::error::{closed, unexpected};
@@ -14,30 +15,47 @@ use tokio::time::timeout;
 
 /// Without an answer from a quorum in this time, there is no leader. An ordinary failover takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Serf's number for a live member.
-const MEMBER_ALIVE: u8 = 1;
+/// The oldest version that Nomad accepts. Clients would expect more routes of a later one.
+const CONSUL_VERSION: &str = "1.8.0";
 
-/// The name of this node in Consul's API.
-pub(crate) fn name(api: &Api) -> String {
-    api.info().client_addr.to_string()
-}
-
-/// This node as a Consul server. It needs no quorum.
-pub(crate) async fn describe(api: &Api) -> Result<Json, Error> {
+/// The caller's agent, and this node as its Consul server. It needs no quorum.
+pub(crate) async fn describe(api: &Api, agent: &str) -> Result<Json, Error> {
     let reply = request(api, Request::Status).await?;
     let Reply::Status(status) = reply else { return Err(unexpected(&reply).into()) };
-    let (info, name) = (api.info(), name(api));
+    let (info, revision) = (api.info(), format!("kvnode-{}", api.info().version));
     Ok(json!({
         "Config": {
-            "Datacenter": info.datacenter, "PrimaryDatacenter": info.datacenter, "NodeName": name,
-            "NodeID": status.node.id.to_string(), "Revision": "", "Server": true, "Version": info.version,
+            "Datacenter": info.datacenter, "PrimaryDatacenter": info.datacenter, "NodeName": agent,
+            "NodeID": status.node.id.to_string(), "Revision": revision, "Server": true, "Version": CONSUL_VERSION,
         },
-        "Member": {
-            "Name": name, "Addr": info.overlay_addr.ip(), "Port": info.overlay_addr.port(),
-            "Tags": { "dc": info.datacenter }, "Status": MEMBER_ALIVE,
-        },
+        "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
+        "Member": member(api, info.client_addr, info.overlay_addr, MemberState::Alive),
         "Meta": {},
+        "Stats": { "build": { "revision": revision, "version": CONSUL_VERSION }, "consul": { "server": "true" } },
     }))
+}
+
+/// The members of the ring as Consul servers.
+pub(crate) async fn members(api: &Api) -> Result<Vec<Json>, Error> {
+    let reply = request(api, Request::Members).await?;
+    let Reply::Members(members) = reply else { return Err(unexpected(&reply).into()) };
+    let infos = members.iter().map(|view| &view.info);
+    Ok(infos
+        .map(|info| member(api, info.client_addr.unwrap_or(info.node.addr), info.node.addr, info.state))
+        .collect())
+}
+
+fn member(api: &Api, client_addr: SocketAddr, peer_addr: SocketAddr, state: MemberState) -> Json {
+    let serf_status = match state {
+        MemberState::Alive => 1,
+        MemberState::Leaving => 2,
+        MemberState::Left => 3,
+        MemberState::Dead => 4,
+    };
+    json!({
+        "Name": client_addr, "Addr": peer_addr.ip(), "Port": peer_addr.port(), "Status": serf_status,
+        "Tags": { "dc": api.info().datacenter, "role": "consul", "build": CONSUL_VERSION, "vsn": "2", "segment": "" },
+    })
 }
 
 /// The peer address of the leader; empty without a quorum. A node without a replica reports the preferred leader.

@@ -40,6 +40,26 @@ pub(crate) fn parse(body: &[u8]) -> Result<Json, Diagnostic> {
     serde_json::from_slice(body).map_err(|e| malformed(format!("the body is not JSON: {e}")))
 }
 
+/// Consul also accepts names in snake case.
+fn is_named(own: &str, name: &str) -> bool {
+    own.bytes()
+        .filter(|b| *b != b'_')
+        .map(|b| b.to_ascii_lowercase())
+        .eq(name.bytes().map(|b| b.to_ascii_lowercase()))
+}
+
+/// Whether a value is what Go writes for a member that was not set.
+pub(crate) fn is_zero(json: &Json) -> bool {
+    match json {
+        Json::Null => true,
+        Json::Bool(value) => !value,
+        Json::Number(number) => number.as_u64() == Some(0),
+        Json::String(text) => text.is_empty(),
+        Json::Array(items) => items.is_empty(),
+        Json::Object(members) => members.values().all(is_zero),
+    }
+}
+
 /// The members of an object.
 #[derive(Clone, Copy)]
 pub(crate) struct Members<'a>(&'a serde_json::Map<String, Json>);
@@ -50,7 +70,7 @@ impl<'a> Members<'a> {
     }
 
     pub(crate) fn get(self, name: &str) -> Option<&'a Json> {
-        self.0.iter().find(|(own, value)| own.eq_ignore_ascii_case(name) && !value.is_null()).map(|m| m.1)
+        self.0.iter().find(|(own, value)| is_named(own, name) && !value.is_null()).map(|m| m.1)
     }
 
     pub(crate) fn text(self, name: &str) -> Result<&'a str, Diagnostic> {
@@ -63,6 +83,24 @@ impl<'a> Members<'a> {
 
     pub(crate) fn list(self, name: &str) -> Result<Option<&'a Vec<Json>>, Diagnostic> {
         self.typed(name, "a list", Json::as_array)
+    }
+
+    pub(crate) fn flag(self, name: &str) -> Result<bool, Diagnostic> {
+        Ok(self.typed(name, "true or false", Json::as_bool)?.unwrap_or_default())
+    }
+
+    pub(crate) fn object(self, name: &str) -> Result<Option<Members<'a>>, Diagnostic> {
+        self.get(name).map(|json| Members::of(json, name)).transpose()
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = (&'a String, &'a Json)> {
+        self.0.iter()
+    }
+
+    /// The first member that has a value, and none of these names. Go's clients send every member that they know, with its zero value.
+    pub(crate) fn other_than(self, names: &[&str]) -> Option<&'a str> {
+        let mut used = self.iter().filter(|(_, value)| !is_zero(value)).map(|(own, _)| own.as_str());
+        used.find(|own| !names.iter().any(|name| is_named(own, name)))
     }
 
     fn typed<T>(

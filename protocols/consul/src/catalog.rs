@@ -1,241 +1,120 @@
-//! Instances as the JSON of Consul's catalog and health routes.
-//!
-//! Consul registers an instance on a node, which is the machine of its agent. Here an instance's node is its IP address. Its ID is its
-//! key, and it has one check, which is passing: an unhealthy instance is not registered.
+//! The reads of `/v1/catalog` and `/v1/health`: what each selects.
 
-use crate::endpoint::{Form, Selection};
+pub(crate) mod json;
+
+use crate::endpoint::{Form, Scope, Selection};
 use crate::params::Params;
-use crate::response::{Error, json};
+use crate::response::{self, Error};
+use formats::discovery::instance::{Instance, Machine};
+use formats::discovery::records::Status;
 use http::Response;
-use serde::Serialize;
-use service::discovery::Instance;
+use json::NodeServices;
+use serde::{Serialize, Serializer};
+use service::discovery::View;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::sync::Arc;
 use tonic::body::Body;
 
-/// `{}`, for what Consul has and kvnode does not.
-#[derive(Serialize)]
-struct Empty {}
+/// An array whose elements are built one at a time.
+struct List<I>(I);
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Indexes {
-    create_index: u64,
-    modify_index: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Weights {
-    passing: u8,
-    warning: u8,
-}
-
-const WEIGHTS: Weights = Weights { passing: 1, warning: 1 };
-
-/// The members that a node has in every form.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct NodeIdentity<'a> {
-    #[serde(rename = "ID")]
-    id: &'static str,
-    node: IpAddr,
-    address: IpAddr,
-    datacenter: &'a str,
-    tagged_addresses: Empty,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Node<'a> {
-    #[serde(flatten)]
-    identity: NodeIdentity<'a>,
-    meta: Empty,
-    #[serde(flatten)]
-    indexes: Indexes,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Service<'a> {
-    #[serde(rename = "ID")]
-    id: &'a str,
-    service: &'a str,
-    tags: &'a [String],
-    address: IpAddr,
-    meta: &'a BTreeMap<String, String>,
-    port: u16,
-    weights: Weights,
-    enable_tag_override: bool,
-    proxy: Empty,
-    connect: Empty,
-    #[serde(flatten)]
-    indexes: Indexes,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Check<'a> {
-    node: IpAddr,
-    #[serde(rename = "CheckID")]
-    check_id: String,
-    name: String,
-    status: &'static str,
-    notes: &'a str,
-    output: &'static str,
-    #[serde(rename = "ServiceID")]
-    service_id: &'a str,
-    service_name: &'a str,
-    service_tags: &'a [String],
-    r#type: &'static str,
-    definition: Empty,
-    #[serde(flatten)]
-    indexes: Indexes,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CatalogEntry<'a> {
-    #[serde(flatten)]
-    node: NodeIdentity<'a>,
-    node_meta: Empty,
-    service_kind: &'static str,
-    #[serde(rename = "ServiceID")]
-    service_id: &'a str,
-    service_name: &'a str,
-    service_tags: &'a [String],
-    service_address: IpAddr,
-    service_weights: Weights,
-    service_meta: &'a BTreeMap<String, String>,
-    service_port: u16,
-    service_enable_tag_override: bool,
-    service_proxy: Empty,
-    service_connect: Empty,
-    #[serde(flatten)]
-    indexes: Indexes,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct HealthEntry<'a> {
-    node: Node<'a>,
-    service: Service<'a>,
-    checks: [Check<'a>; 1],
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct NodeServices<'a, S> {
-    node: Option<Node<'a>>,
-    services: Option<S>,
+impl<I: Iterator<Item: Serialize> + Clone> Serialize for List<I> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.clone())
+    }
 }
 
 pub(crate) fn render(
     selection: &Selection,
-    instances: &[&Instance],
+    view: &View,
     datacenter: &str,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
-    let all = instances.iter().copied();
-    let first_node = instances.first().map(|instance| node(instance, datacenter));
+    let (instances, machines) =
+        (instances(selection, view, params), machines(&selection.scope, view, params));
+    let all = instances.iter().map(Arc::as_ref);
+    let nodes = || {
+        let with_instances = all.clone().rev().map(|i| (&*i.machine, Some(i)));
+        let by_name: BTreeMap<_, _> = machines
+            .iter()
+            .map(|m| (*m, None))
+            .chain(with_instances)
+            .map(|node| (&node.0.name, node))
+            .collect();
+        by_name.into_values().map(|(machine, instance)| json::node(machine, instance, datacenter))
+    };
     match selection.form {
-        Form::ServiceTags => {
-            let mut services: BTreeMap<&str, BTreeSet<&String>> = BTreeMap::new();
-            all.for_each(|instance| {
-                services.entry(&instance.service).or_default().extend(&instance.details.tags)
-            });
-            json(&services, params)
+        Form::CatalogEntries => {
+            response::json(&List(all.map(|i| json::catalog_entry(i, datacenter))), params)
         }
-        Form::CatalogEntries => json(&all.map(|i| catalog_entry(i, datacenter)).collect::<Vec<_>>(), params),
-        Form::HealthEntries => {
-            let entry =
-                |i| HealthEntry { node: node(i, datacenter), service: service(i), checks: [check(i)] };
-            json(&all.map(entry).collect::<Vec<_>>(), params)
+        Form::HealthEntries => response::json(&List(all.map(|i| json::health_entry(i, datacenter))), params),
+        Form::Checks => {
+            let checks = machines
+                .iter()
+                .copied()
+                .flat_map(json::machine_checks)
+                .chain(all.flat_map(json::instance_checks));
+            let is_selected = |check: &json::Check<'_>| !matches!(selection.scope, Scope::State(state) if state != check.status);
+            response::json(&List(checks.filter(is_selected)), params)
         }
-        Form::Checks => json(&all.map(check).collect::<Vec<_>>(), params),
-        Form::Nodes => {
-            let by_address: BTreeMap<IpAddr, &Instance> = all.rev().map(|i| (i.address.ip(), i)).collect();
-            json(&by_address.values().map(|i| node(i, datacenter)).collect::<Vec<_>>(), params)
-        }
+        Form::ServiceTags => response::json(&tags_by_service(view, params), params),
+        Form::Nodes => response::json(&nodes().collect::<Vec<_>>(), params),
         Form::NodeWithServiceMap => {
-            let services = Some(all.map(|i| (&i.key, service(i))).collect::<BTreeMap<_, _>>());
-            json(&first_node.map(|node| NodeServices { node: Some(node), services }), params)
+            let services = Some(all.clone().map(|i| (&i.id, json::service(i))).collect::<BTreeMap<_, _>>());
+            response::json(&nodes().next().map(|node| NodeServices { node: Some(node), services }), params)
         }
         Form::NodeWithServiceList => {
-            let services = first_node.is_some().then(|| all.map(service).collect::<Vec<_>>());
-            json(&NodeServices { node: first_node, services }, params)
+            let services = (!instances.is_empty()).then(|| List(all.clone().map(json::service)));
+            response::json(&NodeServices { node: nodes().next(), services }, params)
         }
     }
 }
 
-fn indexes(instance: &Instance) -> Indexes {
-    Indexes { create_index: instance.create_revision, modify_index: instance.mod_revision }
-}
-
-fn node_identity<'a>(instance: &Instance, datacenter: &'a str) -> NodeIdentity<'a> {
-    let ip = instance.address.ip();
-    NodeIdentity { id: "", node: ip, address: ip, datacenter, tagged_addresses: Empty {} }
-}
-
-fn node<'a>(instance: &Instance, datacenter: &'a str) -> Node<'a> {
-    Node { identity: node_identity(instance, datacenter), meta: Empty {}, indexes: indexes(instance) }
-}
-
-fn service(instance: &Instance) -> Service<'_> {
-    Service {
-        id: &instance.key,
-        service: &instance.service,
-        tags: &instance.details.tags,
-        address: instance.address.ip(),
-        meta: &instance.details.meta,
-        port: instance.address.port(),
-        weights: WEIGHTS,
-        enable_tag_override: false,
-        proxy: Empty {},
-        connect: Empty {},
-        indexes: indexes(instance),
+/// Every watcher of the catalog asks for this after each change, so it builds no instances.
+fn tags_by_service<'a>(view: &'a View, params: &Params) -> BTreeMap<&'a str, BTreeSet<&'a String>> {
+    let mut services: BTreeMap<&str, BTreeSet<&String>> = BTreeMap::new();
+    for (name, service) in view.snapshot.services().filter(|_| params.node_meta.is_empty()) {
+        services
+            .entry(name)
+            .or_default()
+            .extend(service.entries().flat_map(|entry| &entry.stored.record.tags));
     }
-}
-
-fn check(instance: &Instance) -> Check<'_> {
-    let scheme = instance.details.check.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
-    Check {
-        node: instance.address.ip(),
-        check_id: format!("service:{}", instance.key),
-        name: format!("Service '{}' check", instance.service),
-        status: "passing",
-        notes: &instance.details.check,
-        output: "",
-        service_id: &instance.key,
-        service_name: &instance.service,
-        service_tags: &instance.details.tags,
-        r#type: match scheme.as_deref() {
-            Some("http" | "https") => "http",
-            Some("grpc" | "grpcs") => "grpc",
-            Some("tcp") => "tcp",
-            // Only its lease keeps it registered.
-            _ => "ttl",
-        },
-        definition: Empty {},
-        indexes: indexes(instance),
+    for instance in view.registry.instances().filter(|i| has_node_meta(&i.machine, params)) {
+        services.entry(&instance.service().name).or_default().extend(&instance.service().tags);
     }
+    services
 }
 
-fn catalog_entry<'a>(instance: &'a Instance, datacenter: &'a str) -> CatalogEntry<'a> {
-    CatalogEntry {
-        node: node_identity(instance, datacenter),
-        node_meta: Empty {},
-        service_kind: "",
-        service_id: &instance.key,
-        service_name: &instance.service,
-        service_tags: &instance.details.tags,
-        service_address: instance.address.ip(),
-        service_weights: WEIGHTS,
-        service_meta: &instance.details.meta,
-        service_port: instance.address.port(),
-        service_enable_tag_override: false,
-        service_proxy: Empty {},
-        service_connect: Empty {},
-        indexes: indexes(instance),
+fn has_node_meta(machine: &Machine, params: &Params) -> bool {
+    let meta = machine.stored.as_ref().map(|stored| &stored.record.meta);
+    params.node_meta.iter().all(|(name, value)| meta.and_then(|meta| meta.get(name)) == Some(value))
+}
+
+/// The instances that the path and the filters select.
+fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Instance>> {
+    let mut instances = match &selection.scope {
+        _ if selection.form == Form::ServiceTags => Vec::new(),
+        Scope::All | Scope::State(_) => view.instances_on(None),
+        Scope::Service(name) => view.instances_of(name),
+        Scope::Node(name) => view.instances_on(Some(name)),
+        Scope::Nothing => Vec::new(),
+    };
+    instances.retain(|instance| has_node_meta(&instance.machine, params));
+    if matches!(selection.form, Form::CatalogEntries | Form::HealthEntries) {
+        instances.retain(|instance| params.tags.iter().all(|tag| instance.has_tag(tag.as_bytes())));
+    }
+    if selection.form == Form::HealthEntries && params.is_passing {
+        instances.retain(|instance| instance.status() == Status::Passing);
+    }
+    instances
+}
+
+/// The selected machines that have a record or a check of their own.
+fn machines<'a>(scope: &Scope, view: &'a View, params: &Params) -> Vec<&'a Machine> {
+    let all = view.registry.machines().map(Arc::as_ref).filter(|machine| has_node_meta(machine, params));
+    match scope {
+        Scope::All | Scope::State(_) => all.collect(),
+        Scope::Node(name) => all.filter(|machine| machine.name == *name).collect(),
+        Scope::Service(_) | Scope::Nothing => Vec::new(),
     }
 }

@@ -12,6 +12,6 @@ pub(crate) fn malformed(cause: String) -> Diagnostic {
 }
 
 pub(crate) fn not_supported(what: &str, fix: &str) -> Diagnostic {
-    let cause = "kvnode serves only Consul's kv, session and txn, and the reads of catalog, health, agent/self and status (see docs/reference/consul.md)";
+    let cause = "kvnode serves Consul's keys, sessions, services and checks, but has no service mesh, further datacenters, prepared queries, events or ACL API (see docs/reference/consul.md)";
     Diagnostic::new(errors::NOT_IMPLEMENTED, format!("{what} is not supported"), cause, fix)
 }

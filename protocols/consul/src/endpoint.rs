@@ -1,12 +1,13 @@
-//! The supported paths, and the instances that each selects.
+//! The supported paths.
 
 use crate::diagnostics::{malformed, not_supported};
 use crate::entry::parse_key;
-use crate::params::Params;
+use auth::Caller;
 use errors::{Diagnostic, abbreviate};
+use formats::discovery::records::Status;
 use http::Method;
 use percent_encoding::percent_decode_str;
-use service::discovery::{Instance, Service, Snapshot};
+use service::discovery::access::authorize_read;
 use std::net::IpAddr;
 use store::Key;
 
@@ -16,12 +17,38 @@ pub(crate) enum Endpoint {
     Catalog(Selection),
     Datacenters,
     AgentSelf,
+    Members,
+    Local(LocalRoute),
+    Registration(RegistrationRoute),
     Leader,
     Peers,
     /// A key or a prefix.
     Kv(Key),
     Session(SessionRoute),
     Txn,
+}
+
+/// A read of what the caller's agent has registered.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LocalRoute {
+    Services,
+    Service(String),
+    Checks,
+}
+
+/// A write of services or checks, with the ID in its path.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum RegistrationRoute {
+    Service,
+    RemoveService(String),
+    Check,
+    RemoveCheck(String),
+    /// Without a state, the body has it.
+    Heartbeat(String, Option<Status>),
+    /// Of an instance, or of the whole agent.
+    Maintenance(Option<String>),
+    Catalog,
+    RemoveFromCatalog,
 }
 
 /// A route below `/v1/session`, with its session ID or node name.
@@ -46,9 +73,10 @@ pub(crate) struct Selection {
 pub(crate) enum Scope {
     All,
     Service(String),
-    /// The instances at an IP address, which stands for a Consul node.
-    Node(IpAddr),
-    /// An unknown node, or a state of health other than passing: unhealthy instances are not registered.
+    Node(String),
+    /// The checks in this state.
+    State(Status),
+    /// An unknown state.
     Nothing,
 }
 
@@ -74,11 +102,21 @@ impl Endpoint {
         let session = |route| Ok(Endpoint::Session(route));
         let unnamed = || Err(malformed(format!("{} lacks a name at its end", abbreviate(path))));
         let service = |name: &str| Scope::Service(name.to_owned());
-        let node = |name: &str| name.parse().map_or(Scope::Nothing, Scope::Node);
+        let node = |name: &str| {
+            Scope::Node(name.parse().map_or_else(|_| name.to_owned(), |ip: IpAddr| ip.to_string()))
+        };
+        if let Some(route) = decoded.strip_prefix("/v1/agent/")
+            && let Some(endpoint) = parse_agent_route(route)
+        {
+            return if route.splitn(3, '/').last() == Some("") { unnamed() } else { Ok(endpoint) };
+        }
         let segments: Vec<&str> = decoded.splitn(5, '/').skip(2).collect();
         let (scope, form) = match segments[..] {
             ["catalog", "datacenters"] => return Ok(Endpoint::Datacenters),
-            ["agent", "self"] => return Ok(Endpoint::AgentSelf),
+            ["catalog", "register"] => return Ok(Endpoint::Registration(RegistrationRoute::Catalog)),
+            ["catalog", "deregister"] => {
+                return Ok(Endpoint::Registration(RegistrationRoute::RemoveFromCatalog));
+            }
             ["status", "leader"] => return Ok(Endpoint::Leader),
             ["status", "peers"] => return Ok(Endpoint::Peers),
             ["txn"] => return Ok(Endpoint::Txn),
@@ -97,10 +135,12 @@ impl Endpoint {
             ["health", "service", name] => (service(name), Form::HealthEntries),
             ["health", "checks", name] => (service(name), Form::Checks),
             ["health", "node", name] => (node(name), Form::Checks),
-            ["health", "state", "any" | "passing"] => (Scope::All, Form::Checks),
-            ["health", "state", _] => (Scope::Nothing, Form::Checks),
+            ["health", "state", "any"] => (Scope::All, Form::Checks),
+            ["health", "state", state] => {
+                (Status::parse(state).map_or(Scope::Nothing, Scope::State), Form::Checks)
+            }
             _ => {
-                let fix = "register services with 'kvnode register', and manage users with 'kvnode user'";
+                let fix = "manage users with 'kvnode user', members with 'kvnode members' and snapshots with 'kvnode backup'";
                 return Err(not_supported(&abbreviate(path), fix));
             }
         };
@@ -115,7 +155,10 @@ impl Endpoint {
         use SessionRoute::{Create, Destroy, Renew};
         if matches!(self, Endpoint::Kv(_)) {
             "GET, HEAD, PUT, DELETE, OPTIONS"
-        } else if matches!(self, Endpoint::Txn | Endpoint::Session(Create | Renew(_) | Destroy(_))) {
+        } else if matches!(
+            self,
+            Endpoint::Txn | Endpoint::Registration(_) | Endpoint::Session(Create | Renew(_) | Destroy(_))
+        ) {
             "PUT, OPTIONS"
         } else {
             "GET, HEAD, OPTIONS"
@@ -127,42 +170,38 @@ impl Endpoint {
     }
 }
 
-impl Selection {
-    /// A revision since which the response has not changed. It is later at a node that has loaded its catalog later, and never 0.
-    pub(crate) fn changed_at(&self, snapshot: &Snapshot) -> u64 {
-        let index = match &self.scope {
-            Scope::Service(name) => snapshot.index_of(&stored_name(snapshot, name)),
-            Scope::All | Scope::Node(_) | Scope::Nothing => snapshot.revision(),
-        };
-        index.max(1)
-    }
-
-    /// The instances that the path and the filters select.
-    pub(crate) fn instances<'a>(&self, snapshot: &'a Snapshot, params: &Params) -> Vec<&'a Instance> {
-        let all = || snapshot.services().flat_map(|(_, service)| service.instances());
-        let mut instances: Vec<&Instance> = match &self.scope {
-            // Nodes have no metadata.
-            _ if params.has_node_meta => Vec::new(),
-            Scope::All => all().collect(),
-            Scope::Service(name) => snapshot
-                .service(&stored_name(snapshot, name))
-                .into_iter()
-                .flat_map(Service::instances)
-                .collect(),
-            Scope::Node(ip) => all().filter(|instance| instance.address.ip() == *ip).collect(),
-            Scope::Nothing => Vec::new(),
-        };
-        if matches!(self.form, Form::CatalogEntries | Form::HealthEntries) {
-            instances
-                .retain(|instance| params.tags.iter().all(|tag| instance.details.has_tag(tag.as_bytes())));
-        }
-        instances
-    }
+/// The routes below `/v1/agent`. An ID is the rest of the path, and may contain slashes.
+fn parse_agent_route(route: &str) -> Option<Endpoint> {
+    use RegistrationRoute::{Check, Heartbeat, Maintenance, RemoveCheck, RemoveService, Service};
+    let segments: Vec<&str> = route.splitn(3, '/').collect();
+    Some(Endpoint::Registration(match segments[..] {
+        ["self"] => return Some(Endpoint::AgentSelf),
+        ["members"] => return Some(Endpoint::Members),
+        ["services"] => return Some(Endpoint::Local(LocalRoute::Services)),
+        ["checks"] => return Some(Endpoint::Local(LocalRoute::Checks)),
+        ["maintenance"] => Maintenance(None),
+        ["service", "register"] => Service,
+        ["service", "deregister", id] => RemoveService(id.to_owned()),
+        ["service", "maintenance", id] => Maintenance(Some(id.to_owned())),
+        ["check", "register"] => Check,
+        ["check", "deregister", id] => RemoveCheck(id.to_owned()),
+        ["check", "pass", id] => Heartbeat(id.to_owned(), Some(Status::Passing)),
+        ["check", "warn", id] => Heartbeat(id.to_owned(), Some(Status::Warning)),
+        ["check", "fail", id] => Heartbeat(id.to_owned(), Some(Status::Critical)),
+        ["check", "update", id] => Heartbeat(id.to_owned(), None),
+        _ => return Some(Endpoint::Local(LocalRoute::Service(route.strip_prefix("service/")?.to_owned()))),
+    }))
 }
 
-/// Consul ignores the case of names. `kvnode register` writes lowercase ones, but another writer may not.
-fn stored_name(snapshot: &Snapshot, name: &str) -> String {
-    if snapshot.service(name).is_some() { name.to_owned() } else { name.to_ascii_lowercase() }
+impl Selection {
+    /// The one service that it is about, if any.
+    pub(crate) fn service(&self) -> Option<&str> {
+        if let Scope::Service(name) = &self.scope { Some(name) } else { None }
+    }
+
+    pub(crate) fn authorize(&self, caller: &Caller) -> Result<(), Diagnostic> {
+        authorize_read(caller, self.service())
+    }
 }
 
 #[cfg(test)]
@@ -179,7 +218,7 @@ mod tests {
     fn other_routes_are_not_supported_and_a_missing_name_is_malformed() {
         let status = |path| Endpoint::parse(path).unwrap_err().code.http;
         for path in
-            ["/v1/", "/v1/acl/tokens", "/v1/agent/service/register", "/v1/catalog/services/x", "/v1/%ff"]
+            ["/v1/", "/v1/acl/tokens", "/v1/agent/connect/ca/roots", "/v1/catalog/services/x", "/v1/%ff"]
         {
             assert_eq!(status(path), 501, "{path}");
         }
@@ -187,6 +226,7 @@ mod tests {
             "/v1/health/service/",
             "/v1/health/state/",
             "/v1/catalog/node/",
+            "/v1/agent/service/maintenance/",
             "/v1/session/renew/",
             "/v1/kv/%ff",
             "/v1/kv/a%00lock",

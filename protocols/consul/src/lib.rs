@@ -6,46 +6,51 @@
 //! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an ignored filter for a match.
 //!
 //! `endpoint`, `params` and `body` parse a request. For services, `read` waits for the catalog, and `catalog` and `agent` build the JSON.
+//! `registration` and `local` serve the agent that `identity` finds, and `definition` decodes what it registers.
 //! `kv`, `session` and `txn` serve their routes from `keyspace`, which keeps keys and sessions in a collection.
 
 mod agent;
 mod body;
 mod catalog;
+mod definition;
 mod diagnostics;
 mod endpoint;
 mod entry;
+mod identity;
 mod keyspace;
 mod kv;
+mod local;
 mod params;
 mod read;
+mod registration;
 mod response;
 mod session;
 mod txn;
 
-use auth::{Caller, Permission, Scope};
+use auth::{Caller, Scope};
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
-use formats::discovery::COLLECTION;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::pages;
 use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route};
+use identity::Agent;
 use keyspace::Keyspace;
 use params::Params;
 use response::Error;
-use runtime::offload;
+use runtime::{offload, task};
 use service::Api;
-use service::discovery::Instance;
+use service::discovery::access::authorize_any_read;
 use std::io;
-use store::Key;
 use tonic::body::Body;
 
 struct ConsulProtocol(Api);
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    task::spawn(registrar::runner::run(setup.api.clone()));
     Ok(Box::new(ConsulProtocol(setup.api.clone())))
 }
 
@@ -83,18 +88,31 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     let caller = authenticate(api, head, &params)?;
     let (keyspace, datacenter) = (Keyspace::new(api, &caller), api.info().datacenter.as_str());
     if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
-        && !matches!(endpoint, Endpoint::AgentSelf | Endpoint::Datacenters)
+        && !matches!(
+            endpoint,
+            Endpoint::AgentSelf | Endpoint::Datacenters | Endpoint::Members | Endpoint::Local(_)
+        )
     {
         return Err(Error::unknown_datacenter(other, datacenter));
     }
-    if matches!(endpoint, Endpoint::Datacenters | Endpoint::AgentSelf | Endpoint::Leader | Endpoint::Peers) {
+    if matches!(
+        endpoint,
+        Endpoint::Datacenters | Endpoint::AgentSelf | Endpoint::Leader | Endpoint::Peers | Endpoint::Members
+    ) {
         // The clients of keys ask for these too.
-        authorize(&caller).or_else(|refusal| keyspace.authorize_read(Scope::Any).map_err(|_| refusal))?;
+        authorize_any_read(&caller)
+            .or_else(|refusal| keyspace.authorize_read(Scope::Any).map_err(|_| refusal))?;
     }
+    let own_agent = || Agent::of(head, &caller, api.info());
     match endpoint {
         Endpoint::Catalog(selection) => answer_from_catalog(api, &caller, &selection, &params).await,
         Endpoint::Datacenters => response::json(&[datacenter], &params),
-        Endpoint::AgentSelf => response::json(&agent::describe(api).await?, &params),
+        Endpoint::AgentSelf => response::json(&agent::describe(api, &own_agent()?.name).await?, &params),
+        Endpoint::Members => response::json(&agent::members(api).await?, &params),
+        Endpoint::Local(route) => local::answer(api, &caller, &own_agent()?.name, &route, &params).await,
+        Endpoint::Registration(route) => {
+            registration::answer(api, &caller, &own_agent()?, &route, &params, body).await
+        }
         Endpoint::Leader => response::json(&agent::leader(api).await?, &params),
         Endpoint::Peers => response::json(&agent::peers(api).await?, &params),
         Endpoint::Kv(key) => match head.method {
@@ -103,7 +121,7 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
             _ => kv::get(&keyspace, &key, &params).await,
         },
         Endpoint::Session(route) => {
-            session::answer(&keyspace, &route, &agent::name(api), &params, body).await
+            session::answer(&keyspace, &route, &own_agent()?.name, &params, body).await
         }
         Endpoint::Txn => txn::run(&keyspace, &params, body).await,
     }
@@ -115,12 +133,10 @@ async fn answer_from_catalog(
     selection: &Selection,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
-    authorize(caller)?;
-    let view = read::read(api, caller, selection, params).await?;
-    let instances = selection.instances(&view.snapshot, params);
-    offload::charge(instances.iter().copied().map(Instance::size_bytes).sum()).await;
-    let mut response = catalog::render(selection, &instances, &api.info().datacenter, params)?;
-    let index = read::index(selection, &view.snapshot, params);
+    selection.authorize(caller)?;
+    let (view, index) = read::read(api, caller, selection, params).await?;
+    offload::charge(view.size_bytes(selection.service())).await;
+    let mut response = catalog::render(selection, &view, &api.info().datacenter, params)?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
     response::add_catalog_headers(&mut response, view.age, params);
     Ok(response)
@@ -128,6 +144,7 @@ async fn answer_from_catalog(
 
 /// Decodes any bytes as each part of a request, and as each stored record.
 pub fn fuzz(bytes: &[u8]) {
+    registration::fuzz(bytes);
     let _ = txn::decode(bytes);
     let _ = session::decode(bytes, "");
     keyspace::layout::fuzz(bytes);
@@ -149,8 +166,4 @@ fn authenticate(api: &Api, head: &Parts, params: &Params) -> Result<Caller, Diag
     let bearer =
         HeaderValue::from_bytes(&[b"Bearer ", token].concat()).unwrap_or(HeaderValue::from_static("Bearer "));
     api.info().access.authenticate(&HeaderMap::from_iter([(AUTHORIZATION, bearer)]), &head.extensions)
-}
-
-fn authorize(caller: &Caller) -> Result<(), Diagnostic> {
-    caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::All))
 }

@@ -31,7 +31,15 @@ pub(crate) struct Params {
     pub(crate) consistency: Consistency,
     /// An instance must have all of them.
     pub(crate) tags: Vec<String>,
-    pub(crate) has_node_meta: bool,
+    /// A node must have all of these names and values.
+    pub(crate) node_meta: Vec<(String, String)>,
+    /// Only instances whose checks all pass.
+    pub(crate) is_passing: bool,
+    pub(crate) replaces_checks: bool,
+    /// Whether maintenance mode is turned on or off.
+    pub(crate) enable: Option<bool>,
+    /// The output of a heartbeat, or the reason for maintenance.
+    pub(crate) note: String,
     pub(crate) datacenter: Option<String>,
     pub(crate) token: Option<String>,
     pub(crate) is_pretty: bool,
@@ -65,6 +73,7 @@ impl Params {
             };
             let number = || value.parse::<u64>().map_err(|_| invalid("a number"));
             let duration = || parse_duration(&value).ok_or_else(|| invalid("a duration such as 30s"));
+            let switch = || parse_switch(&value).ok_or_else(|| invalid("true or false"));
             match (name.as_str(), value.as_str()) {
                 // A flag counts whatever its value.
                 ("stale", _) => is_stale = true,
@@ -74,12 +83,14 @@ impl Params {
                 ("recurse", _) => params.kv.is_recursive = true,
                 ("keys", _) => params.kv.lists_keys = true,
                 ("raw", _) => params.kv.is_raw = true,
+                ("passing", _) => params.is_passing = switch()?,
+                ("replace-existing-checks", _) => params.replaces_checks = switch()?,
                 // An empty condition must not make a write unconditional.
                 ("cas", _) => params.kv.cas = Some(number()?),
                 ("flags", _) => params.kv.flags = number()?,
                 ("acquire", _) => params.kv.acquire = Some(value),
                 ("release", _) => params.kv.release = Some(value),
-                ("tag", _) if params.tags.len() == TAGS_MAX => {
+                ("tag" | "node-meta", _) if params.tags.len() + params.node_meta.len() == TAGS_MAX => {
                     return Err(invalid(&format!("among the first {TAGS_MAX} tags")));
                 }
                 ("tag", _) => params.tags.push(value),
@@ -89,9 +100,12 @@ impl Params {
                 ("separator" | "seperator", _) => params.kv.separator = value,
                 ("wait", _) => params.wait = duration()?.min(WAIT_MAX),
                 ("max_stale", _) => age_max = duration()?,
-                // Every registered instance is passing.
-                ("passing", _) if !is_boolean(&value) => return Err(invalid("true or false")),
-                ("node-meta", _) => params.has_node_meta = true,
+                ("enable", _) => params.enable = Some(switch()?),
+                ("note" | "reason", _) => params.note = value,
+                ("node-meta", _) => {
+                    let (name, value) = value.split_once(':').unwrap_or((&value, ""));
+                    params.node_meta.push((name.to_owned(), value.to_owned()));
+                }
                 ("dc", _) => params.datacenter = Some(value),
                 ("token", _) => params.token = Some(value),
                 ("filter", _) => {
@@ -146,9 +160,13 @@ fn decode(text: &str) -> String {
     percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
-/// The spellings that Go accepts.
-fn is_boolean(text: &str) -> bool {
-    ["1", "0", "t", "f", "true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word))
+/// The spellings that Go accepts. A parameter without a value is true.
+fn parse_switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "" | "1" | "t" | "true" => Some(true),
+        "0" | "f" | "false" => Some(false),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -2,10 +2,9 @@
 //!
 //! A blocking query waits for the node's catalog to change, so it costs the ring nothing while it waits.
 //!
-//! Invariant: the index of a response is a revision at which its content was current. It is the latest, or the client's own if nothing has
+//! Invariant: the index of a response is one at which its content was current. It is the latest, or the client's own if certainly nothing has
 //! changed since. The revision of the last change would not do: a node that has loaded its catalog later does not know it.
 
-use crate::authorize;
 use crate::endpoint::Selection;
 use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
@@ -13,42 +12,58 @@ use auth::Caller;
 use core::pin::pin;
 use core::time::Duration;
 use service::Api;
-use service::discovery::{Snapshot, View};
+use service::discovery::{Revisions, View};
 use tokio::time::{sleep, timeout};
 
 /// How long a stale query waits for the catalog to reach an index that the client has from another node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before a query returns that may have missed a change, or may not. It keeps its client from spinning while other services change.
+const UNCERTAIN_PAUSE: Duration = Duration::from_millis(100);
 
-/// The value of `X-Consul-Index`.
-pub(crate) fn index(selection: &Selection, snapshot: &Snapshot, params: &Params) -> u64 {
-    let revision = snapshot.revision().max(1);
-    if (selection.changed_at(snapshot)..=revision).contains(&params.index) { params.index } else { revision }
-}
-
-/// The services for a request, after waiting for a change if it asks for that.
+/// The services for a request and the value of `X-Consul-Index`, after waiting for a change if the request asks for that.
 pub(crate) async fn read(
     api: &Api,
     caller: &Caller,
     selection: &Selection,
     params: &Params,
-) -> Result<View, Error> {
+) -> Result<(View, u64), Error> {
     let consistency = params.catalog_consistency();
     let mut view = view_for(api, consistency).await?;
-    if params.index > view.snapshot.revision()
+    // Another node may be ahead in one collection and behind in the other, so the index does not show whether this one lags.
+    let may_lag = params.index > view.index() || params.index > 0 && view.registry.revision() > 1;
+    if may_lag
+        && !view.age.is_zero()
         && !view.is_stale()
         && let Ok(Ok(current)) = timeout(CATCH_UP_TIMEOUT, api.catalog().sync()).await
     {
         view = complete(current)?;
     }
-    let changed_at = selection.changed_at(&view.snapshot);
-    if changed_at > params.index {
-        return Ok(view);
+    let changed_at = view.changed_at(selection.service());
+    if !view.has_seen(params.index, changed_at) {
+        if params.index >= changed_at.index() {
+            sleep(UNCERTAIN_PAUSE.min(params.wait)).await;
+            view = view_for(api, consistency).await?;
+        }
+    } else {
+        // A waiting query must not keep an old snapshot in memory.
+        drop(view);
+        view = wait_for_change(api, caller, selection, params, changed_at).await?;
     }
-    // A waiting query must not keep an old snapshot in memory.
-    drop(view);
-    let catalog = api.catalog();
+    let is_unchanged = view.has_seen(params.index, view.changed_at(selection.service()));
+    let index = if is_unchanged { view.index().min(params.index) } else { view.index() };
+    Ok((view, index))
+}
+
+async fn wait_for_change(
+    api: &Api,
+    caller: &Caller,
+    selection: &Selection,
+    params: &Params,
+    changed_at: Revisions,
+) -> Result<View, Error> {
+    let (catalog, consistency) = (api.catalog(), params.catalog_consistency());
     // Any change ends the wait, so a client whose index is from an earlier ring sees the next change.
-    let mut changed = pin!(catalog.wait_for(|snapshot| selection.changed_at(snapshot) != changed_at));
+    let mut changed = pin!(catalog.wait_for(|view| view.changed_at(selection.service()) != changed_at));
     let mut expired = pin!(sleep(params.wait));
     let is_usable = |view: &View| match consistency {
         Consistency::Stale(age_max) => view.age <= age_max,
@@ -61,7 +76,7 @@ pub(crate) async fn read(
             () = api.info().shutdown.cancelled() => true,
             () = sleep(RECHECK_INTERVAL) => false,
         };
-        authorize(caller)?;
+        selection.authorize(caller)?;
         // The catalog only moves forward, so after the first read it stays linearizable for this request.
         match catalog.last_known().filter(is_usable) {
             Some(view) if has_ended => return complete(view),
@@ -80,5 +95,5 @@ async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
 
 /// A client would take a missing instance for one that has gone.
 fn complete(view: View) -> Result<View, Error> {
-    if view.snapshot.is_complete() { Ok(view) } else { Err(Error::catalog_too_large()) }
+    if view.is_complete() { Ok(view) } else { Err(Error::catalog_too_large()) }
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use core::time::Duration;
 use errors::{Code, Diagnostic, abbreviate};
 use formats::discovery::COLLECTION;
+use formats::discovery::records::Id;
 use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::Full;
@@ -108,6 +109,17 @@ impl Error {
     /// Consul reports the invalid settings of a session with the status 500.
     pub(crate) fn invalid_setting(consul_text: String, cause: String) -> Error {
         Error::with_text(StatusCode::INTERNAL_SERVER_ERROR, consul_text, malformed(cause))
+    }
+
+    /// An ID that the node `id.node` does not have.
+    pub(crate) fn not_registered(status: StatusCode, consul_text: String, id: &Id) -> Error {
+        let report = Diagnostic::new(
+            errors::SERVICE_NOT_FOUND,
+            format!("\"{}\" is not registered in this form; nothing was applied", abbreviate(&id.local)),
+            format!("an ID is valid only on its own agent, and this request is for \"{}\"", id.node),
+            "register it again; behind a load balancer, set --trusted-proxies or send the header X-Kvnode-Agent",
+        );
+        Error::with_text(status, consul_text, report)
     }
 
     pub(crate) fn method_not_allowed(method: &Method, allowed: &'static str) -> Error {

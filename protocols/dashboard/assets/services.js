@@ -4,10 +4,9 @@ import { count, h, patchRows, plural, scroll, shown, table } from "./dom.js";
 import { go, href, keyHref } from "./route.js";
 import { labelled, pager, panel, poll, read, submitted, task, textInput } from "./view.js";
 
-const COLLECTION = "services";
 const INSTANCES_MAX = 100;
 /** The tone of each state of health that a node reports. Any other state is shown without one. */
-const TONES = { passing: "good" };
+const TONES = { passing: "good", warning: "note", critical: "bad" };
 
 const healthBadge = (state, words = state) => h("span", { class: `badge ${TONES[state] ?? ""}` }, words);
 
@@ -15,15 +14,23 @@ const healthBadge = (state, words = state) => h("span", { class: `badge ${TONES[
 const chips = (items) => (items.length
   ? { text: items.join("\n"), cls: "wrap", make: () => h("div", { class: "chips" }, items.map((item) => h("code", {}, shown(item)))) } : "–");
 
+/** One check: what it is, and unless it passes, its state and output. */
+function checkLine(c) {
+  const output = c.status === "passing" ? [] : [`: ${c.status}`, ...c.output.split("\n").map((line) => h("div", { class: "mono" }, line && shown(line)))];
+  return h("div", { class: "soft small", title: c.output }, shown([c.name || c.id, c.notes].filter(Boolean).join(", ")), ...output);
+}
+
 function instanceRow(i) {
-  const health = () => h("div", {}, healthBadge(i.health), h("div", { class: "soft small" }, i.check ? shown(i.check) : "no health check"));
-  const links = () => h("div", {}, h("a", { class: "mono", href: keyHref(COLLECTION, i) }, i.address), h("div", { class: "soft small" }, shown(i.name)));
+  // An instance of `kvnode register` without a URL has only its lease.
+  const checks = i.checks.filter((c) => !i.key.endsWith(`${i.name}/${i.address}`) || c.notes || c.output);
+  const health = () => h("div", {}, healthBadge(i.health), checks.length ? checks.map(checkLine) : h("div", { class: "soft small" }, "no health check"));
+  const links = () => h("div", {}, h("a", { class: "mono", href: keyHref(i.collection, i) }, shown(i.address)), h("div", { class: "soft small" }, shown(i.name)));
   return {
     key: i.key,
     cells: [
-      { text: i.key, make: links }, { text: `${i.health} ${i.check}`, cls: "wrap", make: health },
+      { text: `${i.name} ${i.address}`, make: links }, { text: JSON.stringify(i.checks), cls: "wrap", make: health },
       chips(i.tags), chips(Object.entries(i.meta).map(([name, value]) => `${name}=${value}`)),
-      i.lease ? { text: `${i.lease.slice(0, 8)}…`, title: i.lease, cls: "mono", href: href("leases", { collection: COLLECTION, lease: i.lease }) } : "–",
+      i.lease ? { text: `${i.lease.slice(0, 8)}…`, title: i.lease, cls: "mono", href: href("leases", { collection: i.collection, lease: i.lease }) } : "–",
     ],
   };
 }
@@ -54,7 +61,7 @@ export function services() {
   }
 
   function presentInstances(answer) {
-    const none = answer.stale ? "The replica that answered knows of no instance." : "There is no healthy instance.";
+    const none = answer.stale ? "The replica that answered knows of no instance." : "There is no instance.";
     if (!details.show(answer, () => !answer.services.length && none)) return pages.hide();
     patchRows(instances.body, answer.services.map(instanceRow));
     pages.show(params.from, answer.next, answer.services.length ? `${plural(answer.services.length, "instance")}${answer.next ? "; more follow" : ""}` : "");
@@ -78,7 +85,8 @@ export function services() {
 
   const element = h("div", {},
     h("form", { class: "card", onsubmit: submitted(() => go("services", { prefix: prefix.value })) }, h("h1", {}, "Services"),
-      h("p", { class: "soft" }, h("code", {}, "kvnode register"), " adds an instance. One that fails its health check is removed until it passes again, so it is not listed."),
+      h("p", { class: "soft" }, h("code", {}, "kvnode register"), " and Consul's API add instances. Critical ones are left out of DNS; those of the command are listed only with ",
+        h("code", {}, "--keep-failing"), "."),
       h("div", { class: "row" }, labelled("Service name or prefix", prefix, "grow"), h("button", { class: "main", type: "submit" }, "Search"))),
     h("div", { class: "grid narrow-left" }, h("section", { class: "card" }, h("h2", {}, "Registered services"), summary.element),
       h("section", { class: "card" }, h("div", { class: "card-head" }, title, all), details.element, pages.element)));

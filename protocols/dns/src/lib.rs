@@ -57,8 +57,9 @@ impl Server {
 pub fn fuzz(message: &[u8]) {
     let Some(query) = Query::parse(message) else { return };
     let instances = vec![(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];
-    let answer = Zone::new(&DiscoverySettings::default())
-        .answer(&query, Ipv4Addr::LOCALHOST.into(), |_| Instances::Known(instances));
+    let answer = Zone::new(&DiscoverySettings::default()).answer(&query, Ipv4Addr::LOCALHOST.into(), |_| {
+        Instances::Known(zone::Targets { addresses: instances, hosts: Vec::new() })
+    });
     let bytes = response::encode(&query, answer, Transport::Udp).expect("every answer can be encoded");
     let response = hickory_proto::op::Message::from_vec(&bytes).expect("the response is well formed");
     assert_eq!(response.id, query.header.id);

@@ -2,9 +2,11 @@
 
 use super::query::Query;
 use super::response::{self, Transport};
-use super::zone::{Instances, RECORDS_MAX, Selector, Zone};
+use super::zone::{Instances, RECORDS_MAX, Selector, Targets, Zone};
 use core::time::Duration;
-use service::discovery::{Catalog, Instance, Snapshot, View};
+use formats::discovery::instance::Instance;
+use formats::discovery::records::Status;
+use service::discovery::{Catalog, Entry, Service, View};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use telemetry::metrics::{LookupOutcome, Traffic};
@@ -73,34 +75,55 @@ impl Registry {
 
 /// Only a current and complete catalog can tell that there are no instances.
 pub(super) fn look_up(view: &View, selector: &Selector<'_>) -> Instances {
-    let addresses = addresses(&view.snapshot, selector);
-    if !addresses.is_empty() {
-        Instances::Known(addresses)
-    } else if has_longer_tag(&view.snapshot, selector) {
+    let targets = targets(view, selector);
+    if !targets.is_empty() {
+        Instances::Known(targets)
+    } else if has_longer_tag(view, selector) {
         Instances::OnlyBelow
-    } else if view.is_stale() || !view.snapshot.is_complete() {
+    } else if view.is_stale() || !view.is_complete() {
         Instances::Unknown
     } else {
-        Instances::Known(addresses)
+        Instances::Known(targets)
     }
 }
 
-/// Up to [`RECORDS_MAX`] addresses of each family.
-fn addresses(snapshot: &Snapshot, selector: &Selector<'_>) -> Vec<SocketAddr> {
-    let Some(service) = snapshot.service(selector.service) else { return Vec::new() };
-    let is_selected =
-        |instance: &&Instance| selector.tag.as_ref().is_none_or(|tag| instance.details.has_tag(tag));
-    let family = |is_ipv4| service.instances_of_family(is_ipv4).filter(is_selected).take(RECORDS_MAX);
-    family(true).chain(family(false)).map(|instance| instance.address).collect()
+/// The instances in the registry that are in service. As in Consul, that includes those with a warning.
+fn registered<'a>(view: &'a View, service: &str) -> impl Iterator<Item = &'a Instance> {
+    view.registry
+        .instances_of(service)
+        .map(Arc::as_ref)
+        .filter(|instance| instance.status() != Status::Critical)
+}
+
+/// Up to [`RECORDS_MAX`] entries of each family, and as many instances of each kind from the registry.
+fn targets(view: &View, selector: &Selector<'_>) -> Targets {
+    let (mut targets, tag) = (Targets::default(), selector.tag.as_ref());
+    if let Some(service) = view.snapshot.service(selector.service) {
+        let is_selected = |entry: &&Entry| tag.is_none_or(|tag| entry.stored.record.has_tag(tag));
+        let family = |is_ipv4| service.entries_of_family(is_ipv4).filter(is_selected).take(RECORDS_MAX);
+        targets.addresses.extend(family(true).chain(family(false)).map(|entry| entry.address));
+    }
+    let mut by_family = [0; 2];
+    for instance in registered(view, selector.service).filter(|i| tag.is_none_or(|tag| i.has_tag(tag))) {
+        match instance.host() {
+            Ok(ip) if by_family[usize::from(ip.is_ipv4())] < RECORDS_MAX => {
+                by_family[usize::from(ip.is_ipv4())] += 1;
+                targets.addresses.push(SocketAddr::new(ip, instance.service().port));
+            }
+            Ok(_) => {}
+            Err(name) => targets.add_host(name, instance.service().port),
+        }
+    }
+    targets
 }
 
 /// Whether a tag with dots lies below the selected one, as `v1.2` does below `2`.
-fn has_longer_tag(snapshot: &Snapshot, selector: &Selector<'_>) -> bool {
-    let (Some(service), Some(tag)) = (snapshot.service(selector.service), &selector.tag) else {
-        return false;
-    };
+fn has_longer_tag(view: &View, selector: &Selector<'_>) -> bool {
+    let Some(tag) = &selector.tag else { return false };
     let suffix = [b".", tag.as_slice()].concat();
-    service.instances().flat_map(|instance| &instance.details.tags).any(|own| {
+    let entries = view.snapshot.service(selector.service).into_iter().flat_map(Service::entries);
+    let of_registry = registered(view, selector.service).flat_map(|instance| &instance.service().tags);
+    entries.flat_map(|entry| &entry.stored.record.tags).chain(of_registry).any(|own| {
         let start = own.len().checked_sub(suffix.len());
         start.is_some_and(|start| own.as_bytes()[start..].eq_ignore_ascii_case(&suffix))
     })

@@ -7,6 +7,7 @@ use super::zone::{Answer, Instances, RECORDS_MAX, Zone};
 use config::discovery::{DiscoverySettings, NAME_BYTES_MAX};
 use core::time::Duration;
 use formats::discovery::Details;
+use formats::discovery::registry::Registry;
 use hickory_proto::op::ResponseCode::{FormErr, NXDomain, NoError, NotImp, Refused, ServFail};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Record;
@@ -15,7 +16,7 @@ use proptest::prelude::*;
 use service::discovery::{Snapshot, View};
 use std::net::SocketAddr;
 use store::collection::CollectionItem;
-use store::{Key, LeaseId};
+use store::{Key, LeaseId, Value};
 
 const WEB: &str = "web.service.kvnode";
 const ONE: &[&str] = &["10.2.1.7:80"];
@@ -59,7 +60,9 @@ fn respond_in(
     transport: Transport,
 ) -> Vec<u8> {
     let query = Query::parse(message).expect("a query");
-    let instances = instances.map_or(Instances::Unknown, |known| Instances::Known(known.to_vec()));
+    let instances = instances.map_or(Instances::Unknown, |known| {
+        Instances::Known(super::zone::Targets { addresses: known.to_vec(), hosts: Vec::new() })
+    });
     let answer = zone.answer(&query, "::ffff:10.2.1.3".parse().unwrap(), |_| instances);
     response::encode(&query, answer, transport).unwrap()
 }
@@ -318,22 +321,49 @@ fn the_largest_rrset_fits_a_tcp_message() {
     assert!(is_truncated && records > 300, "the longest zone leaves space for {records} records");
 }
 
+/// `db` has a warning and a critical instance, and `mail` has only a host name.
+fn registry() -> Registry {
+    let mut registry = Registry::new(1, 1 << 20);
+    for (key, json) in [
+        ("service/n/a", r#"{"name":"DB","agent_address":"10.2.1.1","tags":["primary"]}"#),
+        ("check/n/a", r#"{"service_id":"a","status":"warning"}"#),
+        ("service/n/b", r#"{"name":"db","address":"10.2.1.2","tags":["replica"]}"#),
+        ("check/n/b", r#"{"service_id":"b","status":"critical"}"#),
+        ("service/n/c", r#"{"name":"mail","address":"mx.example","port":25}"#),
+    ] {
+        registry.apply(&item(&format!("catalog/{key}"), Value::string(json)));
+    }
+    registry
+}
+
+fn item(key: &str, value: Value) -> CollectionItem {
+    let (key, value) = (Key::new(key.as_bytes()), Some(value));
+    CollectionItem { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: LeaseId::NONE }
+}
+
+#[test]
+fn critical_instances_are_left_out_and_a_host_name_is_an_alias() {
+    for (name, record_type, code, records) in [
+        ("db", RecordType::A, ResponseCode::NoError, &["10.2.1.1"][..]),
+        ("primary.db", RecordType::A, ResponseCode::NoError, &["10.2.1.1"]),
+        ("replica.db", RecordType::A, ResponseCode::NXDomain, &[]),
+        ("mail", RecordType::A, ResponseCode::NoError, &["mx.example."]),
+        ("mail", RecordType::SRV, ResponseCode::NoError, &["0 0 25 mx.example."]),
+    ] {
+        let found = resolve(&zone("kvnode"), &format!("{name}.service.kvnode"), record_type, 0);
+        assert!(found.0 == code && found.1 == records, "{name}: {found:?}");
+    }
+}
+
 /// The code and the answer records for a name, from a catalog of this age.
 fn resolve(zone: &Zone, name: &str, record_type: RecordType, age_s: u64) -> (ResponseCode, Vec<String>) {
     let mut snapshot = Snapshot::new(1, 1 << 20);
     for (key, tags) in [("web/10.2.1.7:80", &["Blue", "v1.2"][..]), ("web/10.2.1.8:80", &[])] {
         let details = Details { tags: tags.iter().map(ToString::to_string).collect(), ..Details::default() };
-        let (key, value) = (Key::new(key.as_bytes()), Some(details.to_value()));
-        snapshot.apply(&CollectionItem {
-            key,
-            value,
-            create_revision: 1,
-            mod_revision: 1,
-            version: 1,
-            lease: LeaseId::NONE,
-        });
+        snapshot.apply(&item(key, details.to_value()));
     }
-    let view = View { snapshot: snapshot.into(), age: Duration::from_secs(age_s) };
+    let view =
+        View { snapshot: snapshot.into(), registry: registry().into(), age: Duration::from_secs(age_s) };
     let query = Query::parse(&query(name, record_type)).unwrap();
     let answer = zone.answer(&query, [10, 2, 1, 3].into(), |selector| look_up(&view, selector));
     (answer.code, data(&answer.records))
@@ -351,7 +381,7 @@ fn tags_select_instances_and_a_stale_catalog_denies_no_service() {
         ("_blue.service.kvnode", A, NoError, &[]),
         ("green.web.service.kvnode", A, NXDomain, &[]),
         ("_web._green.service.kvnode", SRV, NXDomain, &[]),
-        ("db.service.kvnode", A, NXDomain, &[]),
+        ("cache.service.kvnode", A, NXDomain, &[]),
     ];
     for (name, record_type, code, records) in cases {
         let stale_code = if code == NXDomain { ServFail } else { code };

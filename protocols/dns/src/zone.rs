@@ -9,7 +9,7 @@
 use super::query::Query;
 use config::discovery::DiscoverySettings;
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::rdata::{NS, SOA, SRV};
+use hickory_proto::rr::rdata::{CNAME, NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -27,11 +27,34 @@ pub(super) struct Selector<'a> {
     pub(super) tag: Option<Vec<u8>>,
 }
 
+/// Where instances are. A target may repeat.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Targets {
+    pub(super) addresses: Vec<SocketAddr>,
+    /// Those that were registered with a host name, which the client's resolver looks up.
+    pub(super) hosts: Vec<(Name, u16)>,
+}
+
+impl Targets {
+    pub(super) fn is_empty(&self) -> bool {
+        self.addresses.is_empty() && self.hosts.is_empty()
+    }
+
+    /// Ignores a host that is no domain name.
+    pub(super) fn add_host(&mut self, host: &str, port: u16) {
+        if self.hosts.len() < RECORDS_MAX
+            && let Ok(name) = Name::from_labels(host.trim_end_matches('.').split('.').map(str::as_bytes))
+        {
+            self.hosts.push((name, port));
+        }
+    }
+}
+
 /// What the registry knows about a [`Selector`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Instances {
-    /// Their addresses, which may repeat. If there are none, the name does not exist.
-    Known(Vec<SocketAddr>),
+    /// If there are none, the name does not exist.
+    Known(Targets),
     /// There are none, but a name below this one has some.
     OnlyBelow,
     Unknown,
@@ -124,14 +147,24 @@ impl Zone {
                     let is_rfc_2782 = matches!(owner, Owner::Rfc2782Service(_));
                     for (record_type, is_ipv4) in [(RecordType::A, true), (RecordType::AAAA, false)] {
                         if wants(record_type) && !is_rfc_2782 {
-                            let ips =
-                                instances.iter().map(SocketAddr::ip).filter(|ip| ip.is_ipv4() == is_ipv4);
+                            let ips = instances
+                                .addresses
+                                .iter()
+                                .map(SocketAddr::ip)
+                                .filter(|ip| ip.is_ipv4() == is_ipv4);
                             answer.records.extend(rrset(ips, query).into_iter().map(|ip| address(name, ip)));
                         }
                     }
                     if wants(RecordType::SRV) {
                         // HAProxy, which uses only the form of RFC 2782, sends no traffic to a target of weight 0.
                         self.add_srv(&mut answer, query, name, &instances, is_rfc_2782.into());
+                    } else if instances.addresses.is_empty()
+                        && !is_rfc_2782
+                        && [RecordType::A, RecordType::AAAA, RecordType::CNAME].into_iter().any(wants)
+                    {
+                        let first = rrset(instances.hosts.into_iter(), query).into_iter().take(1);
+                        answer.records.extend(first.map(|(host, _)| record(name, RData::CNAME(CNAME(host)))));
+                        return answer;
                     }
                 }
             },
@@ -188,22 +221,23 @@ impl Zone {
     }
 
     /// Adds an SRV record for each instance, and the targets' addresses as additional records.
-    fn add_srv(
-        &self,
-        answer: &mut Answer,
-        query: &Query,
-        name: &Name,
-        instances: &[SocketAddr],
-        weight: u16,
-    ) {
+    fn add_srv(&self, answer: &mut Answer, query: &Query, name: &Name, instances: &Targets, weight: u16) {
         let mut targets = BTreeSet::new();
-        for (ip, port) in rrset(instances.iter().map(|instance| (instance.ip(), instance.port())), query) {
+        for (ip, port) in
+            rrset(instances.addresses.iter().map(|instance| (instance.ip(), instance.port())), query)
+        {
             let target = self.address_name(ip);
             if targets.insert(ip) {
                 answer.additionals.push(address(&target, ip));
             }
             answer.records.push(record(name, RData::SRV(SRV::new(0, weight, port, target))));
         }
+        let hosts = rrset(instances.hosts.iter().cloned(), query)
+            .into_iter()
+            .take(RECORDS_MAX.saturating_sub(instances.addresses.len()));
+        answer
+            .records
+            .extend(hosts.map(|(host, port)| record(name, RData::SRV(SRV::new(0, weight, port, host)))));
     }
 
     fn address_name(&self, ip: IpAddr) -> Name {

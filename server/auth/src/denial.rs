@@ -32,6 +32,7 @@ fn missing_grant(permission: Permission<'_>) -> Grant {
         Permission::WriteIn(collection, scope) => {
             keys(Some(collection), Access::Write, scope.common_prefix())
         }
+        Permission::Checks => Grant::Checks,
         Permission::Monitor => Grant::Monitor,
         Permission::Administer(_) => Grant::Administer,
     }
@@ -55,9 +56,11 @@ pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) 
             Permission::WriteIn(collection, Scope::All),
             "the users file does not grant this for the collection",
         ),
-        Permission::Read(_) | Permission::Write(_) | Permission::Monitor | Permission::Administer(_) => {
-            (permission, "the users file does not grant this permission")
-        }
+        Permission::Read(_)
+        | Permission::Write(_)
+        | Permission::Checks
+        | Permission::Monitor
+        | Permission::Administer(_) => (permission, "the users file does not grant this permission"),
     };
     let is_narrow = matches!(&grant, Grant::Keys { prefix, .. } if !prefix.is_empty());
     let wider = if is_narrow { "; a shorter prefix allows more keys" } else { "" };

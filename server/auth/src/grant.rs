@@ -33,6 +33,8 @@ pub enum Grant {
     },
     /// View nodes, load and settings.
     Monitor,
+    /// Register checks that the nodes run.
+    Checks,
     /// Administer the ring.
     Administer,
 }
@@ -51,7 +53,9 @@ impl Grant {
                 };
                 has_keys && access >= other_access
             }
-            _ => self == other || (self, other) == (&Grant::Administer, &Grant::Monitor),
+            _ => {
+                self == other || matches!((self, other), (Grant::Administer, Grant::Monitor | Grant::Checks))
+            }
         }
     }
 }
@@ -69,6 +73,7 @@ impl fmt::Display for Grant {
                 write!(f, "{} {}", flag("collection", name), flag(access, prefix))
             }
             Grant::Monitor => f.write_str("--monitor"),
+            Grant::Checks => f.write_str("--checks"),
             Grant::Administer => f.write_str("--administer"),
         }
     }
@@ -95,6 +100,7 @@ impl UserEntry {
             }
         }
         all.extend(self.monitor.then_some(Grant::Monitor));
+        all.extend(self.checks.then_some(Grant::Checks));
         all.extend(self.administer.then_some(Grant::Administer));
         all
     }
@@ -120,6 +126,7 @@ impl UserEntry {
                     }
                 }
                 Grant::Monitor => self.monitor = true,
+                Grant::Checks => self.checks = true,
                 Grant::Administer => self.administer = true,
             }
         }

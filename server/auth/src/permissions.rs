@@ -12,12 +12,14 @@ use super::users::User;
 use super::users_file::{NODES, UserEntry};
 use core::fmt;
 use errors::{Diagnostic, key_text};
+use formats::discovery::COLLECTION;
+use formats::discovery::records::{CATALOG_PREFIX, Kind, REGISTRY};
 use messages::Request;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::stale::StaleTarget;
 use std::sync::Arc;
-use store::collection::{Op, Txn};
+use store::collection::{KeyRange, Op, Txn};
 use store::{CollectionEdit, Key, LeaseId};
 
 /// An action that needs authorization.
@@ -33,6 +35,8 @@ pub enum Permission<'a> {
     WriteIn(&'a Key, Scope<'a>),
     /// View nodes, load and settings.
     Monitor,
+    /// Register health checks that make the nodes call an address.
+    Checks,
     /// Run the named administrative action on nodes or the ring.
     Administer(&'static str),
 }
@@ -54,6 +58,7 @@ impl fmt::Display for Permission<'_> {
             }
             // Clients get this text in the detail `right`, so it stays as released.
             Permission::Monitor => write!(f, "watch the ring"),
+            Permission::Checks => write!(f, "register checks that the nodes run"),
             Permission::Administer(what) => write!(f, "administer the ring ({what})"),
         }
     }
@@ -316,6 +321,35 @@ fn may_read(entry: &UserEntry, key: &[u8]) -> bool {
 }
 
 fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
+    let (Permission::ReadIn(name, scope) | Permission::WriteIn(name, scope)) = permission else {
+        return is_listed(entry, permission);
+    };
+    if name.as_bytes() != REGISTRY.as_bytes() {
+        return is_listed(entry, permission);
+    }
+    // The permissions for the services extend to their health. Whoever writes other records can make the nodes call any address.
+    let services = Key::new(COLLECTION.as_bytes());
+    if let Permission::ReadIn(..) = permission {
+        let is_public = scope.is_within(CATALOG_PREFIX.as_bytes())
+            && is_listed(entry, Permission::ReadIn(&services, Scope::All));
+        return is_public || may_report(entry, &services, scope) || is_listed(entry, permission);
+    }
+    may_report(entry, &services, scope)
+        || is_listed(entry, permission) && is_listed(entry, Permission::Checks)
+}
+
+/// Whether a scope of the registry has only the reports of instances that the user may register.
+fn may_report(entry: &UserEntry, services: &Key, scope: Scope<'_>) -> bool {
+    match scope.common_prefix().strip_prefix(Kind::Report.prefix().as_bytes()) {
+        Some(prefix) => {
+            is_listed(entry, Permission::WriteIn(services, Scope::Range(&KeyRange::prefix(prefix))))
+        }
+        None => scope == Scope::Any && is_listed(entry, Permission::WriteIn(services, scope)),
+    }
+}
+
+/// Whether the users file names the permission.
+fn is_listed(entry: &UserEntry, permission: Permission<'_>) -> bool {
     let covers =
         |prefixes: &[String], scope: Scope<'_>| prefixes.iter().any(|p| scope.is_within(p.as_bytes()));
     match permission {
@@ -332,6 +366,7 @@ fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
             has_prefix(&entry.write, name.as_bytes())
                 || entry.prefixes_in(name).is_some_and(|keys| covers(&keys.write, scope))
         }
+        Permission::Checks => entry.checks || entry.administer,
         Permission::Monitor => entry.monitor || entry.administer,
         Permission::Administer(_) => entry.administer,
     }
@@ -340,6 +375,9 @@ fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
 fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     match user.entry().as_deref() {
         Some(entry) if is_granted(entry, permission) => Ok(()),
+        Some(entry) if is_listed(entry, permission) => {
+            Err(denial::denied(&user.name, entry, Permission::Checks))
+        }
         Some(entry) => Err(denial::denied(&user.name, entry, permission)),
         None => Err(denial::revoked(&user.name)),
     }

@@ -51,8 +51,11 @@ pub struct UserEntry {
     /// Whether the user may view nodes, load and settings. Earlier releases refuse a file with any other key for it.
     #[serde(rename = "watch")]
     pub monitor: bool,
-    /// Whether the user may stop nodes and administer the ring. Implies `monitor`.
+    /// Whether the user may stop nodes and administer the ring. Implies `monitor` and `checks`.
     pub administer: bool,
+    /// Whether the user may register checks that the nodes run. Releases before 0.4 refuse a file that has this key.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub checks: bool,
     /// Permissions inside single collections, by their exact names. Releases before 0.4 refuse a file that has this key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub collections: BTreeMap<String, KeyPrefixes>,

@@ -3,6 +3,8 @@
 use crate::validation::checked;
 use crate::{Layers, parse};
 use errors::Diagnostic;
+use ipnet::IpNet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// The default DNS zone.
@@ -21,6 +23,33 @@ pub struct DiscoverySettings {
     pub datacenter: String,
     /// How long DNS answers from the node's catalog after it was last known to be current.
     pub dns_stale_max: Duration,
+    /// The load balancers in front of Consul's API.
+    pub trusted_proxies: Networks,
+}
+
+/// A set of IP addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Networks(Vec<IpNet>);
+
+impl Networks {
+    /// Parses addresses and networks, separated by commas or spaces.
+    pub fn parse(list: &str) -> Result<Networks, String> {
+        let network = |text: &str| {
+            let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+            parsed
+                .map_err(|_| format!("\"{text}\" is neither an IP address nor a network such as 10.2.0.0/24"))
+        };
+        list.split([',', ' '])
+            .filter(|text| !text.is_empty())
+            .map(network)
+            .collect::<Result<_, _>>()
+            .map(Networks)
+    }
+
+    /// Whether it contains this address.
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        self.0.iter().any(|network| network.contains(&ip))
+    }
 }
 
 impl Default for DiscoverySettings {
@@ -29,6 +58,7 @@ impl Default for DiscoverySettings {
             zone: ZONE.to_owned(),
             datacenter: DATACENTER.to_owned(),
             dns_stale_max: Duration::from_secs(24 * 3600),
+            trusted_proxies: Networks::default(),
         }
     }
 }
@@ -39,6 +69,7 @@ impl DiscoverySettings {
             zone: checked(layers, "dns-zone", zone)?,
             datacenter: checked(layers, "datacenter", datacenter)?,
             dns_stale_max: checked(layers, "dns-stale-max", parse::duration)?,
+            trusted_proxies: checked(layers, "trusted-proxies", Networks::parse)?,
         })
     }
 }

@@ -144,6 +144,13 @@ pub const SETTINGS: &[Setting] = &[
         "Datacenter name in Consul's API and in DNS names such as web.service.dc1.kvnode; it has no effect on replication",
     ),
     setting(
+        "trusted-proxies",
+        &["KVNODE_TRUSTED_PROXIES"],
+        "CIDR,...",
+        "",
+        "Addresses of the load balancers in front of Consul's API, whose X-Forwarded-For says which agent registers a service",
+    ),
+    setting(
         "http-names",
         &["KVNODE_HTTP_NAMES"],
         "NAME,...",

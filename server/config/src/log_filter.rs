@@ -10,12 +10,13 @@ use crate::suggestion;
 use text::trimmed;
 
 /// The crates of the server. In a filter, `kvnode` stands for all of them.
-const SERVER_CRATES: [&str; 13] = [
+const SERVER_CRATES: [&str; 14] = [
     "auth",
     "telemetry",
     "storage",
     "runtime",
     "service",
+    "registrar",
     "http_server",
     "grpc",
     "etcd",

@@ -4,8 +4,13 @@ use auth::identity::CertificateNames;
 use errors::Diagnostic;
 use http::Request;
 use runtime::node_tls::NodeTls;
+use std::net::IpAddr;
 use tls::MaybeTlsStream;
 use tokio::net::TcpStream;
+
+/// The IP address from which a request came. It is in the extensions of every request that is not a gRPC call.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientAddress(pub IpAddr);
 
 /// The identity that applies to all requests on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

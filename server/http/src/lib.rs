@@ -28,7 +28,7 @@ pub mod stream;
 pub mod unary;
 
 use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};
-use client_identity::ClientIdentity;
+use client_identity::{ClientAddress, ClientIdentity};
 use core::pin::pin;
 use http2::Http2Connection;
 use idle_connections::IdleConnections;
@@ -228,6 +228,8 @@ impl ClientServer {
 
     async fn connection(self: Rc<Self>, stream: TcpStream, event_loop: EventLoop, served: Arc<DropGuard>) {
         let opened_at = Instant::now();
+        let client_address =
+            stream.peer_addr().ok().map(|address| ClientAddress(address.ip().to_canonical()));
         // Its first call may be in flight. Wait and reject it, so that its outcome is not unknown.
         let too_late = async {
             self.shutdown.cancelled().await;
@@ -249,6 +251,7 @@ impl ClientServer {
         };
         let mut router = self.router.clone();
         router.identity = identity;
+        router.client_address = client_address;
         router.quota = quota;
         router.opened_at = opened_at;
         router.exceeded_connection_limit = (!admitted.is_served).then(|| self.admission.limit());

@@ -2,7 +2,7 @@
 
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
-use crate::client_identity::{ClientIdentity, tls_required};
+use crate::client_identity::{ClientAddress, ClientIdentity, tls_required};
 use crate::deadline;
 use crate::pages::{self, ProbePages};
 use crate::protocol::{OverConnectionLimit, Protocol, ResponseFuture, Route, is_grpc};
@@ -39,6 +39,7 @@ pub(super) struct Router {
     /// The connection limit, if this connection exceeds it. Its calls are then rejected.
     pub(super) exceeded_connection_limit: Option<usize>,
     pub(super) identity: ClientIdentity,
+    pub(super) client_address: Option<ClientAddress>,
     /// When this connection was accepted.
     pub(super) opened_at: Instant,
 }
@@ -67,6 +68,7 @@ impl Router {
             quota: ConnectionQuota::default(),
             exceeded_connection_limit: None,
             identity: ClientIdentity::Anonymous,
+            client_address: None,
             opened_at: Instant::now(),
         }
     }
@@ -136,6 +138,9 @@ impl Router {
             Ok(caller) => caller,
             Err(report) => return Box::pin(ready(Ok(refuse(protocol, request, report)))),
         };
+        if let Some(address) = self.client_address.filter(|_| !route.is_grpc_only) {
+            request.extensions_mut().insert(address);
+        }
         if let Some(limit) = self.exceeded_connection_limit
             && (is_grpc(&request) || route.is_transcoded)
         {

@@ -211,6 +211,11 @@ impl NodeTls {
         tls::explain(e, || self.current().own.clone(), "its certificate")
     }
 
+    /// The file of the trusted CAs.
+    pub fn ca_file(&self) -> Option<std::path::PathBuf> {
+        self.security.files.ca.clone()
+    }
+
     /// Configures a client for other nodes with this node's TLS settings.
     pub fn configure(&self, builder: client::Builder) -> client::Builder {
         let builder = builder.files(self.security.files.clone());

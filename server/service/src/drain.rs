@@ -81,7 +81,8 @@ impl Drain {
         }
     }
 
-    pub(crate) fn has_started(&self) -> bool {
+    /// Whether the node is moving its clients away.
+    pub fn has_started(&self) -> bool {
         self.0.started_at.borrow().is_some()
     }
 

@@ -5,6 +5,7 @@ use crate::error::phase_text;
 use crate::virtual_nodes::VirtualNodes;
 use auth::AccessControl;
 use config::EffectiveSetting;
+use config::discovery::Networks;
 use messages::api::Phase;
 use runtime::memory_budget::MemoryBudget;
 use runtime::node_tls::NodeTls;
@@ -85,6 +86,8 @@ pub struct ServerInfo {
     pub consul_collection: String,
     /// The ring's name in Consul's API and in DNS names.
     pub datacenter: String,
+    /// The load balancers in front of Consul's API.
+    pub trusted_proxies: Networks,
     /// Authentication and authorization.
     pub access: Arc<AccessControl>,
     /// Ends watches and other long-lived calls: the process is about to exit, or the node has left its ring.
@@ -128,6 +131,7 @@ impl ServerInfo {
             etcd_collection: "etcd".to_owned(),
             consul_collection: "consul".to_owned(),
             datacenter: config::discovery::DATACENTER.to_owned(),
+            trusted_proxies: Networks::default(),
             access: Arc::default(),
             shutdown: CancellationToken::new(),
             drain: Drain::default(),

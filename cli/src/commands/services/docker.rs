@@ -11,12 +11,15 @@ mod labels;
 
 pub(super) use engine::Engine;
 
+use super::health::report;
 use crate::client_error::diagnose;
 use crate::output::print_stderr;
-use client::Collection;
+use client::Client;
 use engine::{Event, Events};
 use entries::{Entries, Instances};
 use errors::{Diagnostic, Exit, key_text};
+use formats::discovery::records::{Kind, REGISTRY, ReportedCheck};
+use formats::discovery::{COLLECTION, Details};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
@@ -38,11 +41,13 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(120);
 pub(super) async fn run(
     engine: Engine,
     network: Option<String>,
-    services: Collection,
+    client: &Client,
     ttl: Duration,
+    keeps_failing: bool,
 ) -> Result<Exit, Diagnostic> {
     let mut signals = crate::process::stop_signals()?;
-    let mut follower = Follower { engine, network, stopping: BTreeMap::new(), problems: BTreeSet::new() };
+    let mut follower =
+        Follower { engine, network, keeps_failing, stopping: BTreeMap::new(), problems: BTreeSet::new() };
     let instances = follower.list().await.map_err(|e| {
         Diagnostic::new(
             errors::CANNOT_CONNECT,
@@ -51,14 +56,17 @@ pub(super) async fn run(
             "start the engine, or name it with --docker-host; a container needs the engine's socket, and a user that may open it",
         )
     })?;
-    let (sender, wanted) = watch::channel(instances);
-    let mut entries = Entries::new(services, ttl);
+    let [(healthy_sender, healthy), (failing_sender, failing)] = instances.map(watch::channel);
+    let mut entries = Entries::new(client.collection(COLLECTION), "", ttl);
+    let mut reports = Entries::new(client.collection(REGISTRY), Kind::Report.prefix(), ttl);
     tokio::select! {
         _ = signals.next() => {}
-        never = follower.follow(sender, ttl) => match never {},
-        refusal = entries.follow(wanted) => return Err(diagnose(refusal)),
+        never = follower.follow([healthy_sender, failing_sender], ttl) => match never {},
+        refusal = entries.follow(healthy) => return Err(diagnose(refusal)),
+        refusal = reports.follow(failing), if keeps_failing => return Err(diagnose(refusal)),
     }
     entries.leave_to_expire();
+    reports.leave_to_expire();
     Ok(Exit::Done)
 }
 
@@ -66,6 +74,7 @@ pub(super) async fn run(
 struct Follower {
     engine: Engine,
     network: Option<String>,
+    keeps_failing: bool,
     /// The containers that have received their stop signal, by id, and when.
     stopping: BTreeMap<String, Instant>,
     /// The problems that the last list had, which are already reported.
@@ -74,7 +83,7 @@ struct Follower {
 
 impl Follower {
     /// Publishes every change. The instances outlast a silent engine by `ttl`, because containers can survive its restart.
-    async fn follow(&mut self, instances: watch::Sender<Instances>, ttl: Duration) -> Infallible {
+    async fn follow(&mut self, instances: [watch::Sender<Instances>; 2], ttl: Duration) -> Infallible {
         let (mut listed_at, mut reported_at) = (Instant::now(), None);
         loop {
             let Err(e) = self.follow_events(&instances, &mut listed_at).await;
@@ -82,7 +91,7 @@ impl Follower {
                 print_stderr(format!("cannot follow the Docker engine at {}, retrying: {e}", self.engine));
             }
             if listed_at.elapsed() >= ttl + LIST_INTERVAL {
-                publish(&instances, Instances::new());
+                publish(&instances, Default::default());
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -90,7 +99,7 @@ impl Follower {
 
     async fn follow_events(
         &mut self,
-        instances: &watch::Sender<Instances>,
+        instances: &[watch::Sender<Instances>; 2],
         listed_at: &mut Instant,
     ) -> io::Result<Infallible> {
         let mut events = self.engine.events().await?;
@@ -135,31 +144,46 @@ impl Follower {
         Ok(())
     }
 
-    async fn list(&mut self) -> io::Result<Instances> {
-        let mut containers = self.engine.healthy_containers().await?;
+    /// The entries of the healthy containers, and the reports of the failing ones.
+    async fn list(&mut self) -> io::Result<[Instances; 2]> {
+        let mut containers: Vec<_> =
+            self.engine.containers(true).await?.into_iter().map(|c| (c, true)).collect();
+        if self.keeps_failing {
+            containers.extend(self.engine.containers(false).await?.into_iter().map(|c| (c, false)));
+        }
         let overlays = self.engine.overlay_networks().await?;
         self.stopping.retain(|_, since| since.elapsed() < DRAIN_TIME_MAX);
-        containers.retain(|container| !self.stopping.contains_key(&container.id));
+        containers.retain(|(container, _)| !self.stopping.contains_key(&container.id));
         // Of two containers that claim one address, the same one always gets it.
-        containers.sort_by(|a, b| a.id.cmp(&b.id));
-        let (mut instances, mut problems) = (Instances::new(), BTreeSet::new());
-        for container in &containers {
+        containers.sort_by(|a, b| a.0.id.cmp(&b.0.id));
+        let (mut entries, mut reports, mut problems) = (Instances::new(), Instances::new(), BTreeSet::new());
+        for (container, is_healthy) in &containers {
+            let name = key_text(container.name());
             match labels::entry(container, self.network.as_deref(), &overlays) {
-                Ok((key, value)) => drop(instances.entry(key).or_insert(value)),
+                Ok((key, value)) if *is_healthy => drop(entries.entry(key).or_insert(value)),
+                Ok((key, value)) => {
+                    let output = format!("the HEALTHCHECK of the container {name} does not pass");
+                    let value = report(
+                        &Details::from_value(&value),
+                        vec![ReportedCheck { output, ..ReportedCheck::default() }],
+                    );
+                    reports.entry(format!("{}{key}", Kind::Report.prefix())).or_insert(value);
+                }
                 Err(cause) => {
-                    let name = key_text(container.name());
                     problems.insert(format!("the container {name} is not registered: {cause}"));
                 }
             }
         }
         problems.difference(&self.problems).for_each(print_stderr);
         self.problems = problems;
-        Ok(instances)
+        Ok([entries, reports])
     }
 }
 
-fn publish(instances: &watch::Sender<Instances>, new: Instances) {
-    if *instances.borrow() != new {
-        instances.send_replace(new);
+fn publish(senders: &[watch::Sender<Instances>; 2], new: [Instances; 2]) {
+    for (sender, new) in senders.iter().zip(new) {
+        if *sender.borrow() != new {
+            sender.send_replace(new);
+        }
     }
 }

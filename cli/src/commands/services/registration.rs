@@ -19,8 +19,8 @@ pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long deregistration may delay an exit. Container engines kill a process ten seconds after SIGTERM.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The latest result of the health check: `None` before the first one.
-pub(super) type Health = Option<Result<(), String>>;
+/// The value that the entry should have, or why there should be none. `None` before the first result of the checks.
+pub(super) type Wanted = Option<Result<Value, String>>;
 
 /// The entry of one instance of a service.
 #[derive(Debug)]
@@ -29,7 +29,6 @@ pub(super) struct Registration {
     /// The instance, for messages.
     label: String,
     key: String,
-    value: Value,
     ttl: Duration,
     lease: Option<Lease>,
     /// A lost lease to which the entry may still be attached.
@@ -38,22 +37,13 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub(super) fn new(services: Collection, label: String, key: String, value: Value, ttl: Duration) -> Self {
-        Registration {
-            services,
-            label,
-            key,
-            value,
-            ttl,
-            lease: None,
-            superseded: None,
-            has_registered: false,
-        }
+    pub(super) fn new(services: Collection, label: String, key: String, ttl: Duration) -> Self {
+        Registration { services, label, key, ttl, lease: None, superseded: None, has_registered: false }
     }
 
     /// Follows `health` until this is dropped. It returns only if the ring refuses the first registration: a service that
     /// is already in use is never stopped because of the registry.
-    pub(super) async fn follow(&mut self, mut health: watch::Receiver<Health>) -> Error {
+    pub(super) async fn follow(&mut self, mut health: watch::Receiver<Wanted>) -> Error {
         loop {
             let current = health.borrow_and_update().clone();
             let changed = async {
@@ -70,8 +60,8 @@ impl Registration {
                     self.deregister(&why).await;
                     changed.await;
                 }
-                Some(Ok(())) => tokio::select! {
-                    Err(refusal) = self.maintain() => return refusal,
+                Some(Ok(value)) => tokio::select! {
+                    Err(refusal) = self.maintain(&value) => return refusal,
                     () = changed => {}
                 },
             }
@@ -96,15 +86,15 @@ impl Registration {
         ));
     }
 
-    async fn maintain(&mut self) -> Result<Infallible, Error> {
+    async fn maintain(&mut self, value: &Value) -> Result<Infallible, Error> {
         let mut last_problem = None;
         loop {
             let next_write = Instant::now() + WRITE_INTERVAL;
-            match self.register().await {
+            match self.register(value).await {
                 Ok(revision) => {
                     print_stderr(format!("registered {}", self.label));
                     (self.has_registered, last_problem) = (true, None);
-                    let why = self.wait_for_change(revision).await;
+                    let why = self.wait_for_change(value, revision).await;
                     print_stderr(format!("registering {} again: {why}", self.label));
                 }
                 Err(e) if !self.has_registered && is_refusal(&e) => return Err(e),
@@ -123,7 +113,7 @@ impl Registration {
     }
 
     /// Writes the entry, and returns the revision.
-    async fn register(&mut self) -> Result<u64, Error> {
+    async fn register(&mut self, value: &Value) -> Result<u64, Error> {
         if let Some(lost) = self.lease.take_if(|lease| lease.is_lost()) {
             self.superseded.get_or_insert(lost);
         }
@@ -131,16 +121,16 @@ impl Registration {
             Some(lease) => lease,
             None => self.lease.insert(self.services.lease(self.ttl).await?),
         };
-        let written = self.services.edit(Edit::new().put_with(&self.key, &self.value, lease.id())).await?;
+        let written = self.services.edit(Edit::new().put_with(&self.key, value, lease.id())).await?;
         self.superseded = None;
         Ok(written.revision)
     }
 
     /// Waits until the entry that was written at `revision` may no longer be right, and says why.
-    async fn wait_for_change(&self, revision: u64) -> String {
+    async fn wait_for_change(&self, value: &Value, revision: u64) -> String {
         let Some(lease) = &self.lease else { return "it has no lease".to_owned() };
         // Another process that registers the same instance is left alone. This one takes over when that entry goes.
-        let is_intact = |item: &Item| item.value.as_ref() == Some(&self.value) && item.lease != 0;
+        let is_intact = |item: &Item| item.value.as_ref() == Some(value) && item.lease != 0;
         let changed = async {
             let mut watch = self.services.watch(Span::key(&self.key), Some(revision + 1)).await?;
             loop {

@@ -1,9 +1,7 @@
 //! Turns the results of single checks into a state of health that does not flap.
 
-use super::registration::Health;
-
 /// Counts consecutive results.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Thresholds {
     successes_needed: u32,
     failures_needed: u32,
@@ -18,16 +16,16 @@ impl Thresholds {
         Thresholds { successes_needed, failures_needed, is_healthy: false, streak: 0 }
     }
 
-    /// Records a result. Returns it if it is the service's health now, and `None` while it is below its threshold.
-    pub(super) fn record(&mut self, result: Result<(), String>) -> Health {
-        if result.is_ok() != self.is_healthy {
+    /// Records a result. Returns whether it is the check's health now, which it is not while it is below its threshold.
+    pub(super) fn record(&mut self, is_healthy: bool) -> bool {
+        if is_healthy != self.is_healthy {
             self.streak += 1;
             if self.streak < if self.is_healthy { self.failures_needed } else { self.successes_needed } {
-                return None;
+                return false;
             }
         }
-        (self.is_healthy, self.streak) = (result.is_ok(), 0);
-        Some(result)
+        (self.is_healthy, self.streak) = (is_healthy, 0);
+        true
     }
 }
 
@@ -38,11 +36,7 @@ mod tests {
     /// `+` is a success and `-` a failure. In the output, `.` means no change.
     fn states(successes: u32, failures: u32, results: &str) -> String {
         let mut thresholds = Thresholds::new(successes, failures);
-        let mut record = |result| thresholds.record(if result == '+' { Ok(()) } else { Err(String::new()) });
-        results
-            .chars()
-            .map(|result| record(result).map_or('.', |state| if state.is_ok() { '+' } else { '-' }))
-            .collect()
+        results.chars().map(|result| if thresholds.record(result == '+') { result } else { '.' }).collect()
     }
 
     #[test]

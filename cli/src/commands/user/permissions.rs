@@ -29,8 +29,12 @@ pub(super) struct UserPermissions {
     /// deprecated name
     #[arg(long, alias = "watch")]
     monitor: bool,
+    /// Registering HTTP, TCP and gRPC health checks over Consul's API, which
+    /// makes the nodes call any address
+    #[arg(long)]
+    checks: bool,
     /// Adding, removing and stopping nodes, administering the ring and running
-    /// benchmarks; implies --monitor
+    /// benchmarks; implies --monitor and --checks
     #[arg(long)]
     administer: bool,
 }
@@ -45,6 +49,7 @@ impl UserPermissions {
             prefix: prefix.clone(),
         });
         keys.chain(self.monitor.then_some(Grant::Monitor))
+            .chain(self.checks.then_some(Grant::Checks))
             .chain(self.administer.then_some(Grant::Administer))
             .collect()
     }
@@ -59,7 +64,7 @@ impl UserPermissions {
 
     fn some_grants(&self) -> Result<Vec<Grant>, Diagnostic> {
         Some(self.grants()).filter(|grants| !grants.is_empty()).ok_or_else(|| {
-            let fix = "pass --read PREFIX, --write PREFIX, --monitor or --administer";
+            let fix = "pass --read PREFIX, --write PREFIX, --monitor, --checks or --administer";
             Diagnostic::new(errors::USAGE, "nothing was changed", "no permission was given", fix)
         })
     }

@@ -9,6 +9,7 @@ use proto::error::ApiError;
 use serde_json::Value as Json;
 use service::Api;
 use service::collections::{CollectionError, Collections, KeyListing, query_request};
+use service::discovery::View;
 use service::error::{closed, collection_error, unexpected};
 use store::collection::{CollectionItem, KeyRange, RangeQuery, RangeResult};
 use store::{Key, LeaseId};
@@ -66,6 +67,17 @@ impl<'a> Reader<'a> {
         let stale = collections.list_stale(&self.collection, range, None).await.map_err(|e| self.error(e))?;
         self.fallback.record(stale.age);
         Ok(stale.value)
+    }
+
+    /// This node's catalog, for a caller that may read `span` of the services.
+    pub(super) async fn catalog(&mut self, span: &KeyRange) -> Result<View, ApiError> {
+        self.api.collections().check_range_permission(&self.collection, span).map_err(closed)?;
+        if let Some(view) = self.linearizable(self.api.catalog().sync()).await? {
+            return Ok(view);
+        }
+        let view = self.api.catalog().read_stale(Duration::MAX).await.map_err(|e| self.error(e))?;
+        self.fallback.record(Some(view.age).filter(|age| *age < Duration::MAX));
+        Ok(view)
     }
 
     /// A range in any order, with the number of its keys.

@@ -1,55 +1,94 @@
-//! The registered services and their instances.
-//!
-//! They are read from their collection with the caller's permissions, which the node's catalog does not check.
+//! The registered services, and their instances with their health.
 
-use super::keys::{span_of, successor};
+use super::keys::span_of;
 use super::names::{hex, lease_text, text};
 use super::reader::Reader;
 use crate::response::{Answer, api_error_json, field};
-use formats::discovery::{Details, instance_of};
+use formats::discovery::COLLECTION;
+use formats::discovery::instance::{Instance, Origin};
+use formats::discovery::records::{Id, Kind, REGISTRY};
+use runtime::offload;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
-use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
+use store::Key;
+use store::collection::KeyRange;
 
-/// Limit on instances per response.
-const INSTANCES_MAX: u64 = 500;
-/// Limit on the instances that are counted for the list of services.
-const COUNTED_MAX: u64 = 20_000;
-/// The health of every stored instance: one that fails its check is removed.
-const PASSING: &str = "passing";
+/// Limits on the instances or services of one response, and on the size of the instances' records.
+const ITEMS_MAX: usize = 500;
+const PAGE_BYTES_MAX: usize = 2 << 20;
 
-fn instance_json(item: &CollectionItem) -> Option<Json> {
-    let key = text(&item.key);
-    let (name, address) = instance_of(&key)?;
-    let Details { check, tags, meta, .. } = item.value.as_ref().map(Details::from_value).unwrap_or_default();
-    Some(json!({
-        "name": name, "address": address.to_string(), "health": PASSING, "check": check, "tags": tags, "meta": meta,
-        "key": key, "lease": lease_text(item.lease),
-    }))
+fn instance_json(instance: &Instance) -> Json {
+    let (collection, key) = match instance.origin {
+        Origin::Entry => (COLLECTION, instance.id.clone()),
+        Origin::Report => (REGISTRY, format!("{}{}", Kind::Report.prefix(), instance.id)),
+        Origin::Http => (REGISTRY, text(&Kind::Service.key(&Id::new(&instance.machine.name, &instance.id)))),
+    };
+    let mut json = instance.to_json();
+    (json["collection"], json["key"], json["lease"]) =
+        (collection.into(), key.into(), lease_text(instance.stored.lease).into());
+    json
 }
 
-/// One page of the instances whose keys have the request's `prefix`.
+/// Orders instances for paging. Like a key of `services`, it starts with `NAME/`.
+fn position(name: &str, instance: &Instance) -> Key {
+    match instance.origin {
+        Origin::Entry | Origin::Report => Key::new(instance.id.as_bytes()),
+        Origin::Http => Key::new(format!("{name}/{}/{}", instance.machine.name, instance.id).as_bytes()),
+    }
+}
+
+/// One page of the instances whose positions have the request's `prefix`.
 pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
-    let limit = body["instances_max"].as_u64().unwrap_or(INSTANCES_MAX).clamp(1, INSTANCES_MAX);
-    let range = RangeQuery { limit, ..RangeQuery::of(span_of(body, field(body, "prefix"))?) };
-    let listed = reader.list(&range).await.map_err(|e| api_error_json(&e))?;
-    let next = listed.items.last().filter(|_| listed.has_more).map(|item| hex(&successor(&item.key)));
-    let instances: Json = listed.items.iter().filter_map(instance_json).collect();
-    Ok(json!({ "services": instances, "more": listed.has_more, "next": next }))
+    let limit = body["instances_max"]
+        .as_u64()
+        .and_then(|n| n.try_into().ok())
+        .unwrap_or(ITEMS_MAX)
+        .clamp(1, ITEMS_MAX);
+    let (prefix, span) = (field(body, "prefix"), span_of(body, field(body, "prefix"))?);
+    offload::leave_event_loop().await;
+    let view = reader.catalog(&span).await.map_err(|e| api_error_json(&e))?;
+    let mut first = BTreeMap::new();
+    for name in view.names().into_iter().filter(|name| name.starts_with(prefix) || prefix.starts_with(name)) {
+        if first.len() > limit
+            && first.keys().next_back().is_some_and(|last: &Key| last.as_bytes() < name.as_bytes())
+        {
+            break;
+        }
+        for instance in view.instances_of(name) {
+            first.extend(
+                Some((position(name, &instance), instance)).filter(|(position, _)| span.contains(position)),
+            );
+            if first.len() > limit + 1 {
+                first.pop_last();
+            }
+        }
+    }
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    while page.len() < limit
+        && bytes < PAGE_BYTES_MAX
+        && let Some((_, instance)) = first.pop_first()
+    {
+        bytes += instance.size_bytes();
+        page.push(instance_json(&instance));
+    }
+    Ok(
+        json!({ "services": page, "more": !first.is_empty() || !view.is_complete(), "next": first.keys().next().map(hex) }),
+    )
 }
 
 /// The services whose names have the request's `prefix`, each with the number of its instances in each state of health.
 pub(super) async fn summary(reader: &mut Reader<'_>, body: &Json) -> Answer {
-    let span = KeyRange::prefix(field(body, "prefix").as_bytes());
-    let range = RangeQuery { projection: Projection::Keys, limit: COUNTED_MAX, ..RangeQuery::of(span) };
-    let listed = reader.list(&range).await.map_err(|e| api_error_json(&e))?;
-    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    let keys = listed.items.iter().filter_map(|item| str::from_utf8(item.key.as_bytes()).ok());
-    for (name, _) in keys.filter_map(instance_of) {
-        *counts.entry(name).or_default() += 1;
-    }
-    let limit = usize::try_from(INSTANCES_MAX).unwrap_or(usize::MAX);
-    let service = |(name, count)| json!({ "name": name, "instances": { PASSING: count } });
-    let services: Json = counts.iter().take(limit).map(service).collect();
-    Ok(json!({ "services": services, "more": listed.has_more || counts.len() > limit }))
+    let prefix = field(body, "prefix");
+    offload::leave_event_loop().await;
+    let view = reader.catalog(&KeyRange::prefix(prefix.as_bytes())).await.map_err(|e| api_error_json(&e))?;
+    let mut names = view.names().into_iter().filter(|name| format!("{name}/").starts_with(prefix));
+    let service = |name| {
+        let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+        view.instances_of(name)
+            .iter()
+            .for_each(|instance| *counts.entry(instance.status().name()).or_default() += 1);
+        json!({ "name": name, "instances": counts })
+    };
+    let services: Json = names.by_ref().take(ITEMS_MAX).map(service).collect();
+    Ok(json!({ "services": services, "more": names.next().is_some() || !view.is_complete() }))
 }

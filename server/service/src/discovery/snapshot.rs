@@ -1,12 +1,16 @@
-//! The registered services at one revision, indexed by name.
+//! The collection `services` at one revision, indexed by name.
 //!
 //! Invariants:
 //! 1. Its size is bounded. An instance that does not fit is left out, and the snapshot is then marked as incomplete.
 //! 2. [`Snapshot::index_of`] rises whenever the instances of that service change.
+//! 3. Copies of the registry's instances are kept apart: they belong to no service, and move no index.
 //!
 //! A clone shares the services, and a change copies only the service that it touches.
 
+use formats::discovery::instance::Instance;
+use formats::discovery::table::Stored;
 use formats::discovery::{Details, instance_of};
+use rpds::RedBlackTreeMapSync;
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,10 +19,12 @@ use store::collection::CollectionItem;
 /// The approximate memory of an instance without its texts, and of each text without its bytes.
 const INSTANCE_BYTES: usize = 256;
 const TEXT_BYTES: usize = 48;
+/// The copies of all that the registry admits take less.
+const COPIES_BYTES_MAX: usize = 512 << 20;
 
-/// A healthy instance of a service.
+/// The key of a healthy instance.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Instance {
+pub struct Entry {
     /// Its key in the collection.
     pub key: String,
     /// The name of its service.
@@ -26,20 +32,26 @@ pub struct Instance {
     /// Where clients reach it.
     pub address: SocketAddr,
     /// Its check, tags and metadata.
-    pub details: Details,
-    /// The revision that created its key.
-    pub create_revision: u64,
-    /// The revision that last wrote its key.
-    pub mod_revision: u64,
+    pub stored: Stored<Details>,
 }
 
-impl Instance {
-    /// Its approximate size in memory.
-    pub fn size_bytes(&self) -> usize {
-        let Details { check, tags, meta } = &self.details;
-        let meta = meta.iter().flat_map(|(name, value)| [name, value]);
-        let texts = [&self.key, &self.key, &self.service, check].into_iter().chain(tags).chain(meta);
-        INSTANCE_BYTES + texts.map(|text| TEXT_BYTES + text.len()).sum::<usize>()
+impl Entry {
+    fn new(key: &str, (name, address): (&str, SocketAddr), details: Details, item: &CollectionItem) -> Entry {
+        let meta = details.meta.iter().flat_map(|(name, value)| [name, value]);
+        let texts = [key, key, name, &details.check]
+            .into_iter()
+            .chain(details.tags.iter().chain(meta).map(String::as_str));
+        let size_bytes = INSTANCE_BYTES + texts.map(|text| TEXT_BYTES + text.len()).sum::<usize>();
+        Entry {
+            key: key.to_owned(),
+            service: name.to_owned(),
+            address,
+            stored: Stored::new(details, item, size_bytes),
+        }
+    }
+
+    pub(super) fn instance(&self) -> Instance {
+        Instance::of_entry(&self.key, (&self.service, self.address), &self.stored)
     }
 }
 
@@ -48,17 +60,17 @@ impl Instance {
 pub struct Service {
     index: u64,
     /// By address and key: two keys can spell the same IPv6 address.
-    instances: BTreeMap<(SocketAddr, String), Arc<Instance>>,
+    instances: BTreeMap<(SocketAddr, String), Arc<Entry>>,
 }
 
 impl Service {
     /// Its instances in the order of their addresses, IPv4 first.
-    pub fn instances(&self) -> impl Iterator<Item = &Instance> {
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.instances.values().map(Arc::as_ref)
     }
 
     /// Its instances of one address family, in the order of their addresses.
-    pub fn instances_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = &Instance> {
+    pub fn entries_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = &Entry> {
         let first_ipv6 = (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), String::new());
         let range =
             if is_ipv4 { self.instances.range(..first_ipv6) } else { self.instances.range(first_ipv6..) };
@@ -73,6 +85,10 @@ pub struct Snapshot {
     services: BTreeMap<String, Arc<Service>>,
     /// The last revision at which a service may have lost its last instance.
     removed_at: u64,
+    changed_at: u64,
+    copies: RedBlackTreeMapSync<String, Entry>,
+    copies_bytes: usize,
+    bytes_max: usize,
     bytes_left: usize,
     is_complete: bool,
 }
@@ -84,6 +100,10 @@ impl Snapshot {
             revision,
             services: BTreeMap::new(),
             removed_at: revision,
+            changed_at: revision,
+            copies: RedBlackTreeMapSync::new_sync(),
+            copies_bytes: 0,
+            bytes_max,
             bytes_left: bytes_max,
             is_complete: true,
         }
@@ -92,6 +112,11 @@ impl Snapshot {
     /// The revision of the collection.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The approximate size of its instances.
+    pub fn size_bytes(&self) -> usize {
+        self.bytes_max - self.bytes_left
     }
 
     /// Whether every instance has fitted.
@@ -114,6 +139,35 @@ impl Snapshot {
         self.service(name).map_or(self.removed_at, |service| service.index)
     }
 
+    /// A revision since which no service has changed.
+    pub fn changed_at(&self) -> u64 {
+        self.changed_at
+    }
+
+    /// The copies of the registry's instances.
+    pub fn copies(&self) -> impl Iterator<Item = &Entry> {
+        self.copies.values()
+    }
+
+    /// The instance or copy with this key.
+    pub fn entry(&self, key: &str) -> Option<&Entry> {
+        self.copies.get(key).or_else(|| {
+            let (name, address) = instance_of(key)?;
+            self.service(name)?.instances.get(&(address, key.to_owned())).map(Arc::as_ref)
+        })
+    }
+
+    fn replace_copy(&mut self, key: &str, copy: Option<Entry>) {
+        if let Some(old) = self.copies.get(key) {
+            self.copies_bytes -= old.stored.size_bytes;
+            self.copies.remove_mut(key);
+        }
+        if let Some(copy) = copy.filter(|_| self.copies_bytes < COPIES_BYTES_MAX) {
+            self.copies_bytes += copy.stored.size_bytes;
+            self.copies.insert_mut(key.to_owned(), copy);
+        }
+    }
+
     /// Moves to a later revision, to which the following calls of [`Snapshot::apply`] belong.
     pub fn advance(&mut self, revision: u64) {
         self.revision = self.revision.max(revision);
@@ -123,23 +177,25 @@ impl Snapshot {
     pub fn apply(&mut self, item: &CollectionItem) {
         let Ok(key) = core::str::from_utf8(item.key.as_bytes()) else { return };
         let Some((name, address)) = instance_of(key) else { return };
-        let service = Arc::make_mut(self.services.entry(name.to_owned()).or_default());
-        service.index = self.revision;
+        let mut new = item
+            .value
+            .as_ref()
+            .map(|value| Entry::new(key, (name, address), Details::from_value(value), item));
+        self.replace_copy(key, new.take_if(|entry| entry.stored.record.is_copy));
         let position = (address, key.to_owned());
-        self.bytes_left += service.instances.remove(&position).map_or(0, |old| old.size_bytes());
-        if let Some(value) = &item.value {
-            let instance = Instance {
-                key: key.to_owned(),
-                service: name.to_owned(),
-                address,
-                details: Details::from_value(value),
-                create_revision: item.create_revision,
-                mod_revision: item.mod_revision,
-            };
-            match self.bytes_left.checked_sub(instance.size_bytes()) {
+        if new.is_none()
+            && self.service(name).is_none_or(|service| !service.instances.contains_key(&position))
+        {
+            return;
+        }
+        let service = Arc::make_mut(self.services.entry(name.to_owned()).or_default());
+        (service.index, self.changed_at) = (self.revision, self.revision);
+        self.bytes_left += service.instances.remove(&position).map_or(0, |old| old.stored.size_bytes);
+        if let Some(entry) = new {
+            match self.bytes_left.checked_sub(entry.stored.size_bytes) {
                 Some(left) => {
                     self.bytes_left = left;
-                    service.instances.insert(position, Arc::new(instance));
+                    service.instances.insert(position, Arc::new(entry));
                 }
                 None => self.is_complete = false,
             }
@@ -171,7 +227,7 @@ mod tests {
     }
 
     fn keys(snapshot: &Snapshot, is_ipv4: bool) -> Vec<&str> {
-        snapshot.service("web").unwrap().instances_of_family(is_ipv4).map(|i| i.key.as_str()).collect()
+        snapshot.service("web").unwrap().entries_of_family(is_ipv4).map(|i| i.key.as_str()).collect()
     }
 
     #[test]

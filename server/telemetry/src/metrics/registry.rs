@@ -276,6 +276,12 @@ pub const METRICS: &[Metric] = &[
         &["outcome"],
         "DNS lookups of services by answer: current, stale (the last known instances, without a quorum) or failed (SERVFAIL)",
     ),
+    metric(
+        Counter,
+        "kvnode_health_checks_total",
+        &["outcome"],
+        "Health checks of services that this node has run: done or failed",
+    ),
     metric(Counter, "kvnode_rounds_total", &["kind"], "Consensus rounds started on this node, by kind"),
     metric(
         Counter,

@@ -236,6 +236,8 @@ pub struct Traffic {
     pub(super) last_backup: Mutex<Option<Moment>>,
     /// In the order of `LOOKUP_OUTCOMES`.
     pub(super) dns_lookups: [AtomicU64; LOOKUP_OUTCOMES.len()],
+    /// Runs of health checks that succeeded, and that failed.
+    pub(super) health_checks: [AtomicU64; 2],
     /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
     sent_bytes_taken: AtomicU64,
@@ -258,6 +260,7 @@ impl Default for Traffic {
             received_bytes: AtomicU64::new(0),
             last_backup: Mutex::default(),
             dns_lookups: Default::default(),
+            health_checks: Default::default(),
             spans: SpanCounts::default(),
             sent_bytes_taken: AtomicU64::new(0),
         }
@@ -279,6 +282,11 @@ impl Traffic {
             LookupOutcome::Failed => failed,
         };
         counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records a run of a service's health check.
+    pub fn record_health_check(&self, has_failed: bool) {
+        self.health_checks[usize::from(has_failed)].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records a completed operation.

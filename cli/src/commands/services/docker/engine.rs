@@ -3,9 +3,9 @@
 //! Paths have no version, so the engine uses its own. Every field that is read here exists since API 1.25 or is optional.
 
 use super::labels::SERVICE;
-use crate::http_client::{self, Response};
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use probe::http_client::{self, Response};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
@@ -102,9 +102,10 @@ impl Engine {
         }
     }
 
-    /// The running containers with a service label whose health check, if they have one, passes.
-    pub(super) async fn healthy_containers(&self) -> io::Result<Vec<Container>> {
-        let filters = json!({ "label": [SERVICE], "status": ["running"], "health": ["healthy", "none"] });
+    /// The running containers with a service label whose health check, if they have one, passes; or else those whose check does not.
+    pub(super) async fn containers(&self, are_healthy: bool) -> io::Result<Vec<Container>> {
+        let health = if are_healthy { ["healthy", "none"] } else { ["unhealthy", "starting"] };
+        let filters = json!({ "label": [SERVICE], "status": ["running"], "health": health });
         self.get_json(&filtered("/containers/json", &filters)).await
     }
 

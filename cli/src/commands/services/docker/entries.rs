@@ -8,6 +8,7 @@
 use crate::commands::services::registration::{WRITE_INTERVAL, is_refusal};
 use crate::output::print_stderr;
 use client::{Collection, Compare, Edit, Error, Lease, Revision, Span, Value, Watch};
+use formats::discovery::records::Kind;
 use proto::v1::compare::{Relation, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub(super) type Instances = BTreeMap<String, Value>;
 /// The entries of one process.
 pub(super) struct Entries {
     services: Collection,
+    /// What all their keys start with.
+    prefix: &'static str,
     ttl: Duration,
     lease: Option<Lease>,
     /// A lost lease to which entries may still be attached.
@@ -32,10 +35,11 @@ pub(super) struct Entries {
 }
 
 impl Entries {
-    pub(super) fn new(services: Collection, ttl: Duration) -> Entries {
+    pub(super) fn new(services: Collection, prefix: &'static str, ttl: Duration) -> Entries {
         let written = BTreeMap::new();
         Entries {
             services,
+            prefix,
             ttl,
             lease: None,
             superseded: None,
@@ -79,7 +83,7 @@ impl Entries {
             Some(lease) => lease.id(),
             None => self.lease.insert(self.services.lease(self.ttl).await?).id(),
         };
-        let mut changes = self.services.watch(Span::all(), None).await?;
+        let mut changes = self.services.watch(Span::prefix(self.prefix), None).await?;
         self.written.values_mut().for_each(|value| *value = None);
         loop {
             let instances = wanted.borrow_and_update().clone();
@@ -142,5 +146,5 @@ async fn next_damage(
 }
 
 fn describe(key: &str) -> String {
-    key.replacen('/', " at ", 1)
+    key.replacen(Kind::Report.prefix(), "the failure of ", 1).replacen('/', " at ", 1)
 }

@@ -1,7 +1,7 @@
-//! One HTTP/1.1 GET over an open connection, for health checks and Docker's API.
+//! One HTTP/1.1 request over an open connection, for health checks and Docker's API.
 
 use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
-use http::{Request, StatusCode};
+use http::{HeaderValue, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -12,31 +12,41 @@ use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinSet;
 
+/// The largest head of a response, and the most of its body that is buffered.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+
 /// A response whose head has arrived. Dropping it closes the connection.
 #[derive(Debug)]
-pub(super) struct Response {
-    pub(super) status: StatusCode,
+pub struct Response {
+    /// Its status.
+    pub status: StatusCode,
     body: Incoming,
     /// Drives the connection until this is dropped.
     _connection: JoinSet<hyper::Result<()>>,
 }
 
 /// Sends `GET path` with `host` as the Host header. It has no timeout of its own and follows no redirect.
-pub(super) async fn get(
+pub async fn get(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     host: &str,
     path: &str,
 ) -> io::Result<Response> {
-    let request = Request::get(path)
-        .header(HOST, host)
-        .header(USER_AGENT, concat!("kvnode/", env!("CARGO_PKG_VERSION")))
-        .header(ACCEPT, "*/*")
-        .header(CONNECTION, "close")
-        .body(String::new())
-        .map_err(io::Error::other)?;
+    send(stream, host, Request::get(path).body(String::new()).map_err(io::Error::other)?).await
+}
+
+/// Like [`get`], for any request. The request's own headers win over the defaults.
+pub(crate) async fn send(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    host: &str,
+    mut request: Request<String>,
+) -> io::Result<Response> {
+    let agent = concat!("kvnode/", env!("CARGO_PKG_VERSION"));
+    for (name, value) in [(HOST, host), (USER_AGENT, agent), (ACCEPT, "*/*"), (CONNECTION, "close")] {
+        request.headers_mut().entry(name).or_insert(HeaderValue::from_str(value).map_err(io::Error::other)?);
+    }
     // Small embedded servers often match header names by case, or send a malformed header.
     let mut builder = hyper::client::conn::http1::Builder::new();
-    builder.title_case_headers(true).ignore_invalid_headers_in_responses(true);
+    builder.title_case_headers(true).ignore_invalid_headers_in_responses(true).max_buf_size(BUFFER_BYTES_MAX);
     let stream = WriteFirst { stream, has_written: false, reader: None };
     let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io_error)?;
     let mut driver = JoinSet::new();
@@ -55,7 +65,7 @@ pub(super) async fn get(
 
 impl Response {
     /// Reads the body to its end, so that the server sees no broken pipe, and returns the first `bytes_max` bytes.
-    pub(super) async fn body(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+    pub async fn body(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut kept = Vec::new();
         while self.read_into(&mut kept).await? {
             kept.truncate(bytes_max);
@@ -64,7 +74,7 @@ impl Response {
     }
 
     /// Appends the next part of the body, and returns whether there was one. Cancel safe.
-    pub(super) async fn read_into(&mut self, buffer: &mut Vec<u8>) -> io::Result<bool> {
+    pub async fn read_into(&mut self, buffer: &mut Vec<u8>) -> io::Result<bool> {
         let Some(frame) = self.body.frame().await else { return Ok(false) };
         if let Some(data) = frame.map_err(io_error)?.data_ref() {
             buffer.extend_from_slice(data);
@@ -127,7 +137,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteFirst<S> {
 }
 
 /// Adds the cause and fix to a TLS error. Other errors pass through unchanged.
-pub(super) fn explain_tls_error(e: io::Error) -> io::Error {
+pub fn explain_tls_error(e: io::Error) -> io::Error {
     match tls::explain(&e, || None, "its certificate") {
         Some(cause) => io::Error::other(format!("{cause}; {}", cause.fix())),
         None => e,

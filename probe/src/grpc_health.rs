@@ -2,7 +2,7 @@
 
 use http::{Request, Response, Uri};
 use hyper::body::Incoming;
-use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::task::{Context, Poll};
 use tls::MaybeTlsStream;
@@ -13,15 +13,24 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+const RESPONSE_BYTES_MAX: u16 = u16::MAX;
+
 /// Succeeds if the server reports `service` as serving. The empty name stands for the whole server. It has no timeout of its own.
 pub(super) async fn check(stream: MaybeTlsStream, origin: Uri, service: &str) -> Result<(), String> {
-    let (sender, connection) =
-        handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
+    let (sender, connection) = Builder::new(TokioExecutor::new())
+        .initial_connection_window_size(u32::from(RESPONSE_BYTES_MAX))
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(|e| e.to_string())?;
     // Dropping the set closes the connection.
     let mut driver = JoinSet::new();
     driver.spawn(connection);
     let request = HealthCheckRequest { service: service.to_owned() };
-    match HealthClient::with_origin(Connection(sender), origin).check(request).await {
+    match HealthClient::with_origin(Connection(sender), origin)
+        .max_decoding_message_size(RESPONSE_BYTES_MAX.into())
+        .check(request)
+        .await
+    {
         Ok(response) if response.get_ref().status() == ServingStatus::Serving => Ok(()),
         Ok(response) => Err(format!("it answers {}", response.get_ref().status().as_str_name())),
         Err(status) => {

@@ -1,0 +1,351 @@
+//! The registry at one revision: its records, and the instances that they describe, by service name.
+//!
+//! Invariants:
+//! 1. The instances depend only on the records, not on the order in which those were applied.
+//! 2. [`Registry::index_of`] rises whenever an instance of that service, or one of its checks, changes.
+//! 3. Its size is bounded. A record that does not fit is left out, and the registry is then incomplete.
+//!
+//! A clone takes constant time.
+
+use super::instance::{Check, Instance, Machine, Origin};
+use super::records::{
+    CHECKS_MAX, CheckRecord, Id, Kind, Marker, NodeRecord, ProbeRecord, Report, ServiceRecord, Status,
+};
+use super::table::{Space, Table};
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use std::sync::Arc;
+use store::collection::CollectionItem;
+use store::{LeaseId, Value};
+
+/// The instances of one service.
+#[derive(Clone, Debug, Default)]
+struct Group {
+    index: u64,
+    instances: RedBlackTreeMapSync<(Origin, Id), Arc<Instance>>,
+}
+
+/// The records of the registry, indexed.
+#[derive(Clone, Debug)]
+pub struct Registry {
+    /// The nodes that were registered by name.
+    pub nodes: Table<NodeRecord>,
+    /// The instances that were registered over HTTP.
+    pub services: Table<ServiceRecord>,
+    /// The checks of both.
+    pub checks: Table<CheckRecord>,
+    /// The TTL checks that have not expired.
+    pub heartbeats: Table<Marker>,
+    /// The checks that the ring runs.
+    pub probes: Table<ProbeRecord>,
+    /// The processes that run them.
+    pub runners: Table<Marker>,
+    reports: Table<Report>,
+    /// The id of an instance or a node, with the ID of each of its checks.
+    check_ids: RedBlackTreeSetSync<(Id, String)>,
+    /// Those that have a record or a check.
+    machines: RedBlackTreeMapSync<String, Arc<Machine>>,
+    /// By lowercase name.
+    groups: RedBlackTreeMapSync<String, Group>,
+    revision: u64,
+    changed_at: u64,
+    /// The last revision at which a service may have lost its last instance.
+    removed_at: u64,
+    space: Space,
+}
+
+impl Registry {
+    /// An empty registry that holds up to `bytes_max`.
+    pub fn new(revision: u64, bytes_max: usize) -> Registry {
+        Registry {
+            nodes: Table::new(),
+            services: Table::new(),
+            checks: Table::new(),
+            heartbeats: Table::new(),
+            probes: Table::new(),
+            runners: Table::new(),
+            reports: Table::new(),
+            check_ids: RedBlackTreeSetSync::new_sync(),
+            machines: RedBlackTreeMapSync::new_sync(),
+            groups: RedBlackTreeMapSync::new_sync(),
+            revision,
+            changed_at: revision,
+            removed_at: revision,
+            space: Space { used_bytes: 0, bytes_max, has_overflowed: false },
+        }
+    }
+
+    /// The revision of the collection.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Its approximate size in memory.
+    pub fn size_bytes(&self) -> usize {
+        self.space.used_bytes
+    }
+
+    /// Whether every record has fitted.
+    pub fn is_complete(&self) -> bool {
+        !self.space.has_overflowed
+    }
+
+    /// A revision since which no node, instance or check has changed.
+    pub fn changed_at(&self) -> u64 {
+        self.changed_at
+    }
+
+    /// A revision since which the service with this lowercase name has not changed. It need not exist.
+    pub fn index_of(&self, name: &str) -> u64 {
+        self.groups.get(name).map_or(self.removed_at, |group| group.index)
+    }
+
+    /// The lowercase names of all services, in order.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.groups.keys().map(String::as_str)
+    }
+
+    /// The instances of the service with this lowercase name.
+    pub fn instances_of<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
+        self.groups.get(name).into_iter().flat_map(|group| group.instances.values())
+    }
+
+    /// All instances, in the order of their names.
+    pub fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
+        self.groups.values().flat_map(|group| group.instances.values())
+    }
+
+    /// The instance that was registered over HTTP with this id.
+    pub fn instance(&self, id: &Id) -> Option<&Arc<Instance>> {
+        let name = self.services.get(id)?.record.name.to_ascii_lowercase();
+        self.groups.get(&name)?.instances.get(&(Origin::Http, id.clone()))
+    }
+
+    /// The machines that have a record or a check of their own.
+    pub fn machines(&self) -> impl Iterator<Item = &Arc<Machine>> {
+        self.machines.values()
+    }
+
+    /// A check in its current state.
+    pub fn check(&self, id: &Id) -> Option<Check> {
+        let stored = Arc::clone(self.checks.get(id)?);
+        let needs_heartbeat = stored.record.ttl_s.is_some() && stored.record.status != Status::Critical;
+        Some(Check {
+            id: id.local.clone(),
+            is_expired: needs_heartbeat && self.heartbeats.get(id).is_none(),
+            stored,
+        })
+    }
+
+    /// The checks of an instance, or those of a node itself.
+    pub fn checks_of(&self, owner: &Id) -> Vec<Check> {
+        let ids = self.check_ids.range((owner.clone(), String::new())..).take_while(|(of, _)| of == owner);
+        ids.filter_map(|(_, local)| self.check(&Id::new(&owner.node, local))).take(CHECKS_MAX).collect()
+    }
+
+    /// The revision that last wrote a record, if it exists.
+    pub fn mod_revision(&self, kind: Kind, id: &Id) -> Option<u64> {
+        Some(match kind {
+            Kind::Check => self.checks.get(id)?.mod_revision,
+            Kind::Heartbeat => self.heartbeats.get(id)?.mod_revision,
+            Kind::Node => self.nodes.get(id)?.mod_revision,
+            Kind::Report => self.reports.get(id)?.mod_revision,
+            Kind::Service => self.services.get(id)?.mod_revision,
+            Kind::Probe => self.probes.get(id)?.mod_revision,
+            Kind::Runner => self.runners.get(id)?.mod_revision,
+        })
+    }
+
+    /// Moves to a later revision, to which the following calls of [`Registry::apply`] belong.
+    pub fn advance(&mut self, revision: u64) {
+        self.revision = self.revision.max(revision);
+    }
+
+    /// Adds or replaces a record, or removes it if the item has no value. Other keys are ignored.
+    pub fn apply(&mut self, item: &CollectionItem) {
+        let Some((kind, id)) = Kind::split(&item.key) else { return };
+        match kind {
+            Kind::Probe => return drop(self.probes.apply(&id, item, &mut self.space)),
+            Kind::Runner => return drop(self.runners.apply(&id, item, &mut self.space)),
+            Kind::Check => self.apply_check(&id, item),
+            Kind::Report => self.apply_report(&id, item),
+            Kind::Heartbeat => {
+                self.heartbeats.apply(&id, item, &mut self.space);
+                self.owner_of(&id).iter().for_each(|owner| self.rebuild(owner));
+            }
+            Kind::Node => {
+                self.nodes.apply(&id, item, &mut self.space);
+                self.rebuild(&id);
+            }
+            Kind::Service => {
+                if let Some(old) = self.services.apply(&id, item, &mut self.space) {
+                    self.list(&old.record.name, (Origin::Http, id.clone()), None);
+                }
+                self.rebuild_instance(&id);
+            }
+        }
+        self.changed_at = self.revision;
+    }
+
+    /// The instance or node to which a check belongs.
+    pub fn owner_of(&self, check: &Id) -> Option<Id> {
+        Some(Id::new(&check.node, &self.checks.get(check)?.record.service_id))
+    }
+
+    fn apply_check(&mut self, id: &Id, item: &CollectionItem) {
+        let before = self.owner_of(id);
+        self.checks.apply(id, item, &mut self.space);
+        let after = self.owner_of(id);
+        if let Some(owner) = before.filter(|before| Some(before) != after.as_ref()) {
+            self.check_ids.remove_mut(&(owner.clone(), id.local.clone()));
+            self.rebuild(&owner);
+        }
+        if let Some(owner) = after {
+            self.check_ids.insert_mut((owner.clone(), id.local.clone()));
+            self.rebuild(&owner);
+        }
+    }
+
+    fn apply_report(&mut self, id: &Id, item: &CollectionItem) {
+        let (name, Ok(address)) = (&id.node, id.local.parse()) else { return };
+        self.reports.apply(id, item, &mut self.space);
+        let key = format!("{name}/{}", id.local);
+        let instance = self.reports.get(id).map(|report| Instance::of_report(&key, (name, address), report));
+        self.list(name, (Origin::Report, id.clone()), instance);
+    }
+
+    /// Builds an instance again, or a machine with all its instances.
+    fn rebuild(&mut self, owner: &Id) {
+        if !owner.local.is_empty() {
+            return self.rebuild_instance(owner);
+        }
+        let (name, stored, checks) =
+            (owner.node.clone(), self.nodes.get(owner).cloned(), self.checks_of(owner));
+        if stored.is_none() && checks.is_empty() {
+            self.machines.remove_mut(&name);
+        } else {
+            self.machines.insert_mut(name.clone(), Arc::new(Machine { name, stored, checks }));
+        }
+        self.services.clone().of_node(&owner.node).for_each(|(id, _)| self.rebuild_instance(id));
+    }
+
+    fn rebuild_instance(&mut self, id: &Id) {
+        let Some(stored) = self.services.get(id).cloned() else { return };
+        let instance = Instance {
+            origin: Origin::Http,
+            machine: self
+                .machines
+                .get(&id.node)
+                .map_or_else(|| Machine::unregistered(id.node.clone()), Arc::clone),
+            id: id.local.clone(),
+            stored: Arc::clone(&stored),
+            checks: self.checks_of(id),
+        };
+        self.list(&stored.record.name, (Origin::Http, id.clone()), Some(instance));
+    }
+
+    /// Adds, replaces or removes an instance of a service.
+    fn list(&mut self, name: &str, position: (Origin, Id), instance: Option<Instance>) {
+        let name = name.to_ascii_lowercase();
+        let mut group = self.groups.get(&name).cloned().unwrap_or_default();
+        match instance {
+            Some(instance) => group.instances.insert_mut(position, Arc::new(instance)),
+            None => drop(group.instances.remove_mut(&position)),
+        }
+        if group.instances.is_empty() {
+            self.groups.remove_mut(&name);
+            self.removed_at = self.revision;
+        } else {
+            self.groups.insert_mut(name, Group { index: self.revision, ..group });
+        }
+    }
+}
+
+/// Applies any bytes as a record of each kind.
+pub fn fuzz(bytes: &[u8]) {
+    let Ok(text) = str::from_utf8(bytes) else { return };
+    let (mut registry, id) = (Registry::new(1, usize::MAX), Id::new("web", "10.2.1.7:80"));
+    for kind in Kind::ALL {
+        let (key, value) = (kind.key(&id), Some(Value::string(text)));
+        registry.apply(&CollectionItem {
+            key,
+            value,
+            create_revision: 1,
+            mod_revision: 1,
+            version: 1,
+            lease: LeaseId::NONE,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+    use store::Key;
+
+    /// Writes or deletes a record in the next revision.
+    fn change(registry: &mut Registry, key: &str, json: Option<&str>) -> CollectionItem {
+        let revision = registry.revision() + 1;
+        let item = CollectionItem {
+            key: Key::new(format!("catalog/{key}").as_bytes()),
+            value: json.map(Value::string),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: LeaseId::NONE,
+        };
+        registry.advance(revision);
+        registry.apply(&item);
+        item
+    }
+
+    #[test]
+    fn an_instance_has_the_worst_state_of_its_own_checks_and_those_of_its_node() {
+        let mut registry = Registry::new(1, 1 << 20);
+        for (key, json, status) in [
+            ("service/n/w", Some(r#"{"name":"Web"}"#), Status::Passing),
+            ("check/n/c", Some(r#"{"service_id":"w","status":"passing","ttl_s":5}"#), Status::Critical),
+            ("heartbeat/n/c", Some("{}"), Status::Passing),
+            ("check/other/disk", Some("{}"), Status::Passing),
+            ("check/n/disk", Some(r#"{"status":"warning"}"#), Status::Warning),
+            ("heartbeat/n/c", None, Status::Critical),
+        ] {
+            change(&mut registry, key, json);
+            assert_eq!(registry.instances_of("web").next().unwrap().status(), status, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_record_beyond_the_bound_makes_it_incomplete() {
+        let mut registry = Registry::new(1, 900);
+        for key in ["service/n/a", "service/n/a", "service/n/b"] {
+            assert!(registry.is_complete());
+            change(&mut registry, key, Some(r#"{"name":"web"}"#));
+        }
+        assert_eq!((registry.is_complete(), registry.instances().count()), (false, 1));
+    }
+
+    proptest! {
+        #[test]
+        fn following_changes_gives_what_loading_gives_and_moves_the_index(changes in prop::collection::vec(
+            (
+                "(service|check|heartbeat)/[mn]/[ab]|node/[mn]/|report/web/10\\.0\\.0\\.1:80",
+                prop::option::weighted(0.7, r#"\{"name":"(web|Web|db)","service_id":"[ab]?","status":"passing"(,"ttl_s":1)?\}"#),
+            ),
+            0..40,
+        )) {
+            let (mut followed, mut items) = (Registry::new(1, 1 << 20), BTreeMap::new());
+            for (key, json) in changes {
+                let before = followed.clone();
+                items.insert(key.clone(), change(&mut followed, &key, json.as_deref()));
+                let is_same = before.instances_of("web").eq(followed.instances_of("web"));
+                prop_assert!(is_same || followed.index_of("web") > before.index_of("web"));
+            }
+            let mut loaded = Registry::new(1, 1 << 20);
+            items.values().for_each(|item| loaded.apply(item));
+            prop_assert!(loaded.instances().eq(followed.instances()) && loaded.machines().eq(followed.machines()));
+            prop_assert_eq!(loaded.size_bytes(), followed.size_bytes());
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The decoded records of one kind. A clone shares them, and a change copies only its path in the tree.
+
+use super::records::{Id, decode};
+use rpds::RedBlackTreeMapSync;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use store::LeaseId;
+use store::collection::CollectionItem;
+
+/// The approximate memory of a record and its places in the indexes, and of each string in it, without their bytes.
+const RECORD_BYTES: usize = 400;
+const STRING_BYTES: usize = 32;
+
+/// A record, and what the collection knows about its key.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Stored<T> {
+    /// The record.
+    pub record: T,
+    /// The revision that created it.
+    pub create_revision: u64,
+    /// The revision that last wrote it.
+    pub mod_revision: u64,
+    /// The lease with which it ends.
+    pub lease: LeaseId,
+    /// Its approximate size in memory.
+    pub size_bytes: usize,
+}
+
+impl<T> Stored<T> {
+    /// The record that was decoded from `item`.
+    pub fn new(record: T, item: &CollectionItem, size_bytes: usize) -> Stored<T> {
+        let CollectionItem { create_revision, mod_revision, lease, .. } = *item;
+        Stored { record, create_revision, mod_revision, lease, size_bytes }
+    }
+
+    /// Another record that stems from the same key.
+    pub(super) fn derive<U>(&self, record: U) -> Arc<Stored<U>> {
+        let Stored { create_revision, mod_revision, lease, size_bytes, .. } = *self;
+        Arc::new(Stored { record, create_revision, mod_revision, lease, size_bytes })
+    }
+}
+
+/// The memory that records take, and may take.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub(super) used_bytes: usize,
+    pub(super) bytes_max: usize,
+    pub(super) has_overflowed: bool,
+}
+
+/// Records by id.
+#[derive(Clone, Debug)]
+pub struct Table<T>(RedBlackTreeMapSync<Id, Arc<Stored<T>>>);
+
+impl<T: DeserializeOwned> Table<T> {
+    pub(super) fn new() -> Table<T> {
+        Table(RedBlackTreeMapSync::new_sync())
+    }
+
+    /// The record with this id.
+    pub fn get(&self, id: &Id) -> Option<&Arc<Stored<T>>> {
+        self.0.get(id)
+    }
+
+    /// Whether there are no records.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All records, in the order of their ids.
+    pub fn iter(&self) -> impl Iterator<Item = (&Id, &Arc<Stored<T>>)> {
+        self.0.iter()
+    }
+
+    /// The records of one node.
+    pub fn of_node<'a>(&'a self, node: &'a str) -> impl Iterator<Item = (&'a Id, &'a Arc<Stored<T>>)> {
+        self.0.range(Id::new(node, "")..).take_while(move |(id, _)| id.node == node)
+    }
+
+    /// Replaces or removes a record, and returns the previous one. A record that is malformed or does not fit counts as absent.
+    pub(super) fn apply(
+        &mut self,
+        id: &Id,
+        item: &CollectionItem,
+        space: &mut Space,
+    ) -> Option<Arc<Stored<T>>> {
+        let old = self.get(id).cloned();
+        if let Some(old) = &old {
+            space.used_bytes -= old.size_bytes;
+            self.0.remove_mut(id);
+        }
+        let Some(value) = &item.value else { return old };
+        let Some(record) = decode(value) else { return old };
+        let strings = value.as_bytes().iter().filter(|byte| **byte == b'"').count() / 2;
+        let size_bytes =
+            RECORD_BYTES + STRING_BYTES * strings + 2 * item.key.as_bytes().len() + item.size_bytes();
+        if space.used_bytes + size_bytes > space.bytes_max {
+            space.has_overflowed = true;
+            return old;
+        }
+        space.used_bytes += size_bytes;
+        self.0.insert_mut(id.clone(), Arc::new(Stored::new(record, item, size_bytes)));
+        old
+    }
+}

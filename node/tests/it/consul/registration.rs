@@ -1,0 +1,227 @@
+//! Registration over HTTP: agents, TTL checks, maintenance, permissions, and what other interfaces show.
+
+use super::{durable_ring, get, index, request};
+use crate::common::folder::Folder;
+use crate::common::http1::{self, Headers, Response};
+use crate::common::launch::{self, Requests, wait, wait_for};
+use harness::address::address;
+use harness::process::Node;
+use serde_json::{Value as Json, json};
+use std::thread;
+
+pub(super) fn put(node: &Node, route: &str, headers: Headers<'_>, body: &Json) -> Response {
+    let (path, body) = (format!("/v1/{route}"), body.to_string());
+    http1::block_on(http1::request(node.client_addr(), "PUT", &path, headers, &body)).unwrap()
+}
+
+pub(super) fn write(node: &Node, route: &str, body: Json) {
+    let response = put(node, route, &[], &body);
+    assert_eq!(response.status, 200, "{route}: {}", response.body);
+}
+
+pub(super) fn read(node: &Node, route: &str) -> Json {
+    serde_json::from_str(&get(node, &format!("/v1/{route}")).body).unwrap_or_default()
+}
+
+/// Waits until the checks of a service have these states, and returns the checks.
+pub(super) fn wait_states(node: &Node, service: &str, states: &[&str]) -> Json {
+    wait_for(&format!("{service} is {states:?}"), || {
+        let checks = read(node, &format!("health/checks/{service}"));
+        let is_reached =
+            checks.as_array().is_some_and(|all| all.iter().map(|check| &check["Status"]).eq(states));
+        if is_reached { Ok(checks) } else { Err(checks.to_string()) }
+    })
+}
+
+fn web(ttl: &str) -> Json {
+    json!({ "ID": "a/1", "Name": "web", "Address": "10.2.1.7", "Port": 80, "Check": { "TTL": ttl } })
+}
+
+#[test]
+fn a_failing_instance_stays_listed_but_leaves_the_collection_of_services() {
+    let node = launch::node();
+    let is_published = |expected| {
+        wait("the copy follows", || node.run_cli(&["services"]).1.contains("web 10.2.1.7:80") == expected)
+    };
+    write(&node, "agent/service/register", web("1h"));
+    for (route, state) in [
+        ("check/pass/service:a/1", "passing"),
+        ("check/fail/service:a/1?note=no%1B+disk", "critical\n  service:a/1: no  disk"),
+        ("check/warn/service:a/1", "warning"),
+        (
+            "service/maintenance/a/1?enable=true&reason=upgrade",
+            "critical\n  _service_maintenance:a/1: upgrade",
+        ),
+        ("service/maintenance/a/1?enable=false", "warning"),
+        ("maintenance?enable=true", "critical\n  _node_maintenance"),
+        ("maintenance?enable=false", "warning"),
+    ] {
+        write(&node, &format!("agent/{route}"), Json::Null);
+        let listed = node.run_cli(&["services", "--all"]).1;
+        assert!(listed.starts_with(&format!("web 10.2.1.7:80 {state}")), "{route}: {listed}");
+        is_published(!state.starts_with("critical"));
+        assert_eq!(read(&node, "health/service/web").as_array().unwrap().len(), 1);
+        assert_eq!(read(&node, "health/service/web?passing") != json!([]), state == "passing");
+    }
+    write(&node, "agent/service/deregister/a/1", Json::Null);
+    wait("no key is left", || {
+        ["services", "kvnode/registry"]
+            .iter()
+            .all(|name| !node.run_cli(&["ls", "--collection", name]).1.contains(['0', '1']))
+    });
+}
+
+#[test]
+fn an_unchanged_heartbeat_writes_nothing_and_a_missing_one_ends_a_blocking_query() {
+    let node = launch::node();
+    write(&node, "agent/service/register", web("1h"));
+    write(&node, "agent/check/pass/service:a/1", Json::Null);
+    wait("it is published", || node.run_cli(&["services", "web"]).0 == Some(0));
+    let before = index(&get(&node, "/v1/health/service/web"));
+    write(&node, "agent/check/pass/service:a/1", Json::Null);
+    write(&node, "agent/service/register", web("1h"));
+    assert_eq!(index(&get(&node, "/v1/health/service/web")), before);
+
+    write(&node, "agent/service/register", web("1s"));
+    let mut seen = get(&node, "/v1/health/service/web");
+    while !seen.body.contains("TTL expired") {
+        let next = get(&node, &format!("/v1/health/service/web?wait=30s&index={}", index(&seen)));
+        assert!(index(&next) > index(&seen), "{next:?}");
+        seen = next;
+    }
+    write(&node, "agent/service/register", web("1h"));
+    wait_states(&node, "web", &["critical"]);
+    write(&node, "agent/check/pass/service:a/1", Json::Null);
+    wait_states(&node, "web", &["passing"]);
+}
+
+#[test]
+fn an_agent_is_the_caller_at_every_node_and_survives_a_restart_of_the_ring() {
+    let (folder, ips) = (Folder::new("consul-agents"), [address(), address(), address()]);
+    let nodes = durable_ring(&folder, ips);
+    let other = [("x-kvnode-agent", "10.2.1.9")];
+    write(&nodes[0], "agent/service/register", web("1h"));
+    write(&nodes[1], "agent/check/pass/service:a/1", Json::Null);
+    assert_eq!(put(&nodes[1], "agent/check/fail/service:a/1", &other, &Json::Null).status, 500);
+    assert_eq!(
+        put(&nodes[2], "agent/service/register", &other, &json!({ "ID": "a/1", "Name": "db" })).status,
+        200
+    );
+    drop(nodes);
+    for node in &durable_ring(&folder, ips) {
+        assert_eq!(read(node, "agent/services")["a/1"]["Service"], "web");
+        assert_eq!(read(node, "agent/checks")["service:a/1"]["Status"], "passing");
+        assert!(!request(node, "GET", "/v1/agent/services", &other).body.contains("web"));
+        assert_eq!(read(node, "catalog/service/db")[0]["Address"], "10.2.1.9");
+    }
+}
+
+#[test]
+fn clients_behind_a_trusted_proxy_are_separate_agents() {
+    let node = launch::node_with(&["--trusted-proxies", "127.0.0.0/8"]);
+    let register = |headers: Headers<'_>, body| put(&node, "agent/service/register", headers, &body).status;
+    for client in ["10.2.1.7", "10.2.1.8"] {
+        assert_eq!(register(&[("x-forwarded-for", client)], json!({ "Name": "web" })), 200);
+    }
+    assert_eq!((register(&[], json!({ "Name": "web" })), register(&[], web("1h"))), (400, 200));
+    let nodes: Json =
+        read(&node, "catalog/service/web").as_array().unwrap().iter().map(|i| i["Node"].clone()).collect();
+    assert_eq!(nodes, json!(["10.2.1.7", "10.2.1.8", "user-unauthenticated-client"]));
+}
+
+#[test]
+fn no_check_outlives_an_instance_that_is_deregistered_at_the_same_time() {
+    let node = launch::node();
+    for _ in 0..30 {
+        write(&node, "agent/service/register", json!({ "Name": "web" }));
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                put(
+                    &node,
+                    "agent/check/register",
+                    &[],
+                    &json!({ "Name": "c", "ServiceID": "web", "TTL": "1h" }),
+                )
+            });
+            write(&node, "agent/service/deregister/web", Json::Null);
+        });
+        assert_eq!(put(&node, "agent/check/pass/c", &[], &Json::Null).status, 500);
+    }
+}
+
+#[test]
+fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes_run() {
+    let folder = Folder::new("consul-registration");
+    let user = |name, flags: &[&str]| {
+        folder.user(&[&["add", name], flags].concat()).lines().next().unwrap().to_owned()
+    };
+    let web_user = user("web", &["--collection", "services", "--write", "web/"]);
+    let db_user = user("db", &["--collection", "services", "--write", "db/", "--checks"]);
+    let (writer, reader) = (user("writer", &["--write", ""]), user("reader", &["--read", "services"]));
+    let node = launch::node_with(&["--users", folder.path("users.toml").to_str().unwrap()]);
+    let checked = |name| json!({ "Name": name, "Check": { "TCP": node.endpoint(), "Interval": "1h" } });
+    for (token, route, body, status) in [
+        (&web_user, "agent/service/register", web("1h"), 200),
+        (&db_user, "agent/service/register", checked("db"), 200),
+        (&web_user, "agent/service/register", checked("web"), 403),
+        (&writer, "agent/service/register", checked("web"), 403),
+        (&db_user, "agent/service/register", json!({ "Name": "db", "ID": "a/1" }), 403),
+        (
+            &db_user,
+            "agent/service/register",
+            json!({ "Name": "db", "Check": { "CheckID": "service:a/1", "TTL": "1s" } }),
+            403,
+        ),
+        (&db_user, "agent/check/register", json!({ "Name": "c", "ServiceID": "a/1", "TTL": "1s" }), 403),
+        (&db_user, "agent/service/deregister/a/1", Json::Null, 403),
+        (&db_user, "agent/check/fail/service:a/1", Json::Null, 403),
+        (&db_user, "agent/check/deregister/service:a/1", Json::Null, 403),
+        (&db_user, "agent/maintenance?enable=true", Json::Null, 403),
+        (&db_user, "catalog/register", json!({ "Node": "127.0.0.1", "Address": "10.2.1.9" }), 403),
+        (&db_user, "catalog/deregister", json!({ "Node": "127.0.0.1" }), 403),
+        (&reader, "agent/service/deregister/none", Json::Null, 403),
+    ] {
+        assert_eq!(put(&node, route, &[("x-consul-token", token)], &body).status, status, "{route} {body}");
+    }
+    for (route, status) in [
+        ("agent/services", 200),
+        ("agent/checks", 200),
+        ("health/service/db", 200),
+        ("catalog/services", 403),
+    ] {
+        let response = get(&node, &format!("/v1/{route}?token={db_user}"));
+        assert!(response.status == status && !response.body.contains("web"), "{response:?}");
+    }
+    for (token, args, exit) in [
+        (&reader, &["ls", "catalog/"][..], 0),
+        (&reader, &["ls", "probe/"], 7),
+        (&writer, &["put", "probe/n/c", "{}"], 7),
+        (&web_user, &["put", "catalog/report/web/10.2.1.7:80", "{}"], 0),
+        (&web_user, &["put", "catalog/report/db/10.2.1.7:80", "{}"], 7),
+    ] {
+        let mut command = launch::kvnode();
+        command
+            .args(args)
+            .args(["--collection", "kvnode/registry", "--endpoint", &node.endpoint()])
+            .env("KVNODE_TOKEN", token);
+        assert_eq!(command.output().unwrap().status.code(), Some(exit), "{args:?}");
+    }
+}
+
+#[test]
+fn a_full_registry_refuses_new_instances_but_not_heartbeats() {
+    let node = launch::node_with(&["--max-memory", "64MiB"]);
+    write(&node, "agent/service/register", web("1h"));
+    let large = |id: usize, tags| {
+        put(
+            &node,
+            "agent/service/register",
+            &[],
+            &json!({ "Name": "x", "ID": id.to_string(), "Tags": vec!["t"; tags] }),
+        )
+    };
+    assert_eq!((large(0, 10_000).status, large(0, 40_000).status), (413, 413));
+    let refusal = (0..100).map(|id| large(id, 7000)).find(|response| response.status != 200).unwrap();
+    assert!(refusal.body.contains("the registry is full"), "{refusal:?}");
+    write(&node, "agent/check/pass/service:a/1", Json::Null);
+}

@@ -1,0 +1,253 @@
+//! Nodes, instances and checks as Consul's JSON.
+
+use formats::discovery::instance::{self, Instance, Machine};
+use formats::discovery::records::{ServiceRecord, Status};
+use formats::discovery::table::Stored;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+type Texts = BTreeMap<String, String>;
+
+static NO_TEXTS: Texts = Texts::new();
+
+/// `{}`, for what Consul has and kvnode does not.
+#[derive(Serialize)]
+struct Empty {}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Indexes {
+    create_index: u64,
+    modify_index: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Weights {
+    passing: u16,
+    warning: u16,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct TaggedAddress<'a> {
+    address: &'a str,
+    port: u16,
+}
+
+/// The members that a node has in every form.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeIdentity<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    node: &'a str,
+    address: String,
+    datacenter: &'a str,
+    tagged_addresses: &'a Texts,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Node<'a> {
+    #[serde(flatten)]
+    identity: NodeIdentity<'a>,
+    meta: &'a Texts,
+    #[serde(flatten)]
+    indexes: Option<Indexes>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct AgentService<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    service: &'a str,
+    tags: &'a [String],
+    address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<&'a String, TaggedAddress<'a>>,
+    meta: &'a BTreeMap<String, String>,
+    port: u16,
+    weights: Weights,
+    enable_tag_override: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Service<'a> {
+    #[serde(flatten)]
+    definition: AgentService<'a>,
+    proxy: Empty,
+    connect: Empty,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Check<'a> {
+    node: &'a str,
+    #[serde(rename = "CheckID")]
+    check_id: &'a str,
+    name: &'a str,
+    pub(super) status: Status,
+    notes: &'a str,
+    output: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    r#type: &'a str,
+    definition: Empty,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct CatalogEntry<'a> {
+    #[serde(flatten)]
+    node: NodeIdentity<'a>,
+    node_meta: &'a Texts,
+    service_kind: &'static str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    service_address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service_tagged_addresses: BTreeMap<&'a String, TaggedAddress<'a>>,
+    service_weights: Weights,
+    service_meta: &'a BTreeMap<String, String>,
+    service_port: u16,
+    service_enable_tag_override: bool,
+    service_proxy: Empty,
+    service_connect: Empty,
+    #[serde(flatten)]
+    indexes: Indexes,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct HealthEntry<'a> {
+    node: Node<'a>,
+    service: Service<'a>,
+    checks: Vec<Check<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct NodeServices<'a, S> {
+    pub(super) node: Option<Node<'a>>,
+    pub(super) services: Option<S>,
+}
+
+fn indexes<T>(stored: &Stored<T>) -> Indexes {
+    Indexes { create_index: stored.create_revision, modify_index: stored.mod_revision }
+}
+
+/// A machine without a record has its address and indexes from one of its instances, or else from its name and its checks.
+pub(super) fn node<'a>(machine: &'a Machine, instance: Option<&Instance>, datacenter: &'a str) -> Node<'a> {
+    let record = machine.stored.as_ref().map(|stored| &stored.record);
+    let own_address = || record.map_or(&machine.name, |record| &record.address).clone();
+    let identity = NodeIdentity {
+        id: record.map_or("", |record| &record.uuid),
+        node: &machine.name,
+        address: instance.map_or_else(own_address, Instance::machine_address),
+        datacenter,
+        tagged_addresses: record.map_or(&NO_TEXTS, |record| &record.tagged_addresses),
+    };
+    let known = machine.stored.as_deref().map(indexes).or_else(|| instance.map(|i| indexes(&i.stored)));
+    let indexes = known.or_else(|| machine.checks.first().map(|check| indexes(&check.stored)));
+    Node { identity, meta: record.map_or(&NO_TEXTS, |record| &record.meta), indexes }
+}
+
+pub(crate) fn agent_service(instance: &Instance) -> AgentService<'_> {
+    let ServiceRecord { name, address, port, tags, meta, tagged_addresses, weights, tag_override, .. } =
+        instance.service();
+    let (passing, warning) = weights.unwrap_or((1, 1));
+    AgentService {
+        id: &instance.id,
+        service: name,
+        tags,
+        address,
+        tagged_addresses: tagged_addresses
+            .iter()
+            .map(|(name, (address, port))| (name, TaggedAddress { address, port: *port }))
+            .collect(),
+        meta,
+        port: *port,
+        weights: Weights { passing, warning },
+        enable_tag_override: *tag_override,
+    }
+}
+
+pub(super) fn service(instance: &Instance) -> Service<'_> {
+    Service {
+        definition: agent_service(instance),
+        proxy: Empty {},
+        connect: Empty {},
+        indexes: indexes(&instance.stored),
+    }
+}
+
+/// A check of an instance, or of the node itself.
+pub(crate) fn check<'a>(
+    node: &'a str,
+    check: &'a instance::Check,
+    instance: Option<&'a Instance>,
+) -> Check<'a> {
+    let record = &check.stored.record;
+    Check {
+        node,
+        check_id: &check.id,
+        name: &record.name,
+        status: check.status(),
+        notes: &record.notes,
+        output: check.output(),
+        service_id: &record.service_id,
+        service_name: instance.map_or("", |i| &i.service().name),
+        service_tags: instance.map_or(&[], |i| &i.service().tags),
+        r#type: &record.r#type,
+        definition: Empty {},
+        indexes: indexes(&check.stored),
+    }
+}
+
+pub(super) fn machine_checks(machine: &Machine) -> impl Iterator<Item = Check<'_>> + Clone {
+    machine.checks.iter().map(|own| check(&machine.name, own, None))
+}
+
+pub(super) fn instance_checks(instance: &Instance) -> impl Iterator<Item = Check<'_>> + Clone {
+    instance.checks.iter().map(|own| check(&instance.machine.name, own, Some(instance)))
+}
+
+pub(super) fn health_entry<'a>(instance: &'a Instance, datacenter: &'a str) -> HealthEntry<'a> {
+    HealthEntry {
+        node: node(&instance.machine, Some(instance), datacenter),
+        service: service(instance),
+        checks: machine_checks(&instance.machine).chain(instance_checks(instance)).collect(),
+    }
+}
+
+pub(super) fn catalog_entry<'a>(instance: &'a Instance, datacenter: &'a str) -> CatalogEntry<'a> {
+    let (node, service) = (node(&instance.machine, Some(instance), datacenter), agent_service(instance));
+    CatalogEntry {
+        node: node.identity,
+        node_meta: node.meta,
+        service_kind: "",
+        service_id: service.id,
+        service_name: service.service,
+        service_tags: service.tags,
+        service_address: service.address,
+        service_tagged_addresses: service.tagged_addresses,
+        service_weights: service.weights,
+        service_meta: service.meta,
+        service_port: service.port,
+        service_enable_tag_override: service.enable_tag_override,
+        service_proxy: Empty {},
+        service_connect: Empty {},
+        indexes: indexes(&instance.stored),
+    }
+}

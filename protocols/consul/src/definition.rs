@@ -1,0 +1,342 @@
+//! Decodes the definitions of services, checks and nodes.
+//!
+//! Invariant: a member that an agent would act on is either honoured or refused.
+
+use crate::body::{Members, is_zero};
+use crate::diagnostics::{malformed, not_supported};
+use crate::identity::Agent;
+use crate::params::parse_duration;
+use core::time::Duration;
+use errors::{Diagnostic, abbreviate};
+use formats::discovery::instance::{check_type, default_check_id, default_check_name};
+use formats::discovery::parse_meta;
+use formats::discovery::records::{
+    CHECKS_MAX, CheckRecord, NodeRecord, ProbeDefinition, ProbeThresholds, ServiceRecord, Status,
+    truncate_output,
+};
+use registrar::change::{Additions, NewCheck, too_many_checks};
+use serde_json::Value as Json;
+use std::collections::{BTreeMap, BTreeSet};
+
+const ID_BYTES_MAX: usize = 512;
+const HEADERS_MAX: usize = 100;
+const DURATION_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+/// As in Consul. A new check is critical, so a shorter time could deregister an instance that is only starting.
+const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+
+const SERVICE_MEMBERS: &[&str] = &[
+    "ID",
+    "Name",
+    "Tags",
+    "Address",
+    "TaggedAddresses",
+    "Port",
+    "Meta",
+    "Weights",
+    "EnableTagOverride",
+    "Check",
+    "Checks",
+    "Token",
+    "Namespace",
+    "Partition",
+];
+const CHECK_MEMBERS: &[&str] = &[
+    "ID",
+    "CheckID",
+    "Name",
+    "ServiceID",
+    "Notes",
+    "Status",
+    "TTL",
+    "HTTP",
+    "TCP",
+    "GRPC",
+    "GRPCUseTLS",
+    "Interval",
+    "Timeout",
+    "Method",
+    "Header",
+    "Body",
+    "TLSServerName",
+    "TLSSkipVerify",
+    "DisableRedirects",
+    "OutputMaxSize",
+    "SuccessBeforePassing",
+    "FailuresBeforeWarning",
+    "FailuresBeforeCritical",
+    "DeregisterCriticalServiceAfter",
+    "Token",
+    "Namespace",
+    "Partition",
+];
+
+type Decoded<T> = Result<T, Diagnostic>;
+
+/// The body of `agent/service/register`.
+pub(crate) fn agent_service(members: Members<'_>, agent: &Agent) -> Decoded<Additions> {
+    let (id, record) = service(members, "Name")?;
+    refuse_unknown(members, SERVICE_MEMBERS)?;
+    if record.address.is_empty() && agent.address.is_none() {
+        return Err(malformed(
+            "the service has no Address, and the proxy has not sent that of its client".to_owned(),
+        ));
+    }
+    let checks = embedded_checks(members, |check, position, count| {
+        let check_id = first_text(check, &["CheckID"])?
+            .map_or_else(|| default_check_id(&id, position, count), str::to_owned);
+        let name =
+            first_text(check, &["Name"])?.map_or_else(|| default_check_name(&record.name), str::to_owned);
+        managed_check(
+            check,
+            check_id,
+            CheckRecord { service_id: id.clone(), name, ..CheckRecord::default() },
+            agent,
+        )
+    })?;
+    Ok(Additions {
+        service: Some((id, ServiceRecord { agent_address: agent.address, ..record })),
+        checks,
+        ..Additions::default()
+    })
+}
+
+/// The body of `agent/check/register`.
+pub(crate) fn agent_check(members: Members<'_>, agent: &Agent) -> Decoded<NewCheck> {
+    let (name, service_id) = (required(members, &["Name"])?, members.text("ServiceID")?.to_owned());
+    let id = required(members, &["ID", "CheckID", "Name"])?;
+    managed_check(members, id, CheckRecord { service_id, name, ..CheckRecord::default() }, agent)
+}
+
+/// The body of `catalog/register`. As in Consul, its checks only have the state that the client gives them.
+pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
+    let keeps_node = members.flag("SkipNodeUpdate")?;
+    let node = NodeRecord {
+        uuid: members.text("ID")?.to_owned(),
+        address: if keeps_node {
+            members.text("Address")?.to_owned()
+        } else {
+            required(members, &["Address"])?
+        },
+        tagged_addresses: text_map(members, "TaggedAddresses")?,
+        meta: text_map(members, "NodeMeta")?,
+    };
+    let checks = embedded_checks(members, |check, _, _| {
+        let record = CheckRecord {
+            service_id: check.text("ServiceID")?.to_owned(),
+            name: check.text("Name")?.to_owned(),
+            notes: check.text("Notes")?.to_owned(),
+            status: status(check)?.unwrap_or_default(),
+            output: truncate_output(check.text("Output")?),
+            ..CheckRecord::default()
+        };
+        Ok(NewCheck { id: required(check, &["CheckID", "Name"])?, record, probe: None })
+    })?;
+    let service = members.object("Service")?.map(|members| service(members, "Service")).transpose()?;
+    Ok(Additions { node: Some(node), keeps_node, service, checks, replaces_checks: false })
+}
+
+pub(crate) fn status(members: Members<'_>) -> Decoded<Option<Status>> {
+    let invalid = || malformed("Status is not passing, warning or critical".to_owned());
+    first_text(members, &["Status"])?.map(|text| Status::parse(text).ok_or_else(invalid)).transpose()
+}
+
+fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceRecord)> {
+    refuse(members, &["Kind", "Proxy", "Connect"], "register the service without the service mesh")?;
+    let address = members.text("Address")?;
+    if ["0.0.0.0", "::", "[::]"].contains(&address) {
+        return Err(malformed(format!("no client can reach the Address {address}")));
+    }
+    let meta = text_map(members, "Meta")?;
+    for (name, value) in &meta {
+        parse_meta(&format!("{name}={value}"))
+            .map_err(|cause| malformed(format!("Meta has \"{}\": {cause}", abbreviate(name))))?;
+    }
+    let tagged = |(name, json): (&String, &Json)| -> Decoded<_> {
+        let address = Members::of(json, "a tagged address")?;
+        Ok((name.clone(), (address.text("Address")?.to_owned(), short(address, "Port")?)))
+    };
+    let weights = |weights| -> Decoded<_> { Ok((short(weights, "Passing")?, short(weights, "Warning")?)) };
+    let record = ServiceRecord {
+        name: required(members, &[name_member])?,
+        address: address.to_owned(),
+        port: short(members, "Port")?,
+        agent_address: None,
+        tags: members
+            .list("Tags")?
+            .into_iter()
+            .flatten()
+            .map(|tag| text(tag, "Tags"))
+            .collect::<Decoded<_>>()?,
+        meta,
+        tagged_addresses: entries(members, "TaggedAddresses")?.map(tagged).collect::<Decoded<_>>()?,
+        weights: members.object("Weights")?.map(weights).transpose()?.filter(|weights| *weights != (0, 0)),
+        tag_override: members.flag("EnableTagOverride")?,
+    };
+    Ok((required(members, &["ID", name_member])?, record))
+}
+
+/// Decodes `Check` and `Checks`, each with its position and their number.
+fn embedded_checks(
+    members: Members<'_>,
+    decode: impl Fn(Members<'_>, usize, usize) -> Decoded<NewCheck>,
+) -> Decoded<Vec<NewCheck>> {
+    let all = members.get("Check").into_iter().chain(members.list("Checks")?.into_iter().flatten());
+    let all: Vec<&Json> = all.filter(|check| !is_zero(check)).collect();
+    if all.len() >= CHECKS_MAX {
+        return Err(too_many_checks());
+    }
+    let checks = all
+        .iter()
+        .enumerate()
+        .map(|(position, json)| decode(Members::of(json, "a check")?, position, all.len()));
+    let mut checks: Vec<NewCheck> = checks.rev().collect::<Decoded<_>>()?;
+    // Of two with the same ID, the later one counts.
+    let mut ids = BTreeSet::new();
+    checks.retain(|check| ids.insert(check.id.clone()));
+    Ok(checks)
+}
+
+/// A check with a TTL, or one that the ring runs. `base` has its name and its instance.
+fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Agent) -> Decoded<NewCheck> {
+    let scripts = ["Args", "ScriptArgs", "Script", "Shell", "DockerContainerID"];
+    refuse(
+        members,
+        &scripts,
+        "nodes never run scripts: run it yourself, and report its result to a TTL check",
+    )?;
+    let other_types = ["AliasNode", "AliasService", "H2PING", "UDP", "OSService", "TCPUseTLS"];
+    refuse(members, &other_types, "use an HTTP, TCP, gRPC or TTL check")?;
+    refuse_unknown(members, CHECK_MEMBERS)?;
+    let (ttl, probe) = (duration(members, "TTL")?, probe(members, agent)?);
+    if ttl.is_some() == probe.is_some() {
+        return Err(malformed(
+            "a check needs either a TTL, or an Interval and one of HTTP, TCP and GRPC".to_owned(),
+        ));
+    }
+    let seconds = |time: Duration| time.as_secs() + u64::from(time.subsec_nanos() > 0);
+    let record = CheckRecord {
+        notes: members.text("Notes")?.to_owned(),
+        r#type: check_type(probe.as_ref().map_or("", |probe| &probe.url)).to_owned(),
+        status: status(members)?.unwrap_or_default(),
+        ttl_s: ttl.map(seconds),
+        deregister_after_s: duration(members, "DeregisterCriticalServiceAfter")?
+            .map(|time| seconds(time.max(DEREGISTER_AFTER_MIN))),
+        ..base
+    };
+    Ok(NewCheck { id, record, probe })
+}
+
+fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>> {
+    // Go takes an address without a host for the local machine.
+    let url_of = |scheme, address: &str| {
+        format!("{scheme}://{}{address}", if address.starts_with(':') { "localhost" } else { "" })
+    };
+    let url = match [members.text("HTTP")?, members.text("TCP")?, members.text("GRPC")?] {
+        ["", "", ""] => return Ok(None),
+        [url, "", ""] if check_type(url) == "http" => url.to_owned(),
+        [_, "", ""] => return Err(malformed("HTTP does not begin with http:// or https://".to_owned())),
+        ["", address, ""] => url_of("tcp", address),
+        ["", "", address] => url_of(if members.flag("GRPCUseTLS")? { "grpcs" } else { "grpc" }, address),
+        _ => return Err(malformed("a check can have only one of HTTP, TCP and GRPC".to_owned())),
+    };
+    let mut headers = Vec::new();
+    for (name, values) in entries(members, "Header")? {
+        for value in
+            values.as_array().ok_or_else(|| malformed("a member of Header is not a list".to_owned()))?
+        {
+            if name.len() > ID_BYTES_MAX || headers.len() == HEADERS_MAX {
+                return Err(malformed(format!(
+                    "Header has more than {HEADERS_MAX} values, or a name of more than {ID_BYTES_MAX} bytes"
+                )));
+            }
+            headers.push((name.clone(), text(value, "Header")?));
+        }
+    }
+    let critical = members.number("FailuresBeforeCritical")?;
+    let warning =
+        Some(members.number("FailuresBeforeWarning")?).filter(|count| *count > 0).unwrap_or(critical);
+    let thresholds = ProbeThresholds { passing: members.number("SuccessBeforePassing")?, warning, critical };
+    let interval =
+        duration(members, "Interval")?.ok_or_else(|| malformed("the check has no Interval".to_owned()))?;
+    let milliseconds = |time: Duration| time.as_secs() * 1000 + u64::from(time.subsec_millis());
+    let definition = ProbeDefinition {
+        url,
+        agent_address: agent.address,
+        interval_ms: milliseconds(interval),
+        timeout_ms: milliseconds(duration(members, "Timeout")?.unwrap_or(TIMEOUT_DEFAULT)),
+        method: members.text("Method")?.to_owned(),
+        headers,
+        body: members.text("Body")?.to_owned(),
+        tls_server_name: members.text("TLSServerName")?.to_owned(),
+        tls_skip_verify: members.flag("TLSSkipVerify")?,
+        thresholds: Some(thresholds).filter(|thresholds| *thresholds != ProbeThresholds::default()),
+    };
+    registrar::dialer::validate(&definition)
+        .map_err(|cause| malformed(format!("the target of the check is refused: {cause}")))?;
+    Ok(Some(definition))
+}
+
+fn refuse(members: Members<'_>, names: &[&str], fix: &str) -> Decoded<()> {
+    let used = names.iter().find(|name| members.get(name).is_some_and(|json| !is_zero(json)));
+    used.map_or(Ok(()), |name| Err(not_supported(&format!("the member {name}"), fix)))
+}
+
+fn refuse_unknown(members: Members<'_>, known: &[&str]) -> Decoded<()> {
+    for name in ["Namespace", "Partition"] {
+        if members.text(name)? != "default" {
+            refuse(members, &[name], "leave it out: a ring has one catalog")?;
+        }
+    }
+    members
+        .other_than(known)
+        .map_or(Ok(()), |name| Err(malformed(format!("unknown field \"{}\"", abbreviate(name)))))
+}
+
+/// The first of these names or IDs that is not empty.
+fn first_text<'a>(members: Members<'a>, names: &[&str]) -> Decoded<Option<&'a str>> {
+    for name in names {
+        match members.text(name)? {
+            "" => {}
+            text if text.len() > ID_BYTES_MAX || text.contains(char::is_control) => {
+                return Err(malformed(format!(
+                    "{name} has more than {ID_BYTES_MAX} bytes, or a control character"
+                )));
+            }
+            text => return Ok(Some(text)),
+        }
+    }
+    Ok(None)
+}
+
+fn required(members: Members<'_>, names: &[&str]) -> Decoded<String> {
+    first_text(members, names)?
+        .map(str::to_owned)
+        .ok_or_else(|| malformed(format!("{} is missing", names.join(" or "))))
+}
+
+fn text(json: &Json, parent: &str) -> Decoded<String> {
+    json.as_str()
+        .map(str::to_owned)
+        .ok_or_else(|| malformed(format!("{parent} has something other than a string")))
+}
+
+fn entries<'a>(members: Members<'a>, name: &str) -> Decoded<impl Iterator<Item = (&'a String, &'a Json)>> {
+    Ok(members.object(name)?.into_iter().flat_map(Members::iter))
+}
+
+fn text_map(members: Members<'_>, name: &str) -> Decoded<BTreeMap<String, String>> {
+    entries(members, name)?.map(|(key, value)| Ok((key.clone(), text(value, name)?))).collect()
+}
+
+fn short(members: Members<'_>, name: &str) -> Decoded<u16> {
+    u16::try_from(members.number(name)?).map_err(|_| malformed(format!("{name} is above 65535")))
+}
+
+/// A duration as text or in nanoseconds. `None` if it is zero.
+fn duration(members: Members<'_>, name: &str) -> Decoded<Option<Duration>> {
+    let Some(json) = members.get(name).filter(|json| !is_zero(json)) else { return Ok(None) };
+    let time = json.as_str().map_or_else(|| json.as_u64().map(Duration::from_nanos), parse_duration);
+    let time = time.ok_or_else(|| malformed(format!("{name} is not a duration such as \"10s\"")))?;
+    Ok(Some(time.min(DURATION_MAX)).filter(|time| !time.is_zero()))
+}

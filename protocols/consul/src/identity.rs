@@ -1,0 +1,93 @@
+//! Which agent a request is for.
+//!
+//! A Consul agent runs on each machine, and IDs are unique only there. Nomad also removes every service of its agent that it does not know.
+//! So the agent is the *caller's* machine, not the node that it asks: every node gives it the same answer, and two machines share nothing.
+//!
+//! An agent only separates IDs. Permissions belong to users.
+
+use crate::diagnostics::malformed;
+use auth::Caller;
+use config::discovery::Networks;
+use errors::{Diagnostic, abbreviate};
+use http::HeaderMap;
+use http::request::Parts;
+use http_server::client_identity::ClientAddress;
+use service::info::ServerInfo;
+use std::net::{IpAddr, SocketAddr};
+
+const NODE_NAME_BYTES_MAX: usize = 253;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Agent {
+    /// The name of its node in the catalog.
+    pub(crate) name: String,
+    /// It is unknown behind a proxy that does not forward it.
+    pub(crate) address: Option<IpAddr>,
+}
+
+impl Agent {
+    pub(crate) fn of(head: &Parts, caller: &Caller, info: &ServerInfo) -> Result<Agent, Diagnostic> {
+        let peer = head.extensions.get::<ClientAddress>();
+        let address = peer.and_then(|peer| origin(peer.0, &head.headers, &info.trusted_proxies));
+        // Every machine has the same loopback address. Such a caller is on the machine of this node.
+        let own = info.overlay_addr.ip();
+        let address = address.map(|ip| if ip.is_loopback() && !own.is_loopback() { own } else { ip });
+        let name = match (head.headers.get("x-kvnode-agent"), address) {
+            (Some(name), _) => node_name(&String::from_utf8_lossy(name.as_bytes()))?,
+            (None, Some(ip)) => ip.to_string(),
+            (None, None) => node_name(&format!("user-{}", caller.name().replace([' ', '/'], "-")))?,
+        };
+        Ok(Agent { address: name.parse().ok().or(address), name })
+    }
+}
+
+/// The nearest hop that is no trusted proxy. What lies before it in `X-Forwarded-For` is the client's own claim.
+fn origin(mut hop: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Option<IpAddr> {
+    let lines = headers.get_all("x-forwarded-for").iter().rev();
+    let mut earlier = lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(',')).map(str::trim);
+    let mut forwarded = None;
+    while proxies.contains(hop) {
+        // A client may be in the network of the proxies.
+        let Some(text) = earlier.next() else { return forwarded };
+        let ip: IpAddr =
+            text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip())).ok()?;
+        hop = *forwarded.insert(ip.to_canonical());
+    }
+    Some(hop)
+}
+
+/// Checks the name of a node, and spells an IP address in one way.
+pub(crate) fn node_name(name: &str) -> Result<String, Diagnostic> {
+    if name.is_empty()
+        || name.len() > NODE_NAME_BYTES_MAX
+        || name.contains(|c: char| c == '/' || c.is_control())
+    {
+        let rule = format!("1 to {NODE_NAME_BYTES_MAX} bytes without a slash");
+        return Err(malformed(format!(
+            "the name of a node must have {rule}, but is \"{}\"",
+            abbreviate(name)
+        )));
+    }
+    Ok(name.parse().map_or_else(|_| name.to_owned(), |ip: IpAddr| ip.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_trusted_proxy_names_the_client() {
+        let proxies = Networks::parse("10.0.0.0/24, 10.9.9.9").unwrap();
+        for (peer, forwarded, client) in [
+            ("10.2.1.7", "10.2.1.8", "10.2.1.7"),
+            ("10.0.0.1", "10.6.6.6, 10.2.1.8:4711,10.9.9.9", "10.2.1.8"),
+            ("10.0.0.1", "10.0.0.2", "10.0.0.2"),
+            ("10.0.0.1", "unknown", ""),
+            ("10.0.0.1", "", ""),
+        ] {
+            let headers =
+                HeaderMap::from_iter([("x-forwarded-for".parse().unwrap(), forwarded.parse().unwrap())]);
+            assert_eq!(origin(peer.parse().unwrap(), &headers, &proxies), client.parse().ok(), "{forwarded}");
+        }
+    }
+}

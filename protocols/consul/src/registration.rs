@@ -1,0 +1,192 @@
+//! The writes of `/v1/agent` and `/v1/catalog`.
+
+use crate::body::{self, Members};
+use crate::definition;
+use crate::diagnostics::malformed;
+use crate::endpoint::RegistrationRoute as Route;
+use crate::identity::{Agent, node_name};
+use crate::params::Params;
+use crate::response::{self, Error};
+use auth::Caller;
+use errors::{Diagnostic, abbreviate};
+use formats::discovery::records::{CheckRecord, truncate_output};
+use http::{Response, StatusCode};
+use http_server::body::ClientBody;
+use registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange};
+use registrar::error::RegistrarError;
+use runtime::offload;
+use service::Api;
+use service::discovery::access::authorize_any_write;
+use tonic::body::Body;
+
+const BODY_BYTES_MAX: usize = 128 << 10;
+
+pub(crate) async fn answer(
+    api: &Api,
+    caller: &Caller,
+    agent: &Agent,
+    route: &Route,
+    params: &Params,
+    body: &mut ClientBody,
+) -> Result<Response<Body>, Error> {
+    authorize_any_write(caller)?;
+    let body = body::read(body, BODY_BYTES_MAX).await?;
+    // A change of a node takes time in proportion to its instances.
+    offload::leave_event_loop().await;
+    let (node, change) = decode(route, agent, params, &body, &api.info().datacenter)?;
+    registrar::commit::apply(api, caller, &node, &change).await.map_err(|error| match error {
+        RegistrarError::UnknownService(id) => {
+            let status = if matches!(route, Route::Maintenance(_)) {
+                StatusCode::NOT_FOUND
+            } else {
+                StatusCode::INTERNAL_SERVER_ERROR
+            };
+            Error::not_registered(
+                status,
+                format!("ServiceID {:?} does not exist", abbreviate(&id.local)),
+                &id,
+            )
+        }
+        // Spring Cloud Consul registers again when it finds this text.
+        RegistrarError::NoTtlCheck(id) => {
+            let text = format!("CheckID {:?} does not have associated TTL", abbreviate(&id.local));
+            Error::not_registered(StatusCode::INTERNAL_SERVER_ERROR, text, &id)
+        }
+        RegistrarError::Other(report) => (*report).into(),
+    })?;
+    if matches!(route, Route::Catalog | Route::RemoveFromCatalog) {
+        response::json(&true, params)
+    } else {
+        Ok(Response::new(Body::empty()))
+    }
+}
+
+/// The node that a request changes, and how.
+fn decode(
+    route: &Route,
+    agent: &Agent,
+    params: &Params,
+    body: &[u8],
+    datacenter: &str,
+) -> Result<(String, RegistryChange), Error> {
+    let json = body::parse(body);
+    let members = || Members::of(json.as_ref().map_err(Clone::clone)?, "the body");
+    let change = match route {
+        Route::Service => register(Additions {
+            replaces_checks: params.replaces_checks,
+            ..definition::agent_service(members()?, agent)?
+        }),
+        Route::RemoveService(id) => RegistryChange::RemoveService(id.clone()),
+        Route::Check => register_check(definition::agent_check(members()?, agent)?),
+        Route::RemoveCheck(id) => RegistryChange::RemoveCheck(id.clone()),
+        Route::Heartbeat(id, Some(status)) => {
+            RegistryChange::Heartbeat(id.clone(), *status, params.note.clone())
+        }
+        Route::Heartbeat(id, None) => {
+            let status =
+                definition::status(members()?)?.ok_or_else(|| malformed("Status is missing".to_owned()))?;
+            RegistryChange::Heartbeat(id.clone(), status, members()?.text("Output")?.to_owned())
+        }
+        Route::Maintenance(service_id) => maintenance(service_id.as_deref(), params)?,
+        Route::Catalog => {
+            return Ok((
+                catalog_node(members()?, datacenter)?,
+                register(definition::catalog_entry(members()?)?),
+            ));
+        }
+        Route::RemoveFromCatalog => {
+            let change = match (members()?.text("ServiceID")?, members()?.text("CheckID")?) {
+                ("", "") => RegistryChange::RemoveNode,
+                ("", id) => RegistryChange::RemoveCheck(id.to_owned()),
+                (id, _) => RegistryChange::RemoveService(id.to_owned()),
+            };
+            return Ok((catalog_node(members()?, datacenter)?, change));
+        }
+    };
+    Ok((agent.name.clone(), change))
+}
+
+fn register(additions: Additions) -> RegistryChange {
+    RegistryChange::Register(Box::new(additions))
+}
+
+fn register_check(check: NewCheck) -> RegistryChange {
+    register(Additions { checks: vec![check], ..Additions::default() })
+}
+
+fn catalog_node(members: Members<'_>, datacenter: &str) -> Result<String, Error> {
+    match members.text("Datacenter")? {
+        asked if asked.is_empty() || asked.eq_ignore_ascii_case(datacenter) => {
+            Ok(node_name(members.text("Node")?)?)
+        }
+        other => Err(Error::unknown_datacenter(other, datacenter)),
+    }
+}
+
+/// Maintenance mode is a critical check with an ID that clients know.
+fn maintenance(service_id: Option<&str>, params: &Params) -> Result<RegistryChange, Diagnostic> {
+    let (id, name) = match service_id {
+        Some(id) => (format!("_service_maintenance:{id}"), "Service Maintenance Mode"),
+        None => ("_node_maintenance".to_owned(), "Node Maintenance Mode"),
+    };
+    if !params.enable.ok_or_else(|| malformed("the parameter enable is missing".to_owned()))? {
+        return Ok(RegistryChange::RemoveCheck(id));
+    }
+    let record = CheckRecord {
+        service_id: service_id.unwrap_or_default().to_owned(),
+        name: name.to_owned(),
+        notes: truncate_output(if params.note.is_empty() { "no reason was given" } else { &params.note }),
+        r#type: MAINTENANCE.to_owned(),
+        ..CheckRecord::default()
+    };
+    Ok(register_check(NewCheck { id, record, probe: None }))
+}
+
+/// Decodes any bytes as each body, and as each record of the registry.
+pub(crate) fn fuzz(bytes: &[u8]) {
+    if bytes.len() > BODY_BYTES_MAX {
+        return;
+    }
+    let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()) };
+    for route in [
+        Route::Service,
+        Route::Check,
+        Route::Heartbeat(String::new(), None),
+        Route::Catalog,
+        Route::RemoveFromCatalog,
+    ] {
+        let _ = decode(&route, &agent, &Params::default(), bytes, "dc1");
+    }
+    formats::discovery::registry::fuzz(bytes);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only decodes, so no check is run.
+    fn refusal(check: &str) -> (u16, String) {
+        let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()) };
+        let body = format!(r#"{{"Name":"web","Check":{{"Interval":"1s",{check}}}}}"#);
+        let error = decode(&Route::Service, &agent, &Params::default(), body.as_bytes(), "dc1").unwrap_err();
+        let text = format!("{error:?}");
+        (error.into_response().status().as_u16(), text)
+    }
+
+    #[test]
+    fn a_check_that_must_not_or_cannot_be_run_is_refused() {
+        for (check, status, cause) in [
+            (r#""HTTP":"http://169.254.0.7/""#, 400, "link-local"),
+            (r#""TCP":"[fe80::7]:80""#, 400, "link-local"),
+            (r#""GRPC":"[::ffff:169.254.0.7]:80/a""#, 400, "link-local"),
+            (r#""Args":["true"]"#, 501, "never run scripts"),
+            (r#""HTTP":"file:///etc/passwd""#, 400, "http://"),
+            (r#""HTTP":"http://web/","Header":{"A":["b\r\nC: d"]}"#, 400, "header A"),
+            (r#""HTTP":"http://web/","TTL":"5s""#, 400, "either a TTL"),
+            (r#""HTTPS":"https://web/""#, 400, "unknown field"),
+        ] {
+            let refusal = refusal(check);
+            assert!(refusal.0 == status && refusal.1.contains(cause), "{check}: {refusal:?}");
+        }
+    }
+}

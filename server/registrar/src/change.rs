@@ -1,0 +1,214 @@
+//! What clients can change in the registry, and the records that each change writes.
+//!
+//! Invariants:
+//! 1. A caller may change an instance and its checks if it may write `NAME/` in the collection `services`, both for the old name and for the
+//!    new one. A node and its checks concern all services.
+//! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent deregistration conflicts.
+//! 3. A change that leaves everything as it is writes nothing.
+
+use crate::error::RegistrarError;
+use crate::plan::Plan;
+use auth::{Caller, Permission};
+use errors::Diagnostic;
+use formats::discovery::records::{
+    CHECKS_MAX, CheckRecord, Id, Kind, NodeRecord, ProbeDefinition, ProbeRecord, ServiceRecord, Status,
+    truncate_output,
+};
+use service::discovery::access::authorize_write;
+use std::collections::BTreeSet;
+
+/// The type of the checks that put an instance or a node into maintenance mode.
+pub const MAINTENANCE: &str = "maintenance";
+
+/// A check to register.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NewCheck {
+    /// Its ID on its node.
+    pub id: String,
+    /// Its record. If it exists and has a TTL or a probe, it keeps its state.
+    pub record: CheckRecord,
+    /// How the ring runs it, if it does.
+    pub probe: Option<ProbeDefinition>,
+}
+
+/// Things to register on one node, all or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Additions {
+    /// The node itself.
+    pub node: Option<NodeRecord>,
+    /// Whether a node that has a record keeps it.
+    pub keeps_node: bool,
+    /// An instance and its ID.
+    pub service: Option<(String, ServiceRecord)>,
+    /// Checks with distinct IDs.
+    pub checks: Vec<NewCheck>,
+    /// Whether the instance's other checks are removed.
+    pub replaces_checks: bool,
+}
+
+/// A change on one node. Removing what does not exist succeeds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegistryChange {
+    /// Adds or replaces records.
+    Register(Box<Additions>),
+    /// Removes the instance with this ID, and its checks.
+    RemoveService(String),
+    /// Removes the check with this ID.
+    RemoveCheck(String),
+    /// Removes the node and everything on it.
+    RemoveNode,
+    /// Sets the state and output of the TTL check with this ID, and restarts its TTL.
+    Heartbeat(String, Status, String),
+}
+
+type Planned = Result<(), RegistrarError>;
+
+/// Authorizes a change and adds its writes to a plan.
+pub(crate) struct Planner<'a, 'r> {
+    pub(crate) plan: &'a mut Plan<'r>,
+    pub(crate) caller: &'a Caller,
+    pub(crate) node: &'a str,
+}
+
+impl Planner<'_, '_> {
+    pub(crate) fn add(&mut self, change: &RegistryChange) -> Planned {
+        let registry = self.plan.registry;
+        match change {
+            RegistryChange::Register(additions) => self.register(additions)?,
+            RegistryChange::RemoveService(local) => {
+                if let Some(old) = registry.services.get(&self.id(local)) {
+                    authorize_write(self.caller, Some(&old.record.name))?;
+                    self.plan.remove_service(&self.id(local));
+                }
+            }
+            RegistryChange::RemoveCheck(local) => {
+                self.authorize_check(&self.id(local))?;
+                self.plan.remove_check(&self.id(local));
+            }
+            RegistryChange::RemoveNode => {
+                authorize_write(self.caller, None)?;
+                self.plan.delete(Kind::Node, &self.id(""));
+                registry.services.of_node(self.node).for_each(|(id, _)| self.plan.delete(Kind::Service, id));
+                registry.checks.of_node(self.node).for_each(|(id, _)| self.plan.remove_check(id));
+            }
+            RegistryChange::Heartbeat(local, status, output) => {
+                let id = self.id(local);
+                self.authorize_check(&id)?;
+                let old = registry.checks.get(&id).filter(|check| check.record.ttl_s.is_some());
+                let old = old.ok_or_else(|| RegistrarError::NoTtlCheck(id.clone()))?.record.clone();
+                self.write_check(
+                    &id,
+                    &CheckRecord { status: *status, output: truncate_output(output), ..old },
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn id(&self, local: &str) -> Id {
+        Id::new(self.node, local)
+    }
+
+    /// Checks that the caller may change a check, if it exists.
+    fn authorize_check(&self, id: &Id) -> Result<(), Diagnostic> {
+        let Some(owner) = self.plan.registry.owner_of(id) else { return Ok(()) };
+        authorize_write(self.caller, self.plan.registry.services.get(&owner).map(|s| s.record.name.as_str()))
+    }
+
+    fn register(&mut self, additions: &Additions) -> Planned {
+        let registry = self.plan.registry;
+        if let Some(new) = &additions.node {
+            let old = registry.nodes.get(&self.id("")).map(|node| &node.record);
+            let new = old.filter(|_| additions.keeps_node).unwrap_or(new);
+            if old != Some(new) {
+                authorize_write(self.caller, None)?;
+            }
+            self.plan.replace(Kind::Node, &self.id(""), old, new);
+        }
+        let mut removed = BTreeSet::new();
+        if let Some((local, new)) = &additions.service {
+            let id = self.id(local);
+            let old = registry.services.get(&id).map(|service| &service.record);
+            [new]
+                .into_iter()
+                .chain(old)
+                .try_for_each(|record| authorize_write(self.caller, Some(&record.name)))?;
+            self.plan.replace(Kind::Service, &id, old, new);
+            for check in registry.checks_of(&id).into_iter().filter(|_| additions.replaces_checks) {
+                if check.stored.record.r#type != MAINTENANCE
+                    && additions.checks.iter().all(|new| new.id != check.id)
+                {
+                    self.plan.remove_check(&self.id(&check.id));
+                    removed.insert(check.id);
+                }
+            }
+        }
+        for check in &additions.checks {
+            let owner = &check.record.service_id;
+            let mut ids: BTreeSet<String> =
+                registry.checks_of(&self.id(owner)).into_iter().map(|c| c.id).collect();
+            ids.extend(
+                additions.checks.iter().filter(|c| c.record.service_id == *owner).map(|c| c.id.clone()),
+            );
+            self.register_check(check, additions)?;
+            // Maintenance mode always finds a place.
+            if ids.difference(&removed).count() + usize::from(check.record.r#type != MAINTENANCE) > CHECKS_MAX
+            {
+                return Err(too_many_checks().into());
+            }
+        }
+        Ok(())
+    }
+
+    fn register_check(&mut self, new: &NewCheck, additions: &Additions) -> Planned {
+        let (registry, id, owner) = (self.plan.registry, self.id(&new.id), self.id(&new.record.service_id));
+        self.authorize_check(&id)?;
+        let old = registry.check(&id).filter(|old| old.stored.record.service_id == owner.local);
+        if owner.local.is_empty() {
+            authorize_write(self.caller, None)?;
+        } else {
+            let added =
+                additions.service.as_ref().filter(|(local, _)| *local == owner.local).map(|added| &added.1);
+            let service = added.or_else(|| Some(&registry.services.get(&owner)?.record));
+            let service = service.ok_or_else(|| RegistrarError::UnknownService(owner.clone()))?;
+            authorize_write(self.caller, Some(&service.name))?;
+            if old.is_none() {
+                self.plan.put(Kind::Service, &owner, service);
+            }
+        }
+        match &new.probe {
+            Some(definition) => {
+                self.caller.authorize(Permission::Checks)?;
+                if registry.probes.get(&id).is_none_or(|old| old.record.definition != *definition) {
+                    let record = ProbeRecord { definition: definition.clone(), ..ProbeRecord::default() };
+                    self.plan.put(Kind::Probe, &id, &record);
+                }
+            }
+            None => self.plan.delete(Kind::Probe, &id),
+        }
+        let mut record = new.record.clone();
+        if let Some(old) = old.filter(|_| new.probe.is_some() || record.ttl_s.is_some()) {
+            (record.status, record.output) = (old.status(), old.output().to_owned());
+        }
+        self.write_check(&id, &record);
+        Ok(())
+    }
+
+    fn write_check(&mut self, id: &Id, record: &CheckRecord) {
+        self.plan.replace(Kind::Check, id, self.plan.registry.checks.get(id).map(|old| &old.record), record);
+        match record.ttl_s.filter(|_| record.status != Status::Critical) {
+            Some(ttl_s) => self.plan.keep_alive(id, ttl_s),
+            None => self.plan.delete(Kind::Heartbeat, id),
+        }
+    }
+}
+
+/// The error for more checks than an instance or a node can have.
+pub fn too_many_checks() -> Diagnostic {
+    Diagnostic::new(
+        errors::TOO_MANY_KEYS,
+        "there are too many checks; nothing was applied",
+        format!("an instance, a node and a request can each have {}", CHECKS_MAX - 1),
+        "deregister checks that are no longer needed",
+    )
+}

@@ -1,0 +1,181 @@
+//! Runs the checks that are assigned to this node, each in a task of its own.
+//!
+//! Invariants:
+//! 1. A result is written only if the check and this node's registration as a runner are as they were before the run began.
+//! 2. The open connections are bounded. Critical checks have their own bound, so that targets that never answer delay no others.
+
+use crate::assignment::{Assignment, Duty, hash};
+use crate::dialer::{Dialer, local_to};
+use crate::plan::Plan;
+use crate::verdict::{Judge, Verdict};
+use core::time::Duration;
+use formats::discovery::records::{CheckRecord, Id, Kind, ProbeRecord, Status};
+use formats::discovery::registry::Registry;
+use formats::discovery::table::Stored;
+use runtime::task;
+use rustix::process::{Resource, getrlimit};
+use service::Api;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+use tracing::debug;
+
+/// Consul has the same least interval. The greatest only keeps the arithmetic in range.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+/// A standby runs a check once in this many intervals.
+const STANDBY_INTERVALS: u32 = 3;
+/// The most concurrent runs of critical checks, and of the others. Each also gets at most a sixteenth of the open files.
+const RUNS_MAX: u64 = 512;
+
+struct Shared {
+    api: Api,
+    own: Id,
+    dialer: Dialer,
+    critical_runs: Semaphore,
+    other_runs: Semaphore,
+}
+
+struct Scheduled {
+    duty: Duty,
+    probe: Arc<Stored<ProbeRecord>>,
+    task: JoinHandle<()>,
+}
+
+impl Scheduled {
+    /// A new definition or suspicion starts a new task. The end of a suspicion does not.
+    fn continues_as(&self, duty: Duty, probe: &Stored<ProbeRecord>) -> bool {
+        let is_settled = || {
+            probe.record.suspected.is_none()
+                && probe.create_revision == self.probe.create_revision
+                && probe.record.definition == self.probe.record.definition
+        };
+        self.duty == duty && (probe.mod_revision == self.probe.mod_revision || is_settled())
+    }
+}
+
+impl Drop for Scheduled {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The checks of this node. Dropping it stops them.
+pub(crate) struct Checker {
+    shared: Arc<Shared>,
+    scheduled: BTreeMap<Id, Scheduled>,
+}
+
+/// Whether a run has found the check critical. A new check is critical too, but has no output.
+fn is_known_critical(registry: &Registry, id: &Id) -> bool {
+    registry
+        .checks
+        .get(id)
+        .is_some_and(|check| check.record.status == Status::Critical && !check.record.output.is_empty())
+}
+
+impl Checker {
+    pub(crate) fn new(api: &Api, own: &Id) -> Checker {
+        let runs = getrlimit(Resource::Nofile).current.map_or(RUNS_MAX, |files| RUNS_MAX.min(files / 16));
+        let runs = || Semaphore::new(usize::try_from(runs).expect("it is at most RUNS_MAX"));
+        let dialer =
+            Dialer::new(api.info().overlay_addr.ip(), api.info().tls().and_then(|tls| tls.ca_file()));
+        let shared =
+            Shared { api: api.clone(), own: own.clone(), dialer, critical_runs: runs(), other_runs: runs() };
+        Checker { shared: Arc::new(shared), scheduled: BTreeMap::new() }
+    }
+
+    /// Starts and stops tasks, so that they match the assignment.
+    pub(crate) fn reconcile(&mut self, registry: &Registry, assignment: &Assignment<'_>) {
+        let mut before = core::mem::take(&mut self.scheduled);
+        for (id, probe) in registry.probes.iter() {
+            let duty = assignment.duty(id, &probe.record, local_to(&probe.record.definition));
+            let Some(duty) = duty.filter(|duty| *duty == Duty::Primary || is_known_critical(registry, id))
+            else {
+                continue;
+            };
+            let scheduled = match before.remove(id) {
+                Some(old) if old.continues_as(duty, probe) => old,
+                old => {
+                    let is_new = registry.checks.get(id).is_some_and(|check| check.record.output.is_empty());
+                    let is_changed = old.is_some_and(|old| old.duty == duty);
+                    let is_urgent =
+                        duty == Duty::Primary && (is_new || is_changed || probe.record.suspected.is_some());
+                    let interval = Duration::from_millis(probe.record.definition.interval_ms);
+                    let task =
+                        task::spawn(Arc::clone(&self.shared).repeat(id.clone(), duty, interval, is_urgent));
+                    Scheduled { duty, probe: Arc::clone(probe), task }
+                }
+            };
+            self.scheduled.insert(id.clone(), scheduled);
+        }
+    }
+}
+
+impl Shared {
+    async fn repeat(self: Arc<Self>, id: Id, duty: Duty, interval: Duration, is_urgent: bool) {
+        let interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX)
+            * if duty == Duty::Standby { STANDBY_INTERVALS } else { 1 };
+        let (mut judge, mut written_at) = (Judge::default(), Instant::now());
+        // Checks that start together spread over their interval.
+        let mut next = Instant::now() + interval * u32::from(hash(&id).to_be_bytes()[0]) / 256;
+        if is_urgent {
+            // Boxed, because a waiting task is then small.
+            Box::pin(self.run_once(&id, duty, &mut judge, &mut written_at)).await;
+        }
+        loop {
+            sleep_until(next).await;
+            Box::pin(self.run_once(&id, duty, &mut judge, &mut written_at)).await;
+            next = Instant::now().max(next + interval);
+        }
+    }
+
+    /// The registry, unless this node has lost contact with its quorum.
+    fn registry(&self) -> Option<Arc<Registry>> {
+        self.api.catalog().current_registry()
+    }
+
+    /// `None` if it changed nothing.
+    async fn run_once(&self, id: &Id, duty: Duty, judge: &mut Judge, written_at: &mut Instant) -> Option<()> {
+        let runs =
+            if is_known_critical(&*self.registry()?, id) { &self.critical_runs } else { &self.other_runs };
+        let _permit = runs.acquire().await;
+        let basis = |registry: &Registry| {
+            let (check, probe) = (Arc::clone(registry.checks.get(id)?), Arc::clone(registry.probes.get(id)?));
+            // The task may not have been stopped yet.
+            let current = Assignment::new(registry, &self.own.node).duty(
+                id,
+                &probe.record,
+                local_to(&probe.record.definition),
+            );
+            (current == Some(duty)).then_some((check, probe, registry.mod_revision(Kind::Runner, &self.own)))
+        };
+        let before = basis(&*self.registry()?)?;
+        let (check, probe) = (&before.0.record, &before.1.record);
+        let outcome = self.dialer.run(&probe.definition).await;
+        self.api.info().traffic.record_health_check(outcome.status == Status::Critical);
+        let verdict = judge.judge(duty, (check, probe), &outcome, written_at.elapsed());
+        let registry = self
+            .registry()
+            .filter(|now| verdict != Verdict::Nothing && basis(now).as_ref() == Some(&before))?;
+        let (mut new_check, mut new_probe) =
+            (check.clone(), ProbeRecord { suspected: None, ..probe.clone() });
+        match verdict {
+            Verdict::HandOver(status) => {
+                (new_probe.failed_at, new_probe.suspected) = (self.own.node.clone(), Some(status))
+            }
+            Verdict::Write(status) => new_check = CheckRecord { status, output: outcome.output, ..new_check },
+            Verdict::Refute | Verdict::Nothing => {}
+        }
+        let mut plan = Plan::new(&registry);
+        plan.depend_on(Kind::Runner, &self.own);
+        plan.replace(Kind::Check, id, Some(check), &new_check);
+        plan.replace(Kind::Probe, id, Some(probe), &new_probe);
+        *written_at = Instant::now();
+        let result = plan.commit(self.api.collections()).await;
+        debug!(node = id.node, check = id.local, ?verdict, ?result, "wrote the result of a health check");
+        result.ok()?.then_some(())
+    }
+}

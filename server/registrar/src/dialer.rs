@@ -1,0 +1,184 @@
+//! Calls the target of a check on behalf of whoever registered it.
+//!
+//! Invariants:
+//! 1. No connection goes to a link-local address, where clouds serve a machine's credentials. A name is resolved once, and the addresses
+//!    that were judged are those that are called.
+//! 2. A loopback address means the machine that registered the check, as it does for a Consul agent.
+//! 3. The node's certificate is never presented, because it would let the check act as a node.
+
+use core::time::Duration;
+use formats::discovery::records::ProbeDefinition;
+use probe::check::{HealthCheck, Outcome};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tls::{Credentials, MaybeTlsStream};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+/// A longer timeout of a check is cut to this.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// Each lookup of a name occupies a thread, also after its check has timed out.
+const LOOKUPS_MAX: usize = 32;
+/// How long the trusted CAs are used before their files are read again.
+const TRUST_AGE_MAX: Duration = Duration::from_secs(60);
+/// The metadata services of AWS over IPv6 and of Alibaba Cloud, which are not link-local.
+const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
+const METADATA_V4: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);
+
+/// The check that a definition describes, or why it cannot be run.
+pub fn validate(definition: &ProbeDefinition) -> Result<HealthCheck, String> {
+    let check = HealthCheck::parse(&definition.url)?;
+    check.host().parse().map_or(Ok(()), refuse_link_local)?;
+    check.with_request(&definition.method, &definition.headers, &definition.body)
+}
+
+fn refuse_link_local(ip: IpAddr) -> Result<(), String> {
+    let is_refused_v4 = |ip: Ipv4Addr| ip.is_link_local() || ip == METADATA_V4;
+    let is_refused = match ip {
+        IpAddr::V4(ip) => is_refused_v4(ip),
+        // NAT64, RFC 6052.
+        IpAddr::V6(ip) if ip.segments().starts_with(&[0x64, 0xff9b]) => {
+            let [.., a, b, c, d] = ip.octets();
+            is_refused_v4([a, b, c, d].into())
+        }
+        IpAddr::V6(ip) => {
+            ip.is_unicast_link_local() || ip == METADATA_V6 || ip.to_ipv4().is_some_and(is_refused_v4)
+        }
+    };
+    if is_refused {
+        Err(format!("{ip} is a link-local or metadata address, which checks may not call"))
+    } else {
+        Ok(())
+    }
+}
+
+fn is_loopback(ip: IpAddr) -> bool {
+    ip.to_canonical().is_loopback() || ip.to_canonical().is_unspecified()
+}
+
+/// The machine whose loopback address a check names.
+pub(crate) fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
+    let agent = definition.agent_address.filter(|ip| !ip.is_loopback())?;
+    let check = HealthCheck::parse(&definition.url).ok()?;
+    (check.host().eq_ignore_ascii_case("localhost") || check.host().parse().is_ok_and(is_loopback))
+        .then_some(agent)
+}
+
+/// The address that the node at `own` calls for one that the check's host has resolved to.
+fn destination(resolved: IpAddr, agent: Option<IpAddr>, own: IpAddr) -> Result<IpAddr, String> {
+    let ip = match agent {
+        _ if !is_loopback(resolved) => resolved,
+        Some(agent) if agent == own || is_loopback(agent) && own.is_loopback() => resolved,
+        Some(agent) if !is_loopback(agent) => agent,
+        Some(_) | None => {
+            return Err("it names a loopback address, but the address of its agent is unknown".to_owned());
+        }
+    };
+    refuse_link_local(ip).map(|()| ip)
+}
+
+pub(crate) struct Dialer {
+    own_ip: IpAddr,
+    ca_file: Option<PathBuf>,
+    trust: Mutex<Option<(Instant, Credentials)>>,
+    lookups: Arc<Semaphore>,
+}
+
+impl Dialer {
+    pub(crate) fn new(own_ip: IpAddr, ca_file: Option<PathBuf>) -> Dialer {
+        Dialer { own_ip, ca_file, trust: Mutex::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+    }
+
+    pub(crate) async fn run(&self, definition: &ProbeDefinition) -> Outcome {
+        let timeout = Duration::from_millis(definition.timeout_ms).min(TIMEOUT_MAX);
+        match validate(definition) {
+            Ok(check) => check.run(self.connect(&check, definition), timeout).await,
+            Err(cause) => Outcome::no_response(&cause),
+        }
+    }
+
+    async fn connect(&self, check: &HealthCheck, definition: &ProbeDefinition) -> io::Result<MaybeTlsStream> {
+        let mut addresses = self.resolve(check.host(), check.port()).await?;
+        for address in &mut addresses {
+            address.set_ip(
+                destination(address.ip(), definition.agent_address, self.own_ip).map_err(io::Error::other)?,
+            );
+        }
+        let socket = TcpStream::connect(addresses.as_slice()).await?;
+        let Some(alpn) = check.alpn() else { return Ok(MaybeTlsStream::Plain(socket)) };
+        let config = match definition.tls_skip_verify {
+            true => Credentials::danger_to_any_server(&[alpn]),
+            false => self.trust().await?.to_server(&[alpn]),
+        };
+        let name = Some(definition.tls_server_name.as_str()).filter(|name| !name.is_empty());
+        tls::connect(config.map_err(io::Error::other)?, name.unwrap_or(check.host()), socket).await
+    }
+
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![SocketAddr::new(ip, port)]);
+        }
+        let (permit, target) = (Arc::clone(&self.lookups).acquire_owned().await, (host.to_owned(), port));
+        spawn_blocking(move || {
+            let _permit = permit;
+            Ok(target.to_socket_addrs()?.collect())
+        })
+        .await?
+    }
+
+    /// The CAs of the system and of the ring.
+    async fn trust(&self) -> io::Result<Credentials> {
+        let mut cached = self.trust.lock().await;
+        if let Some((_, trust)) = cached.as_ref().filter(|(read_at, _)| read_at.elapsed() < TRUST_AGE_MAX) {
+            return Ok(trust.clone());
+        }
+        let ca_file = self.ca_file.clone();
+        let load = move || {
+            let ring =
+                ca_file.map(|ca| tls::Files { ca: Some(ca), ..tls::Files::default() }.load()).transpose()?;
+            Credentials::anonymous(ring.as_ref(), rustls_native_certs::load_native_certs().certs)
+        };
+        let trust = spawn_blocking(load).await?.map_err(io::Error::other)?;
+        *cached = Some((Instant::now(), trust.clone()));
+        Ok(trust)
+    }
+}
+
+/// These tests open no socket.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn called(resolved: &str, agent: &str) -> Option<String> {
+        destination(resolved.parse().unwrap(), agent.parse().ok(), [10, 2, 1, 3].into())
+            .ok()
+            .map(|ip| ip.to_string())
+    }
+
+    #[test]
+    fn link_local_targets_are_refused_as_literals_as_results_of_a_lookup_and_as_agents() {
+        for ip in ["169.254.0.7", "::ffff:169.254.0.7", "::169.254.0.7", "64:ff9b::a9fe:7", "fe80::7"] {
+            let url = format!("tcp://{}", SocketAddr::new(ip.parse().unwrap(), 80));
+            assert!(
+                validate(&ProbeDefinition { url, ..ProbeDefinition::default() })
+                    .unwrap_err()
+                    .contains("link-local")
+            );
+            assert_eq!((called(ip, "10.2.1.7"), called("127.0.0.1", ip)), (None, None), "{ip}");
+        }
+        assert_eq!(called("fd00::7", "").unwrap(), "fd00::7");
+    }
+
+    #[test]
+    fn a_loopback_address_means_the_machine_of_the_agent() {
+        for loopback in ["127.0.0.1", "::1", "0.0.0.0", "::ffff:127.0.0.9"] {
+            assert_eq!(called(loopback, "10.2.1.7").unwrap(), "10.2.1.7");
+            assert_eq!(called(loopback, "10.2.1.3").unwrap(), loopback);
+            assert_eq!((called(loopback, ""), called(loopback, "127.0.0.1")), (None, None));
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Why a change of the registry was not made.
+
+use errors::Diagnostic;
+use formats::discovery::records::{Id, REGISTRY};
+use service::collections::CollectionError;
+use service::error::collection_error;
+use store::Key;
+
+/// A failed change.
+#[derive(Debug)]
+pub enum RegistrarError {
+    /// It names an instance that is not registered.
+    UnknownService(Id),
+    /// It is a heartbeat for something that is no TTL check.
+    NoTtlCheck(Id),
+    /// Any other refusal or failure.
+    Other(Box<Diagnostic>),
+}
+
+impl From<Diagnostic> for RegistrarError {
+    fn from(report: Diagnostic) -> RegistrarError {
+        RegistrarError::Other(Box::new(report))
+    }
+}
+
+impl From<CollectionError> for RegistrarError {
+    fn from(error: CollectionError) -> RegistrarError {
+        collection_error(&Key::new(REGISTRY.as_bytes()), error).diagnostic().clone().into()
+    }
+}

@@ -1,0 +1,17 @@
+//! Writes the registry, and runs its health checks (`docs/design/registry.md`).
+//!
+//! [`change`] turns a registration into a `plan`, which [`commit`] makes one transaction. [`runner`] is each node's share of the background work:
+//! `assignment` divides it, `checker` runs one check through `dialer`, `verdict` says what a result changes, `reaper` deregisters instances
+//! that stay critical, and `mirror` publishes the healthy ones in the collection `services`.
+
+mod assignment;
+pub mod change;
+mod checker;
+pub mod commit;
+pub mod dialer;
+pub mod error;
+mod mirror;
+mod plan;
+mod reaper;
+pub mod runner;
+mod verdict;

@@ -1,0 +1,172 @@
+//! Writes that are derived from one state of the registry.
+//!
+//! Invariant: they apply together, and only if every record that they write or depend on is still as in that state.
+
+use formats::discovery::records::{Id, Kind, Marker, REGISTRY, encode};
+use formats::discovery::registry::Registry;
+use futures_util::{StreamExt, stream};
+use messages::collections::{Query, QueryData};
+use serde::Serialize;
+use service::collections::{CollectionError, Collections};
+use std::collections::{BTreeMap, BTreeSet};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, Relation, Txn};
+use store::{CollectionEdit, Key, LeaseId, StoreError, Value};
+use tracing::debug;
+
+/// How many leases one plan revokes at a time.
+const REVOCATIONS_MAX: usize = 32;
+
+enum Write {
+    Put(Value),
+    /// A marker on a new lease with this TTL in seconds.
+    Leased(u64),
+    Delete,
+}
+
+pub(crate) struct Plan<'a> {
+    pub(crate) registry: &'a Registry,
+    reads: BTreeSet<(Kind, Id)>,
+    writes: BTreeMap<(Kind, Id), Write>,
+    renewals: Vec<LeaseId>,
+}
+
+pub(crate) fn collection() -> Key {
+    Key::new(REGISTRY.as_bytes())
+}
+
+pub(crate) fn put_op(key: Key, value: Value, lease: LeaseId) -> Op {
+    Op::Put(Put { key, value: Some(value), lease: Some(lease), include_previous: false })
+}
+
+pub(crate) fn delete_op(key: Key) -> Op {
+    Op::Delete { span: KeyRange::one(key), include_previous: false }
+}
+
+pub(crate) fn compare(key: Key, relation: Relation, mod_revision: u64) -> Compare {
+    let target = CompareOperand::ModRevision(i64::try_from(mod_revision).unwrap_or(i64::MAX));
+    Compare { span: KeyRange::one(key), relation, target }
+}
+
+/// Revokes a lease. If that fails, the lease expires.
+pub(crate) async fn release(collections: &Collections, lease: LeaseId) {
+    if let Err(error) = collections.edit(&collection(), CollectionEdit::Revoke { lease }).await {
+        debug!(?error, "cannot revoke a lease of the registry");
+    }
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn new(registry: &'a Registry) -> Plan<'a> {
+        Plan { registry, reads: BTreeSet::new(), writes: BTreeMap::new(), renewals: Vec::new() }
+    }
+
+    pub(crate) fn depend_on(&mut self, kind: Kind, id: &Id) {
+        self.reads.insert((kind, id.clone()));
+    }
+
+    fn write(&mut self, kind: Kind, id: &Id, write: Write) {
+        self.depend_on(kind, id);
+        self.writes.insert((kind, id.clone()), write);
+    }
+
+    pub(crate) fn put(&mut self, kind: Kind, id: &Id, record: &impl Serialize) {
+        self.write(kind, id, Write::Put(encode(record)));
+    }
+
+    /// Writes a record unless it equals the old one.
+    pub(crate) fn replace<T: Serialize + PartialEq>(
+        &mut self,
+        kind: Kind,
+        id: &Id,
+        old: Option<&T>,
+        new: &T,
+    ) {
+        if old == Some(new) { self.depend_on(kind, id) } else { self.put(kind, id, new) }
+    }
+
+    pub(crate) fn delete(&mut self, kind: Kind, id: &Id) {
+        self.depend_on(kind, id);
+        if self.registry.mod_revision(kind, id).is_some() {
+            self.write(kind, id, Write::Delete);
+        }
+    }
+
+    /// Restarts the TTL of a check. That is no write if it has a heartbeat with this TTL.
+    pub(crate) fn keep_alive(&mut self, id: &Id, ttl_s: u64) {
+        let has_same_ttl =
+            self.registry.checks.get(id).is_some_and(|check| check.record.ttl_s == Some(ttl_s));
+        match self.registry.heartbeats.get(id).filter(|beat| has_same_ttl && beat.lease != LeaseId::NONE) {
+            Some(heartbeat) => {
+                self.depend_on(Kind::Heartbeat, id);
+                self.renewals.push(heartbeat.lease);
+            }
+            None => self.write(Kind::Heartbeat, id, Write::Leased(ttl_s)),
+        }
+    }
+
+    pub(crate) fn remove_check(&mut self, id: &Id) {
+        [Kind::Check, Kind::Heartbeat, Kind::Probe].into_iter().for_each(|kind| self.delete(kind, id));
+    }
+
+    pub(crate) fn remove_service(&mut self, id: &Id) {
+        self.delete(Kind::Service, id);
+        self.registry.checks_of(id).iter().for_each(|check| self.remove_check(&Id::new(&id.node, &check.id)));
+    }
+
+    /// The size of each record that it writes.
+    pub(crate) fn record_sizes(&self) -> impl Iterator<Item = usize> {
+        self.writes.values().filter_map(|write| match write {
+            Write::Put(value) => Some(value.as_bytes().len()),
+            Write::Leased(_) | Write::Delete => None,
+        })
+    }
+
+    /// Commits the writes. Returns false after a conflict.
+    pub(crate) async fn commit(self, collections: &Collections) -> Result<bool, CollectionError> {
+        if !self.renewals.is_empty() {
+            let result = collections.query(&collection(), Query::Renew(self.renewals.clone())).await?;
+            let QueryData::Renewed(renewed) = result.data else {
+                return Err(CollectionError::UnexpectedReply);
+            };
+            if renewed.iter().any(|(_, ttl_s)| ttl_s.is_none()) {
+                return Ok(false);
+            }
+        }
+        if self.writes.is_empty() {
+            return Ok(true);
+        }
+        let mut txn = Txn {
+            compares: self.reads.iter().map(|(kind, id)| self.unchanged(*kind, id)).collect(),
+            ..Txn::default()
+        };
+        let (mut granted, mut replaced) = (Vec::new(), Vec::new());
+        for ((kind, id), write) in self.writes {
+            replaced.extend(
+                self.registry.heartbeats.get(&id).filter(|_| kind == Kind::Heartbeat).map(|beat| beat.lease),
+            );
+            txn.success.push(match write {
+                Write::Put(value) => put_op(kind.key(&id), value, LeaseId::NONE),
+                Write::Delete => delete_op(kind.key(&id)),
+                Write::Leased(ttl_s) => {
+                    let (lease, _) = collections.grant(&collection(), None, ttl_s).await?;
+                    granted.push(lease);
+                    put_op(kind.key(&id), encode(&Marker {}), lease)
+                }
+            });
+        }
+        let is_applied = match collections.edit(&collection(), CollectionEdit::Txn(txn)).await {
+            Err(CollectionError::Store(StoreError::LeaseNotFound)) => false,
+            edited => edited?.txn.is_some_and(|txn| txn.succeeded),
+        };
+        let unused = if is_applied { replaced } else { granted };
+        stream::iter(unused).for_each_concurrent(REVOCATIONS_MAX, |lease| release(collections, lease)).await;
+        Ok(is_applied)
+    }
+
+    fn unchanged(&self, kind: Kind, id: &Id) -> Compare {
+        match self.registry.mod_revision(kind, id) {
+            Some(revision) => compare(kind.key(id), Relation::Equal, revision),
+            // The key may exist with a malformed record.
+            None => compare(kind.key(id), Relation::Less, self.registry.revision() + 1),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Deregisters instances whose check has been critical for longer than they asked for.
+//!
+//! Invariant: it is never early. The time starts again when the check moves to another runner, and after an outage.
+
+use crate::assignment::Assignment;
+use crate::plan::Plan;
+use formats::discovery::records::{Id, Status};
+use formats::discovery::registry::Registry;
+use futures_util::future::join_all;
+use service::collections::Collections;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+use tracing::info;
+
+/// The most instances that one round deregisters.
+const BATCH_MAX: usize = 128;
+
+struct CriticalSince {
+    at: Instant,
+    /// The revision that created the check.
+    create_revision: u64,
+    deregister_after_s: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Reaper(BTreeMap<Id, CriticalSince>);
+
+impl Reaper {
+    /// Notes which of this runner's checks are critical.
+    pub(crate) fn observe(&mut self, registry: &Registry, assignment: &Assignment<'_>) {
+        let before = core::mem::take(&mut self.0);
+        for (id, check) in registry.checks.iter() {
+            if let Some(deregister_after_s) = check.record.deregister_after_s
+                && !check.record.service_id.is_empty()
+                && registry.check(id).is_some_and(|check| check.status() == Status::Critical)
+                && assignment.owns(id)
+            {
+                let create_revision = check.create_revision;
+                let at = before
+                    .get(id)
+                    .filter(|old| old.create_revision == create_revision)
+                    .map_or_else(Instant::now, |old| old.at);
+                self.0.insert(id.clone(), CriticalSince { at, create_revision, deregister_after_s });
+            }
+        }
+    }
+
+    /// Deregisters what is due in the registry that was last observed.
+    pub(crate) async fn reap(&self, registry: &Registry, collections: &Collections) {
+        let due = self.0.iter().filter(|(_, since)| since.at.elapsed().as_secs() >= since.deregister_after_s);
+        let instances: Vec<Id> =
+            due.filter_map(|(check, _)| registry.owner_of(check)).take(BATCH_MAX).collect();
+        let deregister = |id: Id| async move {
+            let mut plan = Plan::new(registry);
+            plan.remove_service(&id);
+            if plan.commit(collections).await == Ok(true) {
+                info!(
+                    node = id.node,
+                    instance = id.local,
+                    "deregistered an instance whose check stayed critical"
+                );
+            }
+        };
+        join_all(instances.into_iter().map(deregister)).await;
+    }
+}

@@ -1,0 +1,134 @@
+//! This node's share of the registry's background work.
+//!
+//! Invariants:
+//! 1. A node gets work only while it renews the lease of its runner record, so the work of one that is dead or cut off moves to the others.
+//! 2. Until something is registered, a node writes nothing and keeps no copy of the registry.
+//! 3. Following changes takes at most a tenth of one thread for the checks, and as much for the mirror.
+
+use crate::assignment::Assignment;
+use crate::checker::Checker;
+use crate::mirror::Corrections;
+use crate::plan::{collection, put_op, release};
+use crate::reaper::Reaper;
+use core::convert::Infallible;
+use core::time::Duration;
+use formats::discovery::records::{Id, Kind, Marker, encode};
+use service::Api;
+use service::collections::CollectionError;
+use service::discovery::View;
+use store::collection::Txn;
+use store::{CollectionEdit, LeaseId};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+/// The checks of a lost node move after this time.
+const RUNNER_TTL_S: u64 = 5;
+/// The time between two renewals, and between two attempts after a failure.
+const TICK: Duration = Duration::from_secs(1);
+/// After a round over the registry, the runner rests for this many times its duration.
+const REST_FACTOR: u32 = 9;
+
+/// Works until the node stops. `api` has the permissions of the server.
+pub async fn run(api: Api) {
+    let runner = Runner { own: Id::new(&api.info().overlay_addr.to_string(), ""), api };
+    let work = async {
+        runner.api.catalog().start_when_registry_is_used().await;
+        tokio::select! {
+            never = runner.stay_registered() => never,
+            never = runner.run_checks() => never,
+            never = runner.mirror() => never,
+        }
+    };
+    runner.api.info().shutdown.run_until_cancelled(work).await;
+}
+
+struct Runner {
+    api: Api,
+    own: Id,
+}
+
+fn has_work(view: &View) -> bool {
+    !view.registry.services.is_empty()
+        || !view.registry.probes.is_empty()
+        || view.snapshot.copies().next().is_some()
+}
+
+impl Runner {
+    async fn stay_registered(&self) -> Infallible {
+        let (catalog, mut lease) = (self.api.catalog(), None);
+        loop {
+            if catalog.last_known().is_some_and(|view| has_work(&view))
+                && !self.api.info().drain.has_started()
+            {
+                if let Err(error) = self.renew(&mut lease).await {
+                    debug!(?error, "cannot register this node for health checks");
+                }
+            } else if let Some(lease) = lease.take() {
+                release(self.api.collections(), lease).await;
+            } else if !catalog.last_known().is_some_and(|view| has_work(&view)) {
+                catalog.wait_for(has_work).await;
+                continue;
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    async fn renew(&self, current: &mut Option<LeaseId>) -> Result<(), CollectionError> {
+        let (collections, name) = (self.api.collections(), collection());
+        let lease = match *current {
+            Some(lease) if collections.renew(&name, lease).await?.1.is_some() => lease,
+            Some(_) | None => *current.insert(collections.grant(&name, None, RUNNER_TTL_S).await?.0),
+        };
+        let Some(registry) = self.api.catalog().current_registry() else { return Ok(()) };
+        if registry.runners.get(&self.own).is_none_or(|record| record.lease != lease) {
+            let put = put_op(Kind::Runner.key(&self.own), encode(&Marker {}), lease);
+            collections.edit(&name, CollectionEdit::Txn(Txn::unconditional(put))).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_checks(&self) -> Infallible {
+        let (mut checker, mut reaper, mut revision) =
+            (Checker::new(&self.api, &self.own), Reaper::default(), 0);
+        loop {
+            let Some(registry) = self.api.catalog().current_registry() else {
+                (reaper, revision) = (Reaper::default(), 0);
+                self.api.catalog().wait_for(|view| !view.is_stale()).await;
+                continue;
+            };
+            let began = Instant::now();
+            if core::mem::replace(&mut revision, registry.revision()) != revision {
+                let assignment = Assignment::new(&registry, &self.own.node);
+                checker.reconcile(&registry, &assignment);
+                reaper.observe(&registry, &assignment);
+            }
+            tokio::join!(rest(began), reaper.reap(&registry, self.api.collections()));
+            let _ =
+                timeout(TICK, self.api.catalog().wait_for(|view| view.registry.revision() != revision)).await;
+        }
+    }
+
+    async fn mirror(&self) -> Infallible {
+        let mut done = 0;
+        loop {
+            // An incomplete registry does not show which copies are obsolete.
+            let is_due =
+                |view: &View| view.index() != done && !view.is_stale() && view.registry.is_complete();
+            let view = self.api.catalog().wait_for(is_due).await;
+            let began = Instant::now();
+            let corrections = Corrections::of(&view, &Assignment::new(&view.registry, &self.own.node));
+            match tokio::join!(rest(began), corrections.write(self.api.collections())).1 {
+                Ok(()) => done = view.index(),
+                Err(error) => {
+                    debug!(?error, "cannot publish instances in the collection of services");
+                    sleep(TICK).await;
+                }
+            }
+        }
+    }
+}
+
+/// The limit is for a round during which the process was paused.
+fn rest(began: Instant) -> impl Future<Output = ()> {
+    sleep((began.elapsed() * REST_FACTOR).min(2 * TICK))
+}

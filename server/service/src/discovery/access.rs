@@ -1,0 +1,33 @@
+//! A user's permissions for the service `NAME` are those for the prefix `NAME/` in the collection `services`, wherever it is stored.
+
+use auth::{Caller, Permission, Scope};
+use errors::Diagnostic;
+use formats::discovery::COLLECTION;
+use store::Key;
+use store::collection::KeyRange;
+
+fn keys_of(name: Option<&str>) -> KeyRange {
+    name.map_or_else(KeyRange::all, |name| {
+        KeyRange::prefix(format!("{}/", name.to_ascii_lowercase()).as_bytes())
+    })
+}
+
+/// Checks that the caller may read a service, or without a name, all.
+pub fn authorize_read(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
+    caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
+}
+
+/// Checks that the caller may register a service, or without a name, all.
+pub fn authorize_write(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
+    caller.authorize(Permission::WriteIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
+}
+
+/// Checks that the caller may read some service.
+pub fn authorize_any_read(caller: &Caller) -> Result<(), Diagnostic> {
+    caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Any))
+}
+
+/// Checks that the caller may register some service.
+pub fn authorize_any_write(caller: &Caller) -> Result<(), Diagnostic> {
+    caller.authorize(Permission::WriteIn(&Key::new(COLLECTION.as_bytes()), Scope::Any))
+}

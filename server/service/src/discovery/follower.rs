@@ -1,0 +1,310 @@
+//! Keeps this node's copy of one collection up to date.
+//!
+//! One task loads the collection and then follows its changes. Another makes a linearizable read of the collection's revision twice a
+//! second. Once the copy has reached that revision, it is known to have been current when the read began, which gives its *age*.
+//! If there is no quorum to load from, the first copy and its age come from a stale read of any replica. That age is unknown if the
+//! replica was read from disk and has not reached a quorum since.
+//!
+//! Invariants:
+//! 1. The copy is the collection at one revision, and has every change that was acknowledged more than its age ago.
+//! 2. The copy that [`Follower::sync`] returns has every change that was acknowledged before the call (as with Raft's ReadIndex).
+//! 3. The copy is kept through any loss of the quorum. A node that has left its ring offers none.
+
+use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
+use core::convert::Infallible;
+use core::future::pending;
+use core::time::Duration;
+use messages::Failure;
+use messages::api::Phase;
+use parking_lot::Mutex;
+use runtime::event_loop::PROBE_KEY;
+use std::sync::Arc;
+use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
+use store::{Key, StoreError};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::{debug, warn};
+
+/// The time between two reads that confirm the copy.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
+/// The age at which the copy counts as stale. It is longer than an ordinary failover.
+pub const STALE_AFTER: Duration = Duration::from_secs(2);
+/// How long [`Follower::sync`] waits for a quorum and for the copy. It is longer than [`RECOVERY_GRACE`].
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long removals are held back after an outage. A leader of release 0.3 that had no quorum expires all leases when it has one
+/// again, and every service would be missing until its `kvnode register` has written it again.
+const RECOVERY_GRACE: Duration = Duration::from_secs(3);
+/// The least time between two grace periods, and between two attempts to complete a copy that did not fit.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+/// The most keys of a stale read that starts the copy. The catalog admits fewer.
+const SEED_KEYS_MAX: u64 = 400_000;
+/// The pause between two such reads, and the time that a quorum gets before a copy of unknown age is taken.
+const SEED_INTERVAL: Duration = Duration::from_secs(1);
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The form in which a collection is kept.
+pub(super) trait Contents: Clone {
+    const COLLECTION: &str;
+    const BYTES_MAX: usize;
+    /// Whether [`RECOVERY_GRACE`] applies.
+    const DELAYS_REMOVALS: bool;
+
+    fn new(revision: u64) -> Self;
+    fn revision(&self) -> u64;
+    fn is_complete(&self) -> bool;
+    /// Moves to a revision, and applies these items of it.
+    fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>);
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Freshness {
+    /// When the copy was last known to be current.
+    confirmed_at: Option<Instant>,
+    /// When it was last confirmed after having been stale.
+    recovered_at: Option<Instant>,
+    /// Whether the first copy came from a replica that did not know its age.
+    is_seed_age_unknown: bool,
+}
+
+impl Freshness {
+    /// `None` if the copy must not be used.
+    fn age(self) -> Option<Duration> {
+        self.confirmed_at.map(|at| at.elapsed()).or(self.is_seed_age_unknown.then_some(Duration::MAX))
+    }
+}
+
+/// A node's copy of one collection.
+#[derive(Debug)]
+pub(super) struct Follower<C> {
+    collections: Collections,
+    name: Key,
+    /// `None` until it is loaded, and while a copy from another history is replaced. It also notifies when the copy stops being stale.
+    snapshot: watch::Sender<Option<Arc<C>>>,
+    freshness: Mutex<Freshness>,
+}
+
+impl<C: Contents> Follower<C> {
+    pub(super) fn new(collections: Collections) -> Follower<C> {
+        Follower {
+            collections,
+            name: Key::new(C::COLLECTION.as_bytes()),
+            snapshot: watch::Sender::new(None),
+            freshness: Mutex::default(),
+        }
+    }
+
+    /// Keeps the copy until the node stops.
+    pub(super) async fn run(&self) {
+        tokio::select! {
+            () = self.replicate() => {}
+            () = self.confirm_periodically() => {}
+            never = self.seed() => match never {},
+        }
+    }
+
+    /// The copy and its age, without any communication.
+    pub(super) fn last_known(&self) -> Option<(Arc<C>, Duration)> {
+        // In this order, the snapshot is at least as new as the confirmation.
+        let age = self.freshness.lock().age()?;
+        Some((self.snapshot.borrow().clone()?, age))
+    }
+
+    /// A linearizable read. It costs one small read at the leader.
+    pub(super) async fn sync(&self) -> Result<Arc<C>, CollectionError> {
+        let unavailable = CollectionError::Failure(Failure::Unavailable { waited: SYNC_TIMEOUT });
+        timeout(SYNC_TIMEOUT, self.confirm()).await.unwrap_or(Err(unavailable))
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<C>>> {
+        self.snapshot.subscribe()
+    }
+
+    /// The collection's revision at its leader. Metrics count this read as a probe.
+    pub(super) async fn latest_revision(&self) -> Result<u64, CollectionError> {
+        let probe = RangeQuery {
+            projection: Projection::Count,
+            ..RangeQuery::of(KeyRange::one(Key::new(PROBE_KEY)))
+        };
+        Ok(self.collections.page(&self.name, &probe).await?.revision)
+    }
+
+    pub(super) async fn has_keys(&self) -> Result<bool, CollectionError> {
+        let first = RangeQuery { projection: Projection::Keys, limit: 1, ..RangeQuery::of(KeyRange::all()) };
+        Ok(!self.collections.list(&self.name, &first).await?.items.is_empty())
+    }
+
+    /// Waits until the copy satisfies `condition`, and returns it.
+    async fn wait_for(&self, condition: impl Fn(&C) -> bool) -> Arc<C> {
+        let mut changes = self.snapshot.subscribe();
+        loop {
+            let current = changes.borrow_and_update().clone();
+            if let Some(snapshot) = current.filter(|snapshot| condition(snapshot)) {
+                return snapshot;
+            }
+            // It cannot fail: `self` holds the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Reads the collection's revision at the leader, and waits until the copy has reached it.
+    async fn confirm(&self) -> Result<Arc<C>, CollectionError> {
+        let (began, known) = (Instant::now(), self.snapshot.borrow().as_ref().map_or(0, |s| s.revision()));
+        let revision = self.latest_revision().await?;
+        if revision < known {
+            // After a forced recovery, or in another ring. `replicate` loads the collection again.
+            self.snapshot.send_replace(None);
+        }
+        let snapshot = self.wait_for(|snapshot| snapshot.revision() >= revision).await;
+        let was_current = {
+            let freshness = &mut *self.freshness.lock();
+            let was_current = freshness.confirmed_at.map(|at| at.elapsed() <= STALE_AFTER);
+            if was_current == Some(false) {
+                freshness.recovered_at = Some(Instant::now());
+            }
+            freshness.confirmed_at = freshness.confirmed_at.max(Some(began));
+            was_current == Some(true)
+        };
+        if !was_current {
+            self.snapshot.send_modify(|_| {});
+        }
+        Ok(snapshot)
+    }
+
+    async fn confirm_periodically(&self) {
+        loop {
+            let next = Instant::now() + CONFIRM_INTERVAL;
+            match timeout(SYNC_TIMEOUT, self.confirm()).await {
+                Ok(Err(CollectionError::Closed(_))) => return,
+                Ok(Err(CollectionError::Failure(Failure::NotReady { phase: Phase::Left }))) => {
+                    *self.freshness.lock() = Freshness::default();
+                }
+                Ok(_) | Err(_) => {}
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    async fn replicate(&self) {
+        let mut last_grace = None;
+        loop {
+            match self.load().await {
+                Ok(snapshot) => {
+                    let revision = snapshot.revision();
+                    self.snapshot.send_replace(Some(Arc::new(snapshot)));
+                    let mut changes = self.snapshot.subscribe();
+                    tokio::select! {
+                        () = self.follow(revision, &mut last_grace) => {}
+                        _ = changes.wait_for(Option::is_none) => {}
+                    }
+                }
+                Err(error) => debug!(?error, "cannot load the service catalog"),
+            }
+            sleep(ERROR_BACKOFF).await;
+        }
+    }
+
+    /// Until there is a copy, tries to take one from any replica.
+    async fn seed(&self) -> Infallible {
+        let range = RangeQuery { limit: SEED_KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
+        let started = Instant::now();
+        while self.snapshot.borrow().is_none() {
+            let began = Instant::now();
+            if let Ok(Stale { value: listing, age }) =
+                self.collections.list_stale(&self.name, &range, None).await
+                && (age.is_some() || started.elapsed() >= SEED_INTERVAL)
+                && !listing.has_more
+            {
+                let mut snapshot = C::new(listing.revision);
+                snapshot.update(listing.revision, &listing.items);
+                self.snapshot.send_if_modified(|current| {
+                    let is_first = current.is_none();
+                    if is_first {
+                        *current = Some(Arc::new(snapshot));
+                        let confirmed_at = age.and_then(|age| began.checked_sub(age));
+                        let is_seed_age_unknown = confirmed_at.is_none();
+                        *self.freshness.lock() =
+                            Freshness { confirmed_at, recovered_at: None, is_seed_age_unknown };
+                    }
+                    is_first
+                });
+                break;
+            }
+            sleep(SEED_INTERVAL).await;
+        }
+        pending().await
+    }
+
+    /// Reads the whole collection at one revision, page by page.
+    async fn load(&self) -> Result<C, CollectionError> {
+        let mut range = RangeQuery::of(KeyRange::all());
+        let mut page = self.collections.page(&self.name, &range).await?;
+        let mut snapshot = C::new(page.revision);
+        range.revision = page.revision;
+        loop {
+            snapshot.update(range.revision, &page.items);
+            let Some(from) = page.next.take().filter(|_| snapshot.is_complete()) else { break };
+            range.span.from = from;
+            page = self.collections.page(&self.name, &range).await?;
+        }
+        if !snapshot.is_complete() {
+            let fix = format!("remove instances or tags from the collection '{}'", C::COLLECTION);
+            warn!(
+                fix,
+                "the services exceed {} MiB, so DNS omits some and Consul's API fails",
+                C::BYTES_MAX >> 20
+            );
+        }
+        Ok(snapshot)
+    }
+
+    /// Applies the changes after a revision. Returns when the collection must be loaded again.
+    async fn follow(&self, mut after: u64, last_grace: &mut Option<Instant>) {
+        let loaded_at = Instant::now();
+        loop {
+            let batch = match self.collections.changes(&self.name, after, false).await {
+                Ok(batch) => batch,
+                Err(CollectionError::Store(StoreError::Compacted(_))) => return,
+                Err(_) => {
+                    sleep(ERROR_BACKOFF).await;
+                    continue;
+                }
+            };
+            let has_removals =
+                batch.revisions.iter().flat_map(|r| &r.events).any(|e| e.current.value.is_none());
+            if C::DELAYS_REMOVALS
+                && has_removals
+                && self.is_recovering()
+                && last_grace.is_none_or(|at| at.elapsed() > RELOAD_INTERVAL)
+            {
+                *last_grace = Some(Instant::now());
+                return sleep(RECOVERY_GRACE).await;
+            }
+            if batch.up_to > after {
+                self.apply(&batch);
+                after = batch.up_to;
+            }
+            let is_complete = self.snapshot.borrow().as_ref().is_some_and(|snapshot| snapshot.is_complete());
+            if !is_complete && loaded_at.elapsed() > RELOAD_INTERVAL {
+                return;
+            }
+        }
+    }
+
+    /// Whether an outage has just ended.
+    fn is_recovering(&self) -> bool {
+        let Freshness { confirmed_at, recovered_at, .. } = *self.freshness.lock();
+        confirmed_at.is_some_and(|at| at.elapsed() > STALE_AFTER)
+            || recovered_at.is_some_and(|at| at.elapsed() < RECOVERY_GRACE)
+    }
+
+    /// Changes a clone, so that lookups do not wait for a large batch.
+    fn apply(&self, batch: &WatchBatch) {
+        let Some(mut next) = self.snapshot.borrow().as_deref().cloned() else { return };
+        for revision in &batch.revisions {
+            next.update(revision.revision, revision.events.iter().map(|event| &event.current));
+        }
+        next.update(batch.up_to, []);
+        // `confirm` may have discarded the copy meanwhile.
+        self.snapshot.send_modify(|current| *current = current.is_some().then(|| Arc::new(next)));
+    }
+}

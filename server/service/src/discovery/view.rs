@@ -1,0 +1,141 @@
+//! One state of the catalog, and its index.
+//!
+//! The two collections have separate revisions. Clients need one number that never goes backwards, so the *index* is their sum. Nodes can
+//! see the changes of the two in different orders, so equal indexes do not mean equal states: use [`View::has_seen`].
+
+use super::follower::STALE_AFTER;
+use super::snapshot::{Entry, Service, Snapshot};
+use core::time::Duration;
+use formats::discovery::instance::{Instance, merge};
+use formats::discovery::registry::Registry;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A revision of the collection `services`, and one of the registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revisions(u64, u64);
+
+impl Revisions {
+    /// Revisions start at 1, so with an unused registry this is the revision of `services`.
+    pub fn index(self) -> u64 {
+        self.0.saturating_add(self.1.saturating_sub(1))
+    }
+
+    /// Whether every state up to this one that has `index` includes the `changes`.
+    fn includes(self, index: u64, changes: Revisions) -> bool {
+        let Some(behind) = self.index().checked_sub(index).filter(|_| index > 0) else { return index > 0 };
+        let least = |revision: u64| revision.saturating_sub(behind).max(1);
+        least(self.0) >= changes.0 && least(self.1) >= changes.1
+    }
+}
+
+/// The services as this node knows them.
+#[derive(Clone, Debug)]
+pub struct View {
+    /// The collection `services`.
+    pub snapshot: Arc<Snapshot>,
+    /// The registry.
+    pub registry: Arc<Registry>,
+    /// The time since both were last known to be current. [`Duration::MAX`] if that is unknown.
+    pub age: Duration,
+}
+
+impl View {
+    /// Whether the node has lost contact with a quorum, so that changes may be missing.
+    pub fn is_stale(&self) -> bool {
+        self.age > STALE_AFTER
+    }
+
+    /// Whether every instance has fitted.
+    pub fn is_complete(&self) -> bool {
+        self.snapshot.is_complete() && self.registry.is_complete()
+    }
+
+    fn revisions(&self) -> Revisions {
+        Revisions(self.snapshot.revision(), self.registry.revision())
+    }
+
+    /// It rises with every change, and is never 0.
+    pub fn index(&self) -> u64 {
+        self.revisions().index()
+    }
+
+    /// Revisions since which a service has not changed, or without a name, no service. They are later at a node that has loaded its copy later.
+    pub fn changed_at(&self, name: Option<&str>) -> Revisions {
+        let Some(name) = name else {
+            return Revisions(self.snapshot.changed_at(), self.registry.changed_at());
+        };
+        let lowercase = name.to_ascii_lowercase();
+        Revisions(
+            self.snapshot.index_of(self.stored_name(name, &lowercase)),
+            self.registry.index_of(&lowercase),
+        )
+    }
+
+    /// Whether a client that got `index` from any node has certainly seen the `changes`. This view must not be older than that response.
+    pub fn has_seen(&self, index: u64, changes: Revisions) -> bool {
+        self.revisions().includes(index, changes)
+    }
+
+    /// The approximate size of a service's instances, or without a name, of all.
+    pub fn size_bytes(&self, name: Option<&str>) -> usize {
+        let Some(name) = name else { return self.snapshot.size_bytes() + self.registry.size_bytes() };
+        let lowercase = name.to_ascii_lowercase();
+        let entries =
+            self.snapshot.service(self.stored_name(name, &lowercase)).into_iter().flat_map(Service::entries);
+        entries
+            .map(|entry| entry.stored.size_bytes)
+            .chain(self.registry.instances_of(&lowercase).map(|i| i.size_bytes()))
+            .sum()
+    }
+
+    /// The names of all services.
+    pub fn names(&self) -> BTreeSet<&str> {
+        self.snapshot.services().map(|(name, _)| name).chain(self.registry.names()).collect()
+    }
+
+    /// The instances of a service, whatever their health and the case of the name.
+    pub fn instances_of(&self, name: &str) -> Vec<Arc<Instance>> {
+        let lowercase = name.to_ascii_lowercase();
+        let entries =
+            self.snapshot.service(self.stored_name(name, &lowercase)).into_iter().flat_map(Service::entries);
+        merge(entries.map(Entry::instance), self.registry.instances_of(&lowercase))
+    }
+
+    /// The instances on one Consul node, or on all.
+    pub fn instances_on(&self, node: Option<&str>) -> Vec<Arc<Instance>> {
+        let ip = node.map(str::parse);
+        let entries = self.snapshot.services().flat_map(|(_, service)| service.entries());
+        let entries = entries.filter(|entry| ip.as_ref().is_none_or(|ip| *ip == Ok(entry.address.ip())));
+        merge(
+            entries.map(Entry::instance),
+            self.registry.instances().filter(|i| node.is_none_or(|node| i.machine.name == node)),
+        )
+    }
+
+    /// `kvnode register` writes lowercase names, but another writer may not.
+    fn stored_name<'a>(&self, name: &'a str, lowercase: &'a str) -> &'a str {
+        if self.snapshot.service(name).is_some() { name } else { lowercase }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_includes_a_change_exactly_if_every_state_with_that_index_does() {
+        let up_to =
+            |last: Revisions| (1..=last.0).flat_map(move |a| (1..=last.1).map(move |b| Revisions(a, b)));
+        for now in up_to(Revisions(5, 5)) {
+            for change in up_to(now) {
+                assert!(!now.includes(0, change));
+                for index in 1..=now.index() + 1 {
+                    let is_certain =
+                        up_to(now).filter(|s| s.index() == index).all(|s| s.0 >= change.0 && s.1 >= change.1);
+                    assert_eq!(now.includes(index, change), is_certain, "{now:?} {index} {change:?}");
+                }
+            }
+        }
+    }
+}
