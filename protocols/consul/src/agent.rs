@@ -31,7 +31,10 @@ pub(crate) async fn describe(api: &Api, agent: &str) -> Result<Json, Error> {
         "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
         "Member": member(api, info.client_addr, info.overlay_addr, MemberState::Alive),
         "Meta": {},
-        "Stats": { "build": { "revision": revision, "version": CONSUL_VERSION }, "consul": { "server": "true" } },
+        "Stats": {
+            "build": { "revision": revision, "version": CONSUL_VERSION },
+            "consul": { "server": "true", "leader_addr": last_known_leader(api).await? },
+        },
     }))
 }
 
@@ -52,17 +55,24 @@ fn member(api: &Api, client_addr: SocketAddr, peer_addr: SocketAddr, state: Memb
         MemberState::Left => 3,
         MemberState::Dead => 4,
     };
+    // Nomad takes a build without a revision for a very old one.
+    let build = format!("{CONSUL_VERSION}:kvnode");
     json!({
         "Name": client_addr, "Addr": peer_addr.ip(), "Port": peer_addr.port(), "Status": serf_status,
-        "Tags": { "dc": api.info().datacenter, "role": "consul", "build": CONSUL_VERSION, "vsn": "2", "segment": "" },
+        "Tags": { "dc": api.info().datacenter, "role": "consul", "build": build, "vsn": "2", "segment": "" },
     })
 }
 
-/// The peer address of the leader; empty without a quorum. A node without a replica reports the preferred leader.
+/// The peer address of the leader; empty without a quorum.
 pub(crate) async fn leader(api: &Api) -> Result<String, Error> {
     if !matches!(timeout(LEADER_TIMEOUT, api.catalog().sync()).await, Ok(Ok(_))) {
         return Ok(String::new());
     }
+    last_known_leader(api).await
+}
+
+/// A node that knows none, such as one without a replica, reports the preferred leader.
+async fn last_known_leader(api: &Api) -> Result<String, Error> {
     let (partition, preferred) = partition(api).await?;
     let leader = partition.and_then(|view| view.leader).map(|node| node.addr).or(preferred);
     Ok(leader.map(|address| address.to_string()).unwrap_or_default())

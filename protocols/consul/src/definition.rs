@@ -14,7 +14,7 @@ use formats::discovery::records::{
     CHECKS_MAX, CheckRecord, NodeRecord, ProbeDefinition, ProbeThresholds, ServiceRecord, Status,
     truncate_output,
 };
-use registrar::change::{Additions, NewCheck, too_many_checks};
+use registrar::change::{Additions, MAINTENANCE, NewCheck, too_many_checks};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,6 +126,11 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
             service_id: check.text("ServiceID")?.to_owned(),
             name: check.text("Name")?.to_owned(),
             notes: check.text("Notes")?.to_owned(),
+            // Maintenance mode is exempt from limits, so only its own routes create that type.
+            r#type: first_text(check, &["Type"])?
+                .filter(|name| *name != MAINTENANCE)
+                .unwrap_or_default()
+                .to_owned(),
             status: status(check)?.unwrap_or_default(),
             output: truncate_output(check.text("Output")?),
             ..CheckRecord::default()
@@ -142,7 +147,12 @@ pub(crate) fn status(members: Members<'_>) -> Decoded<Option<Status>> {
 }
 
 fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceRecord)> {
-    refuse(members, &["Kind", "Proxy", "Connect"], "register the service without the service mesh")?;
+    let fix = "register the service without the service mesh";
+    refuse(members, &["Kind", "Proxy", "Connect"], fix)?;
+    // An empty object asks for a sidecar with the default settings.
+    if members.object("Connect")?.is_some_and(|connect| connect.get("SidecarService").is_some()) {
+        return Err(not_supported("the member SidecarService", fix));
+    }
     let address = members.text("Address")?;
     if ["0.0.0.0", "::", "[::]"].contains(&address) {
         return Err(malformed(format!("no client can reach the Address {address}")));
@@ -173,6 +183,9 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
         weights: members.object("Weights")?.map(weights).transpose()?.filter(|weights| *weights != (0, 0)),
         tag_override: members.flag("EnableTagOverride")?,
     };
+    if matches!(record.weights, Some((0, _))) {
+        return Err(malformed("the weight for Passing is 0, but must be at least 1".to_owned()));
+    }
     Ok((required(members, &["ID", name_member])?, record))
 }
 

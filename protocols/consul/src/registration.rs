@@ -130,12 +130,19 @@ fn maintenance(service_id: Option<&str>, params: &Params) -> Result<RegistryChan
         None => ("_node_maintenance".to_owned(), "Node Maintenance Mode"),
     };
     if !params.enable.ok_or_else(|| malformed("the parameter enable is missing".to_owned()))? {
-        return Ok(RegistryChange::RemoveCheck(id));
+        return Ok(match service_id {
+            Some(service_id) => RegistryChange::RemoveServiceCheck(service_id.to_owned(), id),
+            None => RegistryChange::RemoveCheck(id),
+        });
     }
+    let default_reason = format!(
+        "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message.",
+        service_id.map_or("node", |_| "service")
+    );
     let record = CheckRecord {
         service_id: service_id.unwrap_or_default().to_owned(),
         name: name.to_owned(),
-        notes: truncate_output(if params.note.is_empty() { "no reason was given" } else { &params.note }),
+        notes: truncate_output(if params.note.is_empty() { &default_reason } else { &params.note }),
         r#type: MAINTENANCE.to_owned(),
         ..CheckRecord::default()
     };

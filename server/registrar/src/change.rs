@@ -55,6 +55,8 @@ pub enum RegistryChange {
     RemoveService(String),
     /// Removes the check with this ID.
     RemoveCheck(String),
+    /// Removes the check with the second ID, but fails unless the instance with the first exists.
+    RemoveServiceCheck(String, String),
     /// Removes the node and everything on it.
     RemoveNode,
     /// Sets the state and output of the TTL check with this ID, and restarts its TTL.
@@ -81,7 +83,12 @@ impl Planner<'_, '_> {
                     self.plan.remove_service(&self.id(local));
                 }
             }
-            RegistryChange::RemoveCheck(local) => {
+            RegistryChange::RemoveServiceCheck(owner, _)
+                if registry.services.get(&self.id(owner)).is_none() =>
+            {
+                return Err(RegistrarError::UnknownService(self.id(owner)));
+            }
+            RegistryChange::RemoveCheck(local) | RegistryChange::RemoveServiceCheck(_, local) => {
                 self.authorize_check(&self.id(local))?;
                 self.plan.remove_check(&self.id(local));
             }

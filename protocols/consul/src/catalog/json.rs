@@ -1,10 +1,11 @@
 //! Nodes, instances and checks as Consul's JSON.
 
-use formats::discovery::instance::{self, Instance, Machine};
+use formats::discovery::instance::{self, Instance, Machine, Origin};
 use formats::discovery::records::{ServiceRecord, Status};
 use formats::discovery::table::Stored;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 type Texts = BTreeMap<String, String>;
 
@@ -66,7 +67,7 @@ pub(crate) struct AgentService<'a> {
     tags: &'a [String],
     address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    tagged_addresses: BTreeMap<&'a String, TaggedAddress<'a>>,
+    tagged_addresses: BTreeMap<&'a str, TaggedAddress<'a>>,
     meta: &'a BTreeMap<String, String>,
     port: u16,
     weights: Weights,
@@ -117,7 +118,7 @@ pub(super) struct CatalogEntry<'a> {
     service_tags: &'a [String],
     service_address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    service_tagged_addresses: BTreeMap<&'a String, TaggedAddress<'a>>,
+    service_tagged_addresses: BTreeMap<&'a str, TaggedAddress<'a>>,
     service_weights: Weights,
     service_meta: &'a BTreeMap<String, String>,
     service_port: u16,
@@ -163,19 +164,28 @@ pub(super) fn node<'a>(machine: &'a Machine, instance: Option<&Instance>, datace
     Node { identity, meta: record.map_or(&NO_TEXTS, |record| &record.meta), indexes }
 }
 
+/// An agent adds an instance's own IP address under the tags of its family. `catalog/register` does not.
+fn tagged_addresses(instance: &Instance) -> BTreeMap<&str, TaggedAddress<'_>> {
+    let ServiceRecord { address, port, agent_address, tagged_addresses, .. } = instance.service();
+    let has_agent = instance.origin == Origin::Http && agent_address.is_some();
+    let names = address.parse().ok().filter(|_| has_agent).map(|ip| match ip {
+        IpAddr::V4(_) => ["lan_ipv4", "wan_ipv4"],
+        IpAddr::V6(_) => ["lan_ipv6", "wan_ipv6"],
+    });
+    let defaults = names.into_iter().flatten().map(|name| (name, address, *port));
+    let given = tagged_addresses.iter().map(|(name, (address, port))| (name.as_str(), address, *port));
+    defaults.chain(given).map(|(name, address, port)| (name, TaggedAddress { address, port })).collect()
+}
+
 pub(crate) fn agent_service(instance: &Instance) -> AgentService<'_> {
-    let ServiceRecord { name, address, port, tags, meta, tagged_addresses, weights, tag_override, .. } =
-        instance.service();
+    let ServiceRecord { name, address, port, tags, meta, weights, tag_override, .. } = instance.service();
     let (passing, warning) = weights.unwrap_or((1, 1));
     AgentService {
         id: &instance.id,
         service: name,
         tags,
         address,
-        tagged_addresses: tagged_addresses
-            .iter()
-            .map(|(name, (address, port))| (name, TaggedAddress { address, port: *port }))
-            .collect(),
+        tagged_addresses: tagged_addresses(instance),
         meta,
         port: *port,
         weights: Weights { passing, warning },
