@@ -21,6 +21,11 @@ const WEB: [&str; 6] = [
 ];
 /// A client that finds it by name.
 const CALL: [&str; 6] = ["/kvnode", "status", "--endpoint", "web.service.kvnode", "--timeout", "1s"];
+const FOLLOWS_WITHIN: Duration = Duration::from_secs(2);
+/// The default of `--ttl`.
+const TTL: Duration = Duration::from_secs(10);
+/// If the lost host's node led the services, the next leader starts the TTL again.
+const FAILOVER: Duration = Duration::from_secs(5);
 
 /// Waits until the ring lists this many instances.
 fn await_instances(endpoint: &str, count: usize) -> Res<()> {
@@ -60,15 +65,33 @@ pub(crate) fn composed() -> Res<()> {
     await_instances(NODE, 0)
 }
 
-/// How long it takes until the first machine's DNS does or does not know the service.
-fn time_until_resolved(site: &Site, is_expected: bool) -> Res<Duration> {
-    let (began, server) = (Instant::now(), format!("@{}", site.machines[0].address()));
+/// Waits until the resolver of the container `client` does or does not know the service.
+fn await_resolved(machine: &Machine, is_expected: bool) -> Res<()> {
+    let pid = machine.run(&["docker", "inspect", "--format", "{{.State.Pid}}", "client"])?;
+    let dig = [
+        "nsenter",
+        "--net",
+        "--target",
+        &pid,
+        "dig",
+        "+tries=1",
+        "+time=1",
+        "@127.0.0.11",
+        "web.service.kvnode",
+    ];
     until(&format!("the name resolves: {is_expected}"), SETTLES_WITHIN, || {
-        let response =
-            site.machines[0].run(&["dig", "+tries=1", "+time=1", &server, "web.service.kvnode"])?;
+        let response = machine.run(&dig)?;
         ensure(response.contains(if is_expected { "NOERROR" } else { "NXDOMAIN" }), || response.clone())
-    })?;
-    Ok(began.elapsed())
+    })
+}
+
+/// Checks that the client learns within `limit` of an event that has just happened.
+fn expect_resolved(machine: &Machine, is_expected: bool, event: &str, limit: Duration) -> Res<()> {
+    let began = Instant::now();
+    await_resolved(machine, is_expected)?;
+    let time = began.elapsed();
+    println!("{} {time:.2?} after {event}", if is_expected { "resolved" } else { "gone" });
+    ensure(time <= limit, || format!("the limit is {limit:?}"))
 }
 
 fn await_healthy(machine: &Machine) -> Res<()> {
@@ -78,7 +101,7 @@ fn await_healthy(machine: &Machine) -> Res<()> {
     })
 }
 
-/// A container on one host is found from another, and disappears when it stops or its host is lost. The times are printed.
+/// A container on one host is found from another, and disappears when it stops or its host is lost.
 pub(crate) fn on_three_hosts() -> Res<()> {
     let mut site = Site::start()?;
     for machine in &site.machines {
@@ -98,19 +121,16 @@ pub(crate) fn on_three_hosts() -> Res<()> {
     })?;
     third.run(&[&run[..], &["web"], &WEB, &["kvnode"]].concat())?;
     await_healthy(third)?;
-    println!("resolved {:?} after it became healthy", time_until_resolved(&site, true)?);
+    expect_resolved(first, true, "it became healthy", FOLLOWS_WITHIN)?;
     until("the client reaches it by name", SETTLES_WITHIN, || {
         first.run(&[&["docker", "exec", "client"], &CALL[..]].concat())
     })?;
 
-    let began = Instant::now();
     third.run(&["docker", "stop", "web"])?;
-    time_until_resolved(&site, false)?;
-    println!("gone {:?} after the start of docker stop", began.elapsed());
+    expect_resolved(first, false, "it stopped", FOLLOWS_WITHIN)?;
 
     third.run(&["docker", "start", "web"])?;
-    time_until_resolved(&site, true)?;
+    await_resolved(first, true)?;
     site.machines.pop();
-    println!("gone {:?} after its host was lost", time_until_resolved(&site, false)?);
-    Ok(())
+    expect_resolved(&site.machines[0], false, "its host was lost", TTL + FAILOVER)
 }
