@@ -142,6 +142,11 @@ impl Ring {
         command(&[&["user", "--users", USERS_FILE, "add", name], permissions].concat())
     }
 
+    /// Gives a user further permissions, with these flags of `kvnode user grant`.
+    pub fn grant(&self, name: &str, permissions: &[&str]) -> Res<()> {
+        command(&[&["user", "--users", USERS_FILE, "grant", name], permissions].concat()).map(drop)
+    }
+
     /// Issues a client certificate from the CA of a secured ring.
     pub fn issue_client_certificate(&self, name: &str) -> Res<()> {
         command(&["certs", "client", "--dir", DIR, name]).map(drop)

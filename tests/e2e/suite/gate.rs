@@ -11,6 +11,7 @@ pub(crate) const CASES: &[&str] = &[
     "etcd::its_command_line_works_unchanged",
     "kube_apiserver::restarts_of_nodes_cause_no_error",
     "consul::random_calls_on_keys_are_answered_as_consul_does",
+    "consul::random_calls_on_services_are_answered_as_consul_does",
     "consul::requests_are_answered_as_consul_does",
     "dns::answers_continue_with_two_of_three_nodes_down",
     "browser::the_dashboard_works_end_to_end",

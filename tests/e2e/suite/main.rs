@@ -129,6 +129,8 @@ enum Need {
     LifeCycle,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
+    /// The same, with `curl` and HAProxy.
+    PatroniAndHaproxy,
     /// The binary of an older version.
     Older,
     /// The program of the last release.
@@ -162,6 +164,7 @@ impl Need {
                 | Need::AllLastingFaults
                 | Need::LifeCycle
                 | Need::Patroni
+                | Need::PatroniAndHaproxy
         )
     }
 }
@@ -279,9 +282,35 @@ const CASES: &[Case] = &[
         Need::Consul(&["consul", "version"]),
     ),
     concurrent(
+        "consul::random_calls_on_services_are_answered_as_consul_does",
+        consul::compared_services::random_calls,
+        Need::Consul(&["consul", "version"]),
+    ),
+    concurrent(
         "consul::its_commands_keep_keys_and_locks_through_the_loss_of_nodes",
         consul::commands::kv_and_lock,
         Need::Consul(&["consul", "version"]),
+    ),
+    concurrent(
+        "consul::its_commands_register_and_watch_services",
+        consul::service_commands::run,
+        Need::Consul(&["consul", "version"]),
+    ),
+    concurrent(
+        "consul::vault_never_has_two_active_servers",
+        consul::vault::faults,
+        Need::Consul(&["sh", "-c", "haproxy -v && command -v vault"]),
+    ),
+    concurrent("consul::patroni_never_has_two_primaries", consul::patroni::faults, Need::PatroniAndHaproxy),
+    concurrent(
+        "consul::terraform_locks_and_stores_a_large_state",
+        consul::terraform::state,
+        Need::Consul(&["env", "CHECKPOINT_DISABLE=1", "terraform", "version"]),
+    ),
+    concurrent(
+        "consul::nomad_deploys_a_job_with_a_check",
+        consul::nomad::job,
+        Need::Consul(&["nomad", "version"]),
     ),
     concurrent(
         "consul::prometheus_scrapes_through_the_loss_of_nodes",
@@ -485,7 +514,10 @@ fn unmet(need: Need) -> Option<String> {
         }
         Need::AllLastingFaults => lasting_faults::missing().or_else(|| unmet(Need::KubeApiserverAndEtcd)),
         Need::LifeCycle => unmet(Need::Consul(&[])).or_else(|| release::missing(RELEASE_0_3)),
-        Need::Patroni => patroni::missing(),
+        Need::Patroni => patroni::instance::missing(),
+        Need::PatroniAndHaproxy => {
+            patroni::instance::missing().or_else(|| unmet(Need::Consul(&["haproxy", "-v"])))
+        }
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => release::previous_program().err(),
         Need::UpgradePath(need) => upgrade_paths::missing().or_else(|| unmet(*need)),

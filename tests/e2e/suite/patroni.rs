@@ -1,120 +1,16 @@
 //! Two unmodified Patroni instances with PostgreSQL, which hold their leader lock in a ring with TLS and users.
-//!
-//! Patroni comes from PyPI. PostgreSQL's programs are taken from `PATH`, or from Debian's `/usr/lib/postgresql`.
+
+pub(crate) mod instance;
 
 use harness::Res;
-use harness::daemon::{Daemon, output};
-use harness::faults::{self, CA_FILE, Fault, HOST, NODES, Ring};
-use harness::http;
+use harness::daemon::Daemon;
+use harness::faults::{CA_FILE, Fault, NODES, Ring};
 use harness::poll::{ensure, until};
-use harness::python::{Packages, interpreter};
+use instance::{FIRST, Instance, SECOND, TIMEOUT, TTL_SECONDS};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-
-const PATRONI: Packages =
-    Packages { names: &["patroni[etcd3,psycopg3]==4.1.5"], modules: "patroni.dcs.etcd3, psycopg" };
-/// The shortest TTL of the leader lock that Patroni accepts.
-const TTL_SECONDS: u64 = 20;
-const TIMEOUT: Duration = Duration::from_secs(120);
-/// PostgreSQL refuses to run as root, so an instance is an ordinary user in its own user namespace. Its PID and IPC
-/// namespaces make it a machine of its own: killing `unshare` kills Patroni and PostgreSQL, and leaves nothing behind.
-const UNSHARE: [&str; 7] =
-    ["--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
-
-pub(crate) fn missing() -> Option<String> {
-    postgres_dir()
-        .err()
-        .or_else(faults::missing)
-        .or_else(|| output(Command::new("unshare").args(UNSHARE).arg("true")).err())
-        .or_else(|| interpreter(PATRONI).err())
-}
-
-fn postgres_dir() -> Res<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let debian = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    std::env::split_paths(&path)
-        .chain(debian.map(|version| version.path().join("bin")))
-        .find(|dir| ["postgres", "initdb", "psql"].iter().all(|program| dir.join(program).is_file()))
-        .ok_or_else(|| "PostgreSQL is neither on PATH nor in /usr/lib/postgresql".to_owned())
-}
-
-/// The name and ports of one Patroni and its PostgreSQL.
-#[derive(Clone, Copy)]
-struct Instance {
-    name: &'static str,
-    api_port: u16,
-    sql_port: u16,
-}
-
-const FIRST: Instance = Instance { name: "first", api_port: 8008, sql_port: 5432 };
-const SECOND: Instance = Instance { name: "second", api_port: 8009, sql_port: 5433 };
-
-impl Instance {
-    fn start(self, ring: &Ring, token: &str) -> Res<Daemon> {
-        let (api, sql) = (format!("{HOST}:{}", self.api_port), format!("{HOST}:{}", self.sql_port));
-        let dir = Path::new("/run").join(self.name);
-        let config = json!({
-            "scope": "test",
-            "name": self.name,
-            "restapi": { "listen": api, "connect_address": api },
-            "etcd3": {
-                "hosts": ring.endpoints(), "protocol": "https", "cacert": CA_FILE,
-                "username": "patroni", "password": token,
-            },
-            "bootstrap": {
-                // Only synchronous replication promises to keep every committed row in a failover.
-                "dcs": {
-                    "ttl": TTL_SECONDS, "loop_wait": 1, "retry_timeout": 9, "synchronous_mode": true,
-                    "postgresql": { "use_pg_rewind": true },
-                },
-                "initdb": ["data-checksums", { "locale": "C" }, { "encoding": "UTF8" }],
-            },
-            "postgresql": {
-                "listen": sql, "connect_address": sql,
-                "bin_dir": postgres_dir()?, "data_dir": dir.join("data"), "pgpass": dir.join("pgpass"),
-                "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
-                "pg_hba": [format!("host all all {HOST}/32 trust"), format!("host replication all {HOST}/32 trust")],
-                "parameters": { "unix_socket_directories": "", "dynamic_shared_memory_type": "sysv" },
-                "basebackup": { "checkpoint": "fast" },
-            },
-            "watchdog": { "mode": "off" },
-        });
-        // JSON is YAML.
-        let file = dir.join("patroni.yml");
-        std::fs::create_dir_all(&dir)
-            .and_then(|()| std::fs::write(&file, config.to_string()))
-            .map_err(|e| format!("cannot write {}: {e}", file.display()))?;
-        let mut command = Command::new("unshare");
-        command.args(UNSHARE).arg(interpreter(PATRONI)?).args(["-m", "patroni"]).arg(file).current_dir(dir);
-        Daemon::start(&format!("patroni-{}", self.name), &mut command)
-    }
-
-    /// Waits until Patroni's health check for a role passes: `primary`, `replica` or `synchronous`.
-    fn wait_role(self, role: &str) -> Res<()> {
-        until(&format!("{} is {role}", self.name), TIMEOUT, || {
-            std::thread::sleep(Duration::from_millis(200));
-            let (status, body) = http::get((HOST, self.api_port).into(), &format!("/{role}"))?;
-            ensure(status == 200, || body)
-        })
-    }
-
-    fn sql(self, statement: &str) -> Res<String> {
-        let server =
-            format!("host={HOST} port={} user=postgres dbname=postgres connect_timeout=30", self.sql_port);
-        let mut psql = Command::new(postgres_dir()?.join("psql"));
-        output(psql.args(["--no-psqlrc", "--tuples-only", "--no-align", "--command", statement, &server]))
-    }
-
-    /// Inserts a row and returns its id.
-    fn insert(self) -> Res<String> {
-        let printed = self.sql("INSERT INTO rows DEFAULT VALUES RETURNING id")?;
-        Ok(printed.lines().next().unwrap_or_default().to_owned())
-    }
-}
 
 /// Runs `scenario` while rows are inserted at both instances. `primary` must commit every one and `standby` none.
 /// Returns the ids of the committed rows.
@@ -168,10 +64,14 @@ pub(crate) fn faults() -> Res<()> {
     ring.secure()?;
     let token = ring.add_user("patroni", &["--write", "etcd"])?;
     ring.start_missing()?;
-    let first = FIRST.start(&ring, &token)?;
+    let etcd = json!({
+        "hosts": ring.endpoints(), "protocol": "https", "cacert": CA_FILE, "username": "patroni", "password": token,
+    });
+    let store = format!("etcd3: {etcd}");
+    let first = FIRST.start(&store)?;
     FIRST.wait_role("primary").map_err(|e| first.explain(&e))?;
     FIRST.sql("CREATE TABLE rows (id uuid DEFAULT gen_random_uuid())")?;
-    let second = SECOND.start(&ring, &token)?;
+    let second = SECOND.start(&store)?;
     SECOND.wait_role("synchronous").map_err(|e| second.explain(&e))?;
 
     let mut committed = with_one_primary(FIRST, SECOND, || {
@@ -197,7 +97,7 @@ pub(crate) fn faults() -> Res<()> {
     SECOND.wait_role("primary").map_err(|e| second.explain(&e))?;
     println!("failover took {:.1?} with a TTL of {TTL_SECONDS} s", killed.elapsed());
     committed.push(until("the new primary accepts writes", TIMEOUT, || SECOND.insert())?);
-    let first = FIRST.start(&ring, &token)?;
+    let first = FIRST.start(&store)?;
     committed.extend(
         with_one_primary(SECOND, FIRST, || FIRST.wait_role("replica")).map_err(|e| first.explain(&e))?,
     );

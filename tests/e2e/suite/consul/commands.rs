@@ -1,31 +1,16 @@
 //! The unmodified commands `consul kv` and `consul lock`, on a durable ring with TLS and users.
 
+use super::site::Site;
 use crate::dns::TIMEOUT;
 use harness::Res;
 use harness::daemon::{Daemon, output};
-use harness::faults::{CA_FILE, Fault, NODES, Ring};
+use harness::faults::{Fault, NODES};
 use harness::poll::{ensure, until};
 use std::path::Path;
-use std::process::Command;
 
 const EXPORT_FILE: &str = "/run/export.json";
 
-struct Setup {
-    ring: Ring,
-    token: String,
-}
-
-impl Setup {
-    fn consul(&self, node: usize, args: &[&str]) -> Command {
-        let mut command = Command::new("consul");
-        command.args(args).env("CONSUL_HTTP_ADDR", format!("https://{}", self.ring.endpoint(node)));
-        command
-            .env("CONSUL_CACERT", CA_FILE)
-            .env("CONSUL_HTTP_TOKEN", &self.token)
-            .env("CHECKPOINT_DISABLE", "1");
-        command
-    }
-
+impl Site {
     fn kv(&self, args: &str) -> Res<String> {
         output(self.consul(0, &["kv"]).args(args.split(' ')))
     }
@@ -45,11 +30,9 @@ impl Setup {
     }
 
     fn wait_sessions(&self, count: usize) -> Res<()> {
-        let url = format!("https://{}/v1/session/list?token={}", self.ring.endpoint(0), self.token);
         until("the contenders have their sessions", TIMEOUT, || {
-            let list =
-                output(Command::new("curl").args(["-sS", "--noproxy", "*", "--cacert", CA_FILE, &url]))?;
-            ensure(list.matches("\"ID\"").count() == count, || list)
+            let list = self.call("session/list", &[])?;
+            ensure(list.as_array().map(Vec::len) == Some(count), || list.to_string())
         })
     }
 }
@@ -70,60 +53,53 @@ fn end(name: &str) -> Res<()> {
     std::fs::remove_file(Path::new("/run").join(name)).map_err(|e| format!("{name}: {e}"))
 }
 
-fn keys(setup: &Setup) -> Res<()> {
-    setup.kv("put -flags=16210313421097356768 app/a 1")?;
-    setup.kv("put app/dir/b 2")?;
-    ensure(setup.kv("put -cas -modify-index=1 app/a 3").is_err(), || {
-        "a stale index was accepted".to_owned()
-    })?;
-    setup.expect("get -keys app/", "app/a\napp/dir/")?;
-    let exported = setup.kv("export app")?;
+fn keys(site: &Site) -> Res<()> {
+    site.kv("put -flags=16210313421097356768 app/a 1")?;
+    site.kv("put app/dir/b 2")?;
+    ensure(site.kv("put -cas -modify-index=1 app/a 3").is_err(), || "a stale index was accepted".to_owned())?;
+    site.expect("get -keys app/", "app/a\napp/dir/")?;
+    let exported = site.kv("export app")?;
     std::fs::write(EXPORT_FILE, &exported).map_err(|e| e.to_string())?;
-    setup.kv("delete -recurse app")?;
-    setup.expect("get -recurse app", "")?;
-    setup.kv(&format!("import @{EXPORT_FILE}"))?;
-    setup.expect("get -recurse app", "app/a:1\napp/dir/b:2")?;
+    site.kv("delete -recurse app")?;
+    site.expect("get -recurse app", "")?;
+    site.kv(&format!("import @{EXPORT_FILE}"))?;
+    site.expect("get -recurse app", "app/a:1\napp/dir/b:2")?;
     ensure(exported.contains("16210313421097356768"), || exported.clone())?;
-    setup.expect("export app", &exported)
+    site.expect("export app", &exported)
 }
 
 /// The holder keeps its lock while the leader is killed, and the waiter gets it afterwards.
-fn lock(setup: &mut Setup) -> Res<()> {
+fn lock(site: &mut Site) -> Res<()> {
     let names = ["first", "second"];
-    let _first = setup.lock(0, "first", &["job"])?;
+    let _first = site.lock(0, "first", &["job"])?;
     wait_running(&names, 1)?;
-    let _second = setup.lock(0, "second", &["job"])?;
-    setup.wait_sessions(2)?;
+    let _second = site.lock(0, "second", &["job"])?;
+    site.wait_sessions(2)?;
     for node in 1..NODES {
-        setup.ring.inject(Fault::Kill, node)?;
-        until("a write succeeds", TIMEOUT, || setup.kv(&format!("put killed {node}")))?;
-        setup.ring.recover(Fault::Kill, node)?;
+        site.ring.inject(Fault::Kill, node)?;
+        until("a write succeeds", TIMEOUT, || site.kv(&format!("put killed {node}")))?;
+        site.ring.recover(Fault::Kill, node)?;
         ensure(running(&names) == ["first"], || format!("{:?} run after a kill", running(&names)))?;
     }
     end("first")?;
     ensure(wait_running(&names, 1)? == ["second"], || "the first runs again".to_owned())?;
     end("second")?;
-    setup.wait_sessions(0)
+    site.wait_sessions(0)
 }
 
-fn semaphore(setup: &Setup) -> Res<()> {
+fn semaphore(site: &Site) -> Res<()> {
     let names = ["one", "two", "three"];
     let _all =
-        (0..NODES).map(|node| setup.lock(node, names[node], &["-n=2", "pool"])).collect::<Res<Vec<_>>>()?;
-    setup.wait_sessions(3)?;
+        (0..NODES).map(|node| site.lock(node, names[node], &["-n=2", "pool"])).collect::<Res<Vec<_>>>()?;
+    site.wait_sessions(3)?;
     end(wait_running(&names, 2)?[0])?;
     wait_running(&names, 2)?.into_iter().try_for_each(end)?;
-    setup.wait_sessions(0)
+    site.wait_sessions(0)
 }
 
 pub(crate) fn kv_and_lock() -> Res<()> {
-    let mut ring = Ring::prepare(&[])?;
-    ring.use_data_dirs();
-    ring.secure()?;
-    let token = ring.add_user("app", &["--collection", "consul", "--write", ""])?;
-    ring.start_missing()?;
-    let mut setup = Setup { ring, token };
-    keys(&setup)?;
-    lock(&mut setup)?;
-    semaphore(&setup)
+    let mut site = Site::start(&["--collection consul --write ''"])?;
+    keys(&site)?;
+    lock(&mut site)?;
+    semaphore(&site)
 }

@@ -12,8 +12,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 pub(super) const CONSUL: &str = "127.0.0.1:8500";
-const CONFIG: &str =
-    "disable_update_check = true disable_anonymous_signature = true connect { enabled = false }";
+/// By default, the new output of a check takes minutes to reach the catalog.
+const CONFIG: &str = "disable_update_check = true disable_anonymous_signature = true connect { enabled = false } \
+    check_update_interval = \"0s\"";
 
 const PATHS: &[&str] = &[
     "catalog/datacenters",
@@ -173,6 +174,7 @@ fn compare_status(node: &str) -> Res<()> {
     let others = [
         ("agent/self", "/Member/Addr"),
         ("agent/self", "/Member/Port"),
+        ("agent/self", "/Stats/consul/leader_addr"),
         ("status/leader", ""),
         ("status/peers", "/0"),
     ];

@@ -1,15 +1,13 @@
 //! The same random calls of `kv`, `session` and `txn` to Consul and to kvnode, with a comparison of all keys after each.
 
+use super::calls::{Call, Random, send};
 use super::compared::{CONSUL, start_both};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use harness::Res;
 use harness::poll::ensure;
 use serde_json::{Value as Json, json};
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 /// Each round has its own keys, so that it ends long before the lock delays that it starts.
 const ROUNDS: u64 = 20;
@@ -49,28 +47,6 @@ const FIXED: &[(&str, &str, &str)] = &[
     ("PUT", "txn", "[]"),
     ("PUT", "txn", r#"[{"KV":{"Verb":"set","Key":""}}]"#),
 ];
-
-/// SplitMix64. Both servers get their calls from equal generators.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from(mixed >> 40).unwrap_or(0) % bound
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len())]
-    }
-}
-
-struct Call {
-    method: &'static str,
-    path: String,
-    body: Vec<u8>,
-}
 
 /// One server during a round, with the IDs and indexes that it has chosen.
 struct Server<'a> {
@@ -231,43 +207,6 @@ impl Server<'_> {
             .flat_map(|members| members.values_mut())
             .for_each(|m| self.normalize(m));
     }
-}
-
-/// What both servers must agree on: the status, the names of Consul's headers, and the body without the ends of error texts.
-fn send(address: &str, Call { method, path, body }: &Call) -> Res<Json> {
-    let exchange = || {
-        let (mut socket, mut response) = (TcpStream::connect(address)?, Vec::new());
-        socket.set_read_timeout(Some(Duration::from_secs(60)))?;
-        let head = format!(
-            "{method} /v1/{path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        socket.write_all(&[head.as_bytes(), body].concat())?;
-        socket.read_to_end(&mut response)?;
-        std::io::Result::Ok(String::from_utf8_lossy(&response).into_owned())
-    };
-    let response = exchange().map_err(|e| format!("{method} {path} at {address}: {e}"))?;
-    let (head, text) = response.split_once("\r\n\r\n").ok_or_else(|| format!("{path} got {response:?}"))?;
-    let status = head.split(' ').nth(1).unwrap_or_default();
-    let names = head.lines().filter_map(|line| Some(line.split_once(':')?.0.to_lowercase()));
-    let headers: BTreeSet<String> = names.filter(|name| name.starts_with("x-consul-")).collect();
-    let mut body = match status {
-        "200" | "409" => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
-        _ => {
-            return Ok(
-                json!({ "status": status, "headers": (status == "404").then_some(headers), "body": null }),
-            );
-        }
-    };
-    if path == "txn" {
-        let start = |error: &Json| {
-            json!([error["OpIndex"], error["What"].as_str().and_then(|text| text.split('"').next())])
-        };
-        let errors: Vec<Json> = body["Errors"].as_array().into_iter().flatten().map(start).collect();
-        body =
-            json!({ "results": body["Results"].as_array().cloned().unwrap_or_default(), "errors": errors });
-    }
-    Ok(json!({ "status": status, "headers": headers, "body": body }))
 }
 
 pub(crate) fn random_calls() -> Res<()> {

@@ -1,0 +1,39 @@
+//! Two unmodified Patroni instances that use Consul's API for their lock, and register with HTTP checks.
+
+use super::failover::{self, Pair};
+use super::site::Site;
+use crate::patroni::instance::{FIRST, Instance, SECOND};
+use harness::Res;
+
+impl Pair for [Instance; 2] {
+    fn is_active(&self, server: usize) -> bool {
+        self[server].sql("SELECT pg_is_in_recovery()").is_ok_and(|answer| answer == "f")
+    }
+
+    fn write(&self, server: usize) -> Res<String> {
+        self[server].insert()
+    }
+
+    fn records(&self, server: usize) -> Res<Vec<String>> {
+        Ok(self[server].sql("SELECT id FROM rows")?.lines().map(str::to_owned).collect())
+    }
+
+    fn wait_listed(&self, site: &Site, server: usize) -> Res<()> {
+        site.wait_ports("db?passing&tag=primary", &[self[server].sql_port])
+    }
+
+    fn wait_standby(&self, site: &Site, server: usize) -> Res<()> {
+        self[server].wait_role("synchronous")?;
+        site.wait_ports("db?passing&tag=replica", &[self[server].sql_port])
+    }
+}
+
+pub(crate) fn faults() -> Res<()> {
+    let mut site = Site::start_for("Patroni")?;
+    let _proxy = failover::start_proxy(&site)?;
+    let store = site.snippet("consul:")?;
+    let first = FIRST.start(&store)?;
+    FIRST.wait_role("primary").map_err(|e| first.explain(&e))?;
+    FIRST.sql("CREATE TABLE rows (id uuid DEFAULT gen_random_uuid())")?;
+    failover::run(&mut site, &[FIRST, SECOND], vec![first, SECOND.start(&store)?])
+}
