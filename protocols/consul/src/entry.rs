@@ -1,9 +1,9 @@
 //! Keys in requests, and their entries in responses.
 
 use crate::diagnostics::malformed;
-use crate::keyspace::layout::{self, Entry};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
+use consul_keys::layout::{self, Entry};
 use errors::{Diagnostic, key_text};
 use serde::{Serialize, Serializer};
 use std::borrow::Cow;

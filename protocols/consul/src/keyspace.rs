@@ -1,33 +1,26 @@
 //! Consul's keys and sessions, stored in one collection (`docs/design/consul-layout.md`).
 //!
 //! Invariants:
-//! 1. A request reads all its records at one revision. Its writes are one transaction, which applies only if what they depend on is unchanged.
-//! 2. A session is a lease, and each of its locks is a key of that lease. The session and its locks therefore end in one log entry.
-//! 3. A caller is authorized for the keys that it names. The records behind them are read and written with the node's own permissions.
+//! 1. A request reads all its records at one revision.
+//! 2. A caller is authorized for the keys that it names. The records behind them are read and written with the node's own permissions.
 //!
-//! `layout` defines the records and `reader` reads them. `draft` applies operations to them, `commit` turns the result into a transaction, and
-//! `transact` repeats these steps after a conflict.
+//! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, and `transact` repeats an attempt after a conflict.
 
 mod blocking;
-mod commit;
-pub(crate) mod draft;
-pub(crate) mod layout;
-mod lock_delay;
 pub(crate) mod reader;
 mod sessions;
-#[cfg(test)]
-mod tests;
 mod transact;
 
 use crate::response::Error;
 use auth::{Caller, Permission, Scope};
+use consul_keys::backend::Backend;
+use consul_keys::layout::{Kind, Session};
 use errors::Diagnostic;
-use layout::{Kind, Session};
+use messages::collections::{LeaseView, Query, QueryData};
 use service::Api;
 use service::collections::{CollectionError, Collections};
 use service::error::collection_error;
-use store::collection::Txn;
-use store::{CollectionEdit, EditResult, Key};
+use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 
 /// The collection of Consul's keys, as one caller uses it.
 pub(crate) struct Keyspace<'a> {
@@ -54,9 +47,7 @@ impl<'a> Keyspace<'a> {
         if self.caller.may(Permission::WriteIn(&self.name, Scope::All)) {
             return Ok(());
         }
-        let (_, lease) =
-            self.collections().lease(&self.name, session.lease).await.map_err(|e| self.error(e))?;
-        let records = lease.map(|lease| lease.keys).unwrap_or_default();
+        let records = self.lease(session.lease).await?.map(|lease| lease.keys).unwrap_or_default();
         let keys: Vec<Key> = records.iter().filter_map(Kind::split).map(|(key, _)| key).collect();
         Ok(self.caller.authorize_lease(&self.name, session.lease, &keys)?)
     }
@@ -65,11 +56,35 @@ impl<'a> Keyspace<'a> {
         self.api.collections()
     }
 
-    async fn txn(&self, txn: Txn) -> Result<EditResult, CollectionError> {
-        self.collections().edit(&self.name, CollectionEdit::Txn(txn)).await
-    }
-
     fn error(&self, error: CollectionError) -> Error {
         collection_error(&self.name, error).into()
+    }
+}
+
+impl Backend for Keyspace<'_> {
+    type Error = Error;
+
+    async fn edit(&self, edit: CollectionEdit) -> Result<Option<EditResult>, Error> {
+        match self.collections().edit(&self.name, edit).await {
+            Err(CollectionError::Store(StoreError::LeaseNotFound)) => Ok(None),
+            edited => edited.map(Some).map_err(|e| self.error(e)),
+        }
+    }
+
+    async fn grant(&self, ttl_s: u64) -> Result<LeaseId, Error> {
+        Ok(self.collections().grant(&self.name, None, ttl_s).await.map_err(|e| self.error(e))?.0)
+    }
+
+    async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseView>, Error> {
+        Ok(self.collections().lease(&self.name, lease).await.map_err(|e| self.error(e))?.1)
+    }
+
+    async fn renew(&self, leases: Vec<LeaseId>) -> Result<bool, Error> {
+        let result =
+            self.collections().query(&self.name, Query::Renew(leases)).await.map_err(|e| self.error(e))?;
+        let QueryData::Renewed(renewed) = result.data else {
+            return Err(self.error(CollectionError::UnexpectedReply));
+        };
+        Ok(renewed.iter().all(|(_, ttl_s)| ttl_s.is_some()))
     }
 }

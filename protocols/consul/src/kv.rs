@@ -4,12 +4,13 @@ use crate::body::{self, BODY_BYTES_MAX};
 use crate::diagnostics::malformed;
 use crate::entry::EntryJson;
 use crate::keyspace::Keyspace;
-use crate::keyspace::draft::{Content, Operation, Refusal, Verb};
-use crate::keyspace::layout::{self, Entry};
 use crate::keyspace::reader::Reader;
 use crate::params::{Consistency, KvParams, Params};
 use crate::response::{self, Error};
 use auth::Scope;
+use consul_keys::direct;
+use consul_keys::draft::{Content, Operation, Refusal, Verb};
+use consul_keys::layout::{self, Entry};
 use errors::Diagnostic;
 use http::Response;
 use http_server::body::ClientBody;
@@ -119,6 +120,10 @@ async fn write(
 ) -> Result<Response<Body>, Error> {
     let (mut reader, operation) =
         (Reader::new(keyspace, Consistency::Default), Operation { key: key.clone(), verb });
+    keyspace.authorize(&operation)?;
+    if let Some(is_done) = direct::write(keyspace, &operation).await? {
+        return response::json(&is_done, params);
+    }
     let outcome = keyspace.transact(&mut reader, &[operation]).await?;
     match outcome.as_ref().err().and_then(|refusals| refusals.first()) {
         Some((_, refusal @ Refusal::InvalidSession(_))) => Err(Error::invalid_session(refusal.text())),

@@ -147,7 +147,7 @@ pub fn fuzz(bytes: &[u8]) {
     registration::fuzz(bytes);
     let _ = txn::decode(bytes);
     let _ = session::decode(bytes, "");
-    keyspace::layout::fuzz(bytes);
+    consul_keys::layout::fuzz(bytes);
     // The client port limits the head of a request.
     if let Some(text) = core::str::from_utf8(bytes).ok().filter(|text| text.len() <= 64 << 10) {
         let _ = Params::parse(text);

@@ -5,10 +5,10 @@
 //! 2. A query that needs a quorum ends soon after the quorum is lost, so that the holder of a lock notices.
 
 use super::Keyspace;
-use super::layout::Kind;
 use super::reader::Reader;
 use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
+use consul_keys::layout::Kind;
 use core::time::Duration;
 use errors::Diagnostic;
 use runtime::request_budget;

@@ -5,19 +5,24 @@
 //! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
 
 use super::Keyspace;
-use super::layout::{self, Kind, Records, Session};
 use crate::params::Consistency;
 use crate::response::Error;
+use consul_keys::layout::{self, Kind, Records, Session};
 use core::time::Duration;
 use errors::{Diagnostic, size_text};
+use messages::Reply;
+use messages::collections::Query;
+use messages::stale::Staleness;
 use runtime::{offload, request_budget};
-use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale};
+use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale, page_result, query_request};
 use std::collections::{BTreeMap, BTreeSet};
-use store::collection::{CollectionItem, KEYS_MAX, KeyRange, Projection, RangeEnd, RangeQuery, RangeResult};
+use store::collection::{
+    CollectionItem, KEYS_MAX, KeyRange, PageBudget, Projection, RangeEnd, RangeQuery, RangeResult,
+};
 use store::{Key, StoreError};
 
-/// The records of one step of a scan.
-const CHUNK_RECORDS: u64 = 1000;
+/// One step of a scan. It counts towards memory only when it has arrived.
+const PAGE: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
 /// The memory of a record in a request, beyond its size on the wire.
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
@@ -199,20 +204,25 @@ impl<'a> Reader<'a> {
         span: KeyRange,
         projection: Projection,
     ) -> Result<(Vec<CollectionItem>, Option<KeyRange>), Error> {
-        let range =
-            RangeQuery { revision: self.revision, limit: CHUNK_RECORDS, projection, ..RangeQuery::of(span) };
-        let (collections, name) = (self.keyspace.collections(), &self.keyspace.name);
-        let listing = match self.consistency {
+        let (keyspace, until) = (self.keyspace, span.until.clone());
+        let query =
+            Query::Page(RangeQuery { revision: self.revision, projection, ..RangeQuery::of(span) }, PAGE);
+        let staleness = match self.consistency {
             Consistency::Stale(age_max) => {
-                collections.list_stale(name, &range, limit(age_max)).await.map(|read| self.note_age(read))
+                Some(Staleness { age_max: limit(age_max), prefers_current: false })
             }
-            Consistency::Default | Consistency::Consistent => collections.list(name, &range).await,
+            Consistency::Default | Consistency::Consistent => None,
         };
-        let listing = listing.map_err(|e| self.keyspace.error(e))?;
-        self.revision = listing.revision;
-        let last = listing.items.last().filter(|_| listing.has_more);
-        let rest = last.map(|last| KeyRange { from: layout::joined(&last.key, b"\0"), ..range.span });
-        Ok((listing.items, rest))
+        let request = query_request(keyspace.name.clone(), query, staleness);
+        let reply = keyspace.api.handle().request(request).await.map_err(|e| keyspace.error(e.into()))?;
+        if let Reply::Stale { age, .. } = &reply {
+            self.note_age(Stale { value: (), age: *age });
+        }
+        let page = page_result(reply).map_err(|e| keyspace.error(e))?;
+        if self.revision == 0 {
+            self.revision = page.revision;
+        }
+        Ok((page.items, page.next.map(|from| KeyRange { from, until })))
     }
 
     /// Reads a range with a small limit, and counts all its records.

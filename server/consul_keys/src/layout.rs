@@ -20,16 +20,20 @@ const SESSION_PREFIX: &str = "\0session/";
 
 /// The records of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// The value, under the key itself.
     Value,
+    /// A [`DelayRecord`].
     Delay,
+    /// A [`LockRecord`].
     Lock,
+    /// A [`MetaRecord`].
     Meta,
 }
 
 impl Kind {
     /// In the order of their keys.
-    pub(crate) const ALL: [Kind; 4] = [Kind::Value, Kind::Delay, Kind::Lock, Kind::Meta];
+    pub const ALL: [Kind; 4] = [Kind::Value, Kind::Delay, Kind::Lock, Kind::Meta];
 
     fn suffix(self) -> &'static [u8] {
         match self {
@@ -41,12 +45,12 @@ impl Kind {
     }
 
     /// The key of this record of `key`.
-    pub(crate) fn of(self, key: &Key) -> Key {
+    pub fn of(self, key: &Key) -> Key {
         joined(key, self.suffix())
     }
 
     /// The key to which a record belongs, and the record's kind.
-    pub(crate) fn split(record: &Key) -> Option<(Key, Kind)> {
+    pub fn split(record: &Key) -> Option<(Key, Kind)> {
         let bytes = record.as_bytes();
         let (key, suffix) = bytes.split_at(bytes.iter().position(|b| *b == 0).unwrap_or(bytes.len()));
         let kind = Kind::ALL.into_iter().find(|kind| kind.suffix() == suffix)?;
@@ -54,43 +58,46 @@ impl Kind {
     }
 }
 
-pub(crate) fn joined(key: &Key, suffix: &[u8]) -> Key {
+/// The key with a suffix.
+pub fn joined(key: &Key, suffix: &[u8]) -> Key {
     Key::new(&[key.as_bytes(), suffix].concat())
 }
 
 /// The first key after all records of `key`.
-pub(crate) fn key_end(key: &Key) -> Key {
+pub fn key_end(key: &Key) -> Key {
     joined(key, b"\x01")
 }
 
 /// All records of one key.
-pub(crate) fn key_span(key: &Key) -> KeyRange {
+pub fn key_span(key: &Key) -> KeyRange {
     KeyRange { from: key.clone(), until: RangeEnd::Before(key_end(key)) }
 }
 
 /// All records of the keys with a prefix. The empty prefix does not include the sessions.
-pub(crate) fn tree_span(prefix: &Key) -> KeyRange {
+pub fn tree_span(prefix: &Key) -> KeyRange {
     match prefix.as_bytes() {
         [] => KeyRange { from: key_end(prefix), until: RangeEnd::Unbounded },
         prefix => KeyRange::prefix(prefix),
     }
 }
 
-pub(crate) fn session_key(id: &str) -> Key {
+/// The key of a session's record.
+pub fn session_key(id: &str) -> Key {
     Key::new(format!("{SESSION_PREFIX}{id}").as_bytes())
 }
 
-pub(crate) fn sessions_span() -> KeyRange {
+/// The records of all sessions.
+pub fn sessions_span() -> KeyRange {
     KeyRange::prefix(SESSION_PREFIX.as_bytes())
 }
 
 /// Bytes as a value: a string if they are UTF-8, as with etcd's API.
-pub(crate) fn value_of(bytes: &[u8]) -> Value {
+pub fn value_of(bytes: &[u8]) -> Value {
     core::str::from_utf8(bytes).map_or_else(|_| Value::bytes(bytes), Value::string)
 }
 
 /// A value as bytes. One of another type, which another API has written, is JSON.
-pub(crate) fn bytes_of(value: &Value) -> Cow<'_, [u8]> {
+pub fn bytes_of(value: &Value) -> Cow<'_, [u8]> {
     match value.as_str().map(str::as_bytes).or_else(|| value.as_binary()) {
         Some(bytes) => Cow::Borrowed(bytes),
         None => Cow::Owned(formats::json::to_text(value).into()),
@@ -98,11 +105,12 @@ pub(crate) fn bytes_of(value: &Value) -> Cow<'_, [u8]> {
 }
 
 /// A record as a string of JSON.
-pub(crate) fn encode(record: &impl Serialize) -> Value {
+pub fn encode(record: &impl Serialize) -> Value {
     Value::string(&serde_json::to_string(record).expect("a record is a struct of strings and numbers"))
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
+/// The record in an item, if it is valid.
+pub fn decode<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
     let text = item.value.as_ref()?.as_str().filter(|text| text.len() <= RECORD_BYTES_MAX)?;
     serde_json::from_str(text).ok()
 }
@@ -115,47 +123,59 @@ fn decode_leased<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
 /// What the end of a session does to the keys that it has locked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Behavior {
+pub enum Behavior {
+    /// They lose their holder.
     #[default]
     Release,
+    /// They are deleted.
     Delete,
 }
 
 /// [`Kind::Meta`]. It is absent if it has the default values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct MetaRecord {
-    pub(crate) flags: u64,
-    pub(crate) lock_index: u64,
+pub struct MetaRecord {
+    /// As in [`Entry`].
+    pub flags: u64,
+    /// As in [`Entry`].
+    pub lock_index: u64,
     /// Whether the key had a holder when this was written.
-    pub(crate) locked: bool,
+    pub locked: bool,
 }
 
 /// [`Kind::Lock`], on the lease of the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LockRecord {
-    pub(crate) session: String,
-    pub(crate) behavior: Behavior,
+pub struct LockRecord {
+    /// The holder's ID.
+    pub session: String,
+    /// The holder's behaviour.
+    pub behavior: Behavior,
 }
 
 /// [`Kind::Delay`], on a lease that outlives the session by this delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DelayRecord {
-    pub(crate) delay_ms: u64,
+pub struct DelayRecord {
+    /// The holder's lock delay.
+    pub delay_ms: u64,
 }
 
 /// The record of a session, on its lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SessionRecord {
-    pub(crate) name: String,
-    pub(crate) node: String,
-    pub(crate) node_checks: Vec<String>,
+pub struct SessionRecord {
+    /// A description for people.
+    pub name: String,
+    /// The node under which it is listed.
+    pub node: String,
+    /// The checks that the client has named.
+    pub node_checks: Vec<String>,
     /// As the client has written it.
-    pub(crate) ttl: String,
-    pub(crate) behavior: Behavior,
-    pub(crate) lock_delay_ns: u64,
+    pub ttl: String,
+    /// What its end does to its keys.
+    pub behavior: Behavior,
+    /// How long nobody can lock its keys after its end.
+    pub lock_delay_ns: u64,
     /// The lease of its delay records; 0 without a lock delay.
-    pub(crate) delay_lease: i64,
+    pub delay_lease: i64,
 }
 
 impl SessionRecord {
@@ -163,7 +183,7 @@ impl SessionRecord {
     const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 
     /// The delay record for each of its locks, if it has a lock delay.
-    pub(crate) fn delay(&self) -> Option<DelayRecord> {
+    pub fn delay(&self) -> Option<DelayRecord> {
         let delay = Duration::from_nanos(self.lock_delay_ns).min(SessionRecord::LOCK_DELAY_MAX);
         let delay_ms = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).ok()?;
         (delay_ms > 0).then_some(DelayRecord { delay_ms })
@@ -172,23 +192,27 @@ impl SessionRecord {
 
 impl DelayRecord {
     /// The delay as the TTL of a lease.
-    pub(crate) fn ttl_s(self) -> u64 {
+    pub fn ttl_s(self) -> u64 {
         self.delay_ms.div_ceil(1000).min(SessionRecord::LOCK_DELAY_MAX.as_secs())
     }
 }
 
 /// A live session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Session {
-    pub(crate) id: String,
-    pub(crate) record: SessionRecord,
-    pub(crate) lease: LeaseId,
+pub struct Session {
+    /// A UUID.
+    pub id: String,
+    /// Its settings.
+    pub record: SessionRecord,
+    /// The lease with which it ends.
+    pub lease: LeaseId,
     /// The revision of its record.
-    pub(crate) index: u64,
+    pub index: u64,
 }
 
 impl Session {
-    pub(crate) fn from_item(item: &CollectionItem) -> Option<Session> {
+    /// The session whose record this is, if it is valid.
+    pub fn from_item(item: &CollectionItem) -> Option<Session> {
         let id = core::str::from_utf8(item.key.as_bytes()).ok()?.strip_prefix(SESSION_PREFIX)?.to_owned();
         Some(Session { id, record: decode_leased(item)?, lease: item.lease, index: item.mod_revision })
     }
@@ -196,36 +220,44 @@ impl Session {
 
 /// The session that holds a key's lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Holder {
-    pub(crate) lock: LockRecord,
-    pub(crate) lease: LeaseId,
+pub struct Holder {
+    /// The key's lock record.
+    pub lock: LockRecord,
+    /// The session's lease.
+    pub lease: LeaseId,
 }
 
 /// A key as Consul's clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) value: Value,
-    pub(crate) flags: u64,
-    pub(crate) lock_index: u64,
-    pub(crate) holder: Option<Holder>,
+pub struct Entry {
+    /// Its value.
+    pub value: Value,
+    /// A number that has a meaning only for clients.
+    pub flags: u64,
+    /// How many holders it has had since its last plain write.
+    pub lock_index: u64,
+    /// `None` if it is not locked.
+    pub holder: Option<Holder>,
     /// `None` stands for the revision of a transaction that is not committed yet.
-    pub(crate) create_index: Option<u64>,
-    pub(crate) modify_index: Option<u64>,
+    pub create_index: Option<u64>,
+    /// The index of its last change, with `None` in the same sense.
+    pub modify_index: Option<u64>,
 }
 
 impl Entry {
-    pub(crate) fn session(&self) -> Option<&str> {
+    /// The holder's ID.
+    pub fn session(&self) -> Option<&str> {
         self.holder.as_ref().map(|holder| holder.lock.session.as_str())
     }
 }
 
 /// The stored records of one key.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Records(Vec<(Kind, CollectionItem)>);
+pub struct Records(Vec<(Kind, CollectionItem)>);
 
 impl Records {
     /// Groups the items of a range by key.
-    pub(crate) fn group(items: Vec<CollectionItem>) -> BTreeMap<Key, Records> {
+    pub fn group(items: Vec<CollectionItem>) -> BTreeMap<Key, Records> {
         let mut all: BTreeMap<Key, Records> = BTreeMap::new();
         for item in items {
             if let Some((key, kind)) = Kind::split(&item.key) {
@@ -236,11 +268,13 @@ impl Records {
         all
     }
 
-    pub(crate) fn get(&self, kind: Kind) -> Option<&CollectionItem> {
+    /// One of the records.
+    pub fn get(&self, kind: Kind) -> Option<&CollectionItem> {
         self.0.iter().find(|(own, _)| *own == kind).map(|(_, item)| item)
     }
 
-    pub(crate) fn entry(&self) -> Option<Entry> {
+    /// `None` if the key does not exist.
+    pub fn entry(&self) -> Option<Entry> {
         let item = self.get(Kind::Value)?;
         let meta: MetaRecord = self.get(Kind::Meta).and_then(decode).unwrap_or_default();
         let holder =
@@ -259,14 +293,14 @@ impl Records {
     }
 
     /// The delay record and its lease, if the session that wrote it has ended.
-    pub(crate) fn ended_holder_delay(&self) -> Option<(DelayRecord, LeaseId)> {
+    pub fn ended_holder_delay(&self) -> Option<(DelayRecord, LeaseId)> {
         let item = self.get(Kind::Delay).filter(|_| self.get(Kind::Lock).is_none())?;
         Some((decode_leased(item)?, item.lease))
     }
 }
 
 /// Reads any bytes as the name and as the content of each record.
-pub(crate) fn fuzz(bytes: &[u8]) {
+pub fn fuzz(bytes: &[u8]) {
     let (lease, value) = (LeaseId(1), Some(value_of(bytes)));
     let item = |key| CollectionItem {
         key,

@@ -2,45 +2,62 @@
 //!
 //! Each operation sees the effects of those before it, and one that fails has none. The texts of refusals are Consul's, which clients match.
 
-use super::layout::{self, Entry, Holder, LockRecord, Records, Session};
+use crate::layout::{self, Entry, Holder, LockRecord, Records, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Key, Value};
 
 /// What an operation does to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub enum Verb {
+    /// Sets the key, whoever holds it.
     Set(Content),
     /// Sets the key if it has this `ModifyIndex`, or with 0 if it does not exist.
     Cas(Content, u64),
+    /// Sets the key and makes this session its holder, unless it has another.
     Lock(Content, String),
+    /// Sets and releases the key, if this session holds it.
     Unlock(Content, String),
+    /// Deletes the key, whoever holds it.
     Delete,
+    /// Deletes the key, unless it has another `ModifyIndex`.
     DeleteCas(u64),
+    /// Deletes all keys with the prefix.
     DeleteTree,
+    /// Reads the key, which must exist.
     Get,
+    /// Reads the key, which may be missing.
     GetOrEmpty,
+    /// Reads all keys with the prefix.
     GetTree,
+    /// Requires this `ModifyIndex`.
     CheckIndex(u64),
+    /// Requires this holder.
     CheckSession(String),
+    /// Requires that the key is missing.
     CheckNotExists,
 }
 
 /// What a client writes to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Content {
-    pub(crate) value: Value,
-    pub(crate) flags: u64,
+pub struct Content {
+    /// The new value.
+    pub value: Value,
+    /// The new flags.
+    pub flags: u64,
 }
 
+/// One step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Operation {
+pub struct Operation {
     /// A key, or the prefix of a tree.
-    pub(crate) key: Key,
-    pub(crate) verb: Verb,
+    pub key: Key,
+    /// What is done to it.
+    pub verb: Verb,
 }
 
 impl Verb {
-    pub(crate) fn is_write(&self) -> bool {
+    /// Whether it can change a key.
+    pub fn is_write(&self) -> bool {
         !matches!(
             self,
             Verb::Get
@@ -52,14 +69,15 @@ impl Verb {
         )
     }
 
-    pub(crate) fn is_on_tree(&self) -> bool {
+    /// Whether its key is a prefix.
+    pub fn is_on_tree(&self) -> bool {
         matches!(self, Verb::GetTree | Verb::DeleteTree)
     }
 }
 
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// The key is not in the state that the operation needs.
     Condition(String),
     /// The session with this ID does not exist.
@@ -67,7 +85,8 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(crate) fn text(&self) -> String {
+    /// Consul's words for it.
+    pub fn text(&self) -> String {
         match self {
             Refusal::Condition(text) => text.clone(),
             Refusal::InvalidSession(id) if id.is_empty() => "missing session".to_owned(),
@@ -78,44 +97,49 @@ impl Refusal {
 
 /// An entry that an operation returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Output {
-    pub(crate) key: Key,
-    pub(crate) entry: Entry,
-    pub(crate) shows_value: bool,
+pub struct Output {
+    /// The entry's key.
+    pub key: Key,
+    /// Its state after the operation.
+    pub entry: Entry,
+    /// Whether the client gets the value too.
+    pub shows_value: bool,
 }
 
 /// The entries that a transaction returns, or the position and refusal of each operation that failed.
-pub(crate) type Outcome = Result<Vec<Output>, Vec<(usize, Refusal)>>;
+pub type Outcome = Result<Vec<Output>, Vec<(usize, Refusal)>>;
 
 /// One key during a transaction.
 #[derive(Debug, Default)]
-pub(super) struct Slot {
-    pub(super) stored: Records,
-    pub(super) entry: Option<Entry>,
-    pub(super) is_written: bool,
+pub(crate) struct Slot {
+    pub(crate) stored: Records,
+    pub(crate) entry: Option<Entry>,
+    pub(crate) is_written: bool,
     /// Whether the outcome depends on the stored value. Otherwise concurrent writes of the key do not conflict.
-    pub(super) is_read: bool,
+    pub(crate) is_read: bool,
     /// The session that has become the holder in this transaction.
-    pub(super) new_holder: Option<Session>,
+    pub(crate) new_holder: Option<Session>,
 }
 
 /// The keys of a transaction. Everything that its operations name must be loaded before they are applied.
 #[derive(Debug, Default)]
-pub(super) struct Draft {
-    pub(super) slots: BTreeMap<Key, Slot>,
-    pub(super) sessions: BTreeMap<String, Session>,
-    pub(super) read_trees: Vec<Key>,
-    pub(super) deleted_trees: Vec<Key>,
+pub struct Draft {
+    pub(crate) slots: BTreeMap<Key, Slot>,
+    /// The sessions that are to lock a key, by ID, if they exist.
+    pub sessions: BTreeMap<String, Session>,
+    pub(crate) read_trees: Vec<Key>,
+    pub(crate) deleted_trees: Vec<Key>,
     /// Keys of the deleted trees whose lock delay must outlive them.
-    pub(super) delayed_keys: BTreeSet<Key>,
+    pub delayed_keys: BTreeSet<Key>,
 }
 
 impl Draft {
-    pub(super) fn load(&mut self, key: Key, stored: Records) {
+    /// Adds a key with its records, which are empty if it does not exist.
+    pub fn load(&mut self, key: Key, stored: Records) {
         self.slots.insert(key, Slot { entry: stored.entry(), stored, ..Slot::default() });
     }
 
-    pub(super) fn apply_all(&mut self, operations: &[Operation]) -> Outcome {
+    pub(crate) fn apply_all(&mut self, operations: &[Operation]) -> Outcome {
         let (mut outputs, mut refusals) = (Vec::new(), Vec::new());
         for (position, operation) in operations.iter().enumerate() {
             match self.apply(operation) {

@@ -1,8 +1,8 @@
 //! The stored layout, and the transactions that drafts become.
 
-use super::commit::transaction;
-use super::draft::{Content, Draft, Operation, Verb};
-use super::layout::{self, Behavior, Records, Session, SessionRecord};
+use crate::commit::transaction;
+use crate::draft::{Content, Draft, Operation, Verb};
+use crate::layout::{self, Behavior, Records, Session, SessionRecord};
 use store::collection::{CollectionItem, CompareOperand, Op, Txn};
 use store::{Key, LeaseId, Value};
 

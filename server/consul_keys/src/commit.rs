@@ -5,13 +5,13 @@
 //! 2. It writes the value of every key that it changes, so the value's revision is the key's `ModifyIndex`.
 //! 3. It never puts and deletes the same record, which the collection would refuse.
 
-use super::draft::{Draft, Slot};
-use super::layout::{self, Behavior, Entry, Kind, MetaRecord};
+use crate::draft::{Draft, Slot};
+use crate::layout::{self, Behavior, Entry, Kind, MetaRecord};
 use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, RangeEnd, Relation, Txn};
 use store::{Key, LeaseId, Value};
 
 /// The transaction for a draft that was read at `revision`. `None` if it changes nothing.
-pub(super) fn transaction(draft: &Draft, revision: u64) -> Option<Txn> {
+pub(crate) fn transaction(draft: &Draft, revision: u64) -> Option<Txn> {
     let mut success = Vec::new();
     for (key, slot) in draft.slots.iter().filter(|(_, slot)| slot.is_written) {
         write_records(key, slot, &mut success);
@@ -109,10 +109,10 @@ fn tree_without_survivors(draft: &Draft, prefix: &Key) -> Vec<KeyRange> {
 }
 
 /// Without a value, the record keeps the one that it has.
-pub(super) fn put(key: Key, value: Option<Value>, lease: LeaseId) -> Op {
+pub(crate) fn put(key: Key, value: Option<Value>, lease: LeaseId) -> Op {
     Op::Put(Put { key, value, lease: Some(lease), include_previous: false })
 }
 
-fn delete(span: KeyRange) -> Op {
+pub(crate) fn delete(span: KeyRange) -> Op {
     Op::Delete { span, include_previous: false }
 }

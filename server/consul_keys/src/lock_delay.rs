@@ -1,0 +1,69 @@
+//! The lock delay: after a session has ended, nobody can lock its keys for a while, so that the old holder has time to notice.
+//!
+//! No clock is compared and no task waits for a session's end. A session has a second lease, which is renewed with it and lasts longer by the
+//! delay. Each of its locks has a delay record on that lease, and the delay runs while that record exists without the lock.
+//!
+//! Invariant: a delay ends when its lease does, so neither a failover nor an outage shortens it.
+
+use crate::backend::Backend;
+use crate::commit::put;
+use crate::layout::{DelayRecord, Kind};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, Relation, Txn};
+use store::{CollectionEdit, Key, LeaseId};
+
+/// The records that one transaction moves to another lease: a few MiB with the longest keys.
+const MOVED_RECORDS_MAX: usize = 64;
+
+/// Whether the lock delay of a key still runs.
+pub(crate) async fn is_delayed<B: Backend>(
+    backend: &B,
+    key: &Key,
+    delay: DelayRecord,
+    lease: LeaseId,
+) -> Result<bool, B::Error> {
+    let Some(view) = backend.lease(lease).await? else { return Ok(false) };
+    let ttl_ms = 1000 * delay.ttl_s();
+    if view.remaining_ms > ttl_ms {
+        // A new leader has restarted the lease, or the session was ended by other means than Consul's API.
+        restart_delay(backend, &[Kind::Delay.of(key)], delay, lease).await?;
+        return Ok(true);
+    }
+    // A lease has whole seconds, so it outlasts the delay by the rest of the last one.
+    Ok(view.remaining_ms > ttl_ms.saturating_sub(delay.delay_ms))
+}
+
+/// Starts the delay of all locks of a session that was destroyed before its TTL ran out.
+pub(crate) async fn start_delays<B: Backend>(
+    backend: &B,
+    delay: DelayRecord,
+    lease: LeaseId,
+) -> Result<(), B::Error> {
+    let Some(view) = backend.lease(lease).await? else { return Ok(()) };
+    if !view.keys.is_empty() {
+        restart_delay(backend, &view.keys, delay, lease).await?;
+    }
+    backend.edit(CollectionEdit::Revoke { lease }).await.map(drop)
+}
+
+/// Moves the records that are still on the lease `from` to a new one, which lasts for the delay.
+async fn restart_delay<B: Backend>(
+    backend: &B,
+    records: &[Key],
+    delay: DelayRecord,
+    from: LeaseId,
+) -> Result<(), B::Error> {
+    let to = backend.grant(delay.ttl_s()).await?;
+    let move_record = |record: &Key| {
+        let (span, target) = (KeyRange::one(record.clone()), CompareOperand::Lease(from.0));
+        let compares = vec![Compare { span, relation: Relation::Equal, target }];
+        Op::Txn(Box::new(Txn { compares, success: vec![put(record.clone(), None, to)], failure: Vec::new() }))
+    };
+    for chunk in records.chunks(MOVED_RECORDS_MAX) {
+        let txn = Txn { success: chunk.iter().map(move_record).collect(), ..Txn::default() };
+        if backend.edit(CollectionEdit::Txn(txn)).await?.is_none() {
+            // The delay is over already.
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Creates, renews and destroys sessions.
+
+use crate::backend::Backend;
+use crate::commit::put;
+use crate::layout::{self, Session, SessionRecord};
+use crate::lock_delay::start_delays;
+use core::time::Duration;
+use store::collection::Txn;
+use store::{CollectionEdit, LeaseId};
+
+/// As in Consul, a session ends after twice its TTL. Patroni relies on that.
+const TTL_FACTOR: u32 = 2;
+/// The lease of a session without a TTL: a hundred years.
+const UNLIMITED_TTL_S: u64 = 36_525 * 24 * 3600;
+
+/// Creates a session with a new ID. If that takes longer than the session lasts, it has ended when this returns.
+pub async fn create<B: Backend>(
+    backend: &B,
+    id: &str,
+    mut record: SessionRecord,
+    ttl: Option<Duration>,
+) -> Result<(), B::Error> {
+    let ttl_s = ttl
+        .map(|ttl| ttl * TTL_FACTOR)
+        .map_or(UNLIMITED_TTL_S, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
+    let lease = backend.grant(ttl_s).await?;
+    if let Some(delay) = record.delay() {
+        record.delay_lease = backend.grant(ttl_s + delay.ttl_s()).await?.0;
+    }
+    let store = put(layout::session_key(id), Some(layout::encode(&record)), lease);
+    backend.edit(CollectionEdit::Txn(Txn::unconditional(store))).await.map(drop)
+}
+
+/// Restarts the TTL of a session. Returns false if it has ended.
+pub async fn renew<B: Backend>(backend: &B, session: &Session) -> Result<bool, B::Error> {
+    // One call, so that the lease of the lock delay never ends first.
+    let delay_lease = Some(LeaseId(session.record.delay_lease)).filter(|lease| *lease != LeaseId::NONE);
+    if backend.renew([session.lease].into_iter().chain(delay_lease).collect()).await? {
+        return Ok(true);
+    }
+    // A new leader can restart the shorter lease in full and the longer from its logged time. The session is overdue then.
+    backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
+    Ok(false)
+}
+
+/// Ends a session, and in the same step its locks.
+pub async fn destroy<B: Backend>(backend: &B, session: &Session) -> Result<(), B::Error> {
+    backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
+    if let Some(delay) = session.record.delay() {
+        // If this fails, each delay starts with the next attempt to lock its key.
+        let _ = start_delays(backend, delay, LeaseId(session.record.delay_lease)).await;
+    }
+    Ok(())
+}
