@@ -64,7 +64,7 @@ impl<R: Read> RecordReader<R> {
     pub(crate) fn warnings(&self) -> Vec<String> {
         match &self.parser {
             Parser::Csv(parser) => parser.warnings(),
-            Parser::Json(parser) => parser.warnings(),
+            Parser::Json(_) => Vec::new(),
         }
     }
 }
@@ -90,6 +90,8 @@ pub fn fuzz(bytes: &[u8]) {
         return;
     };
     while let Ok(Some((_, record))) = reader.read() {
+        // Neither format has flags.
+        let record = Record { flags: None, ..record };
         for (header, is_csv) in [("", false), (CSV_HEADER, true)] {
             let written = format!("{header}{}", format_record(&record, is_csv));
             let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());

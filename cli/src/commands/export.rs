@@ -194,7 +194,13 @@ impl Export {
                 Some(None) => continue,
                 ttl => ttl.copied().flatten(),
             };
-            sink.write(&Record { collection: Some(name.to_owned()), key: item.key, value: item.value, ttl })?;
+            sink.write(&Record {
+                collection: Some(name.to_owned()),
+                key: item.key,
+                value: item.value,
+                ttl,
+                flags: None,
+            })?;
             keys += 1;
         }
         Ok(keys)

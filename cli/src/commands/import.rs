@@ -9,6 +9,7 @@
 //! 4. Memory does not grow with the number of records.
 
 mod batch;
+mod consul_flags;
 mod duplicates;
 
 use crate::confirm::confirm;
@@ -45,7 +46,7 @@ const SPOOL_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvnode import all.jsonl\n  kvnode import users.csv --overwrite --dry-run\n  \
-    consul kv export | kvnode import - --collection config"
+    consul kv export | kvnode import - --collection consul"
 )]
 pub(crate) struct Import {
     /// The file to read; '-' is stdin
@@ -56,6 +57,9 @@ pub(crate) struct Import {
     /// Write all keys to this collection, whichever the file names
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     collection: Option<String>,
+    /// Keep Consul's flags, for a --consul-collection with another name than 'consul'
+    #[arg(long, requires = "collection")]
+    keep_flags: bool,
     /// Replace keys that exist with a different value
     #[arg(long)]
     overwrite: bool,
@@ -181,7 +185,9 @@ impl Import {
         };
         let (mut reader, mut duplicates) =
             (RecordReader::new(input, self.format).map_err(refused)?, Duplicates::new());
+        let mut flagged = 0;
         while let Some((line, record)) = self.read(&mut reader).map_err(refused)? {
+            flagged += u64::from(record.flags.is_some_and(|flags| flags != 0));
             duplicates.add(line, &record).map_err(no_space)?;
         }
         match duplicates.find().map_err(no_space)? {
@@ -189,8 +195,18 @@ impl Import {
                 let cause = format!("it has the same key as line {first}");
                 Err(refused(ReadError { line, cause, fix: "remove one of the two records" }))
             }
-            None => Ok(reader.warnings()),
+            None => {
+                let lost = (flagged > 0 && !self.keeps_flags()).then(|| {
+format!("Consul's flags are imported only with --collection consul or --keep-flags; keys that have flags: {flagged}")
+});
+                Ok(reader.warnings().into_iter().chain(lost).collect())
+            }
         }
+    }
+
+    /// In any other collection, the records that hold flags would only be unexpected keys.
+    fn keeps_flags(&self) -> bool {
+        self.keep_flags || self.collection.as_deref() == Some("consul")
     }
 
     /// The next record, in the collection that it is to be written to.
@@ -203,6 +219,11 @@ impl Import {
             let fix =
                 "give it a string or bytes as its value, and the collection that is served to etcd's clients";
             return Err(ReadError { line, cause, fix });
+        }
+        if self.keeps_flags() && record.flags.is_some() && !consul_flags::is_valid_key(&record.key) {
+            let cause = "Consul's API cannot serve a key that is empty, is not UTF-8 or has a NUL character"
+                .to_owned();
+            return Err(ReadError { line, cause, fix: "rename or remove the key" });
         }
         Ok(Some((line, record)))
     }
@@ -248,7 +269,7 @@ impl Import {
                 }
             }
             let Some((line, record)) = next else { return Ok(()) };
-            batch.push(line, record);
+            batch.push(line, Record { flags: record.flags.filter(|_| self.keeps_flags()), ..record });
         }
     }
 

@@ -96,6 +96,7 @@ fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<Record, Re
         key: key.map_err(invalid)?,
         value: parse_value(&text("value", value)?, type_name).map_err(invalid)?,
         ttl: parse_ttl(ttl_ms.trim()).map_err(invalid)?,
+        flags: None,
     })
 }
 

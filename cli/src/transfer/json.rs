@@ -96,8 +96,6 @@ enum Position {
 pub(super) struct Parser {
     format: Option<FileFormat>,
     position: Position,
-    /// The number of Consul's keys with non-zero flags.
-    flagged: u64,
     /// Whether the last record of the current array was Consul's.
     was_consul: Option<bool>,
     /// The admin partition and namespace of Consul's first key.
@@ -106,12 +104,7 @@ pub(super) struct Parser {
 
 impl Parser {
     pub(super) fn new(format: Option<FileFormat>) -> Parser {
-        Parser { format, position: Position::TopLevel, flagged: 0, was_consul: None, scope: None }
-    }
-
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let warning = format!("Consul's flags are not imported; keys that have flags: {}", self.flagged);
-        (self.flagged > 0).then_some(warning).into_iter().collect()
+        Parser { format, position: Position::TopLevel, was_consul: None, scope: None }
     }
 
     pub(super) fn read(&mut self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
@@ -131,7 +124,6 @@ impl Parser {
         if is_consul {
             self.check_scope(line, &fields)?;
         }
-        self.flagged += u64::from(fields.flags.is_some_and(|flags| flags != 0));
         fields.into_record(is_consul).map(|r| Some((line, r))).map_err(|e| ReadError::new(line, e, FIX))
     }
 
@@ -294,6 +286,7 @@ impl Fields {
             (json, None) => value::from_json(json)?,
         };
         let collection = self.collection.filter(|name| !name.is_empty());
-        Ok(Record { collection, key, value, ttl: self.ttl_ms.map(ttl_from_ms).transpose()? })
+        let flags = is_consul.then(|| self.flags.unwrap_or(0));
+        Ok(Record { collection, key, value, ttl: self.ttl_ms.map(ttl_from_ms).transpose()?, flags })
     }
 }

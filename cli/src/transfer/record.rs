@@ -17,6 +17,8 @@ pub(crate) struct Record {
     pub(crate) value: Value,
     /// The time until the key expires.
     pub(crate) ttl: Option<Duration>,
+    /// The flags of a record of Consul.
+    pub(crate) flags: Option<u64>,
 }
 
 impl Record {

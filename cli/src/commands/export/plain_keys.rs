@@ -166,7 +166,7 @@ impl<'a> PlainKeys<'a> {
             let expiry = relisted.unwrap_or(listed).expiry;
             self.lacks_ttls |= expiry == Expiry::Unknown;
             let ttl = if let Expiry::At(at) = expiry { Some(at - Instant::now()) } else { None };
-            records.push(Record { collection: None, key: key.into_bytes(), value, ttl });
+            records.push(Record { collection: None, key: key.into_bytes(), value, ttl, flags: None });
         }
         Ok(records)
     }

@@ -2,6 +2,7 @@
 //!
 //! A record whose write conflicts or has an unknown outcome goes through the same steps again.
 
+use super::consul_flags::{self, SideRecords};
 use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
@@ -60,6 +61,8 @@ struct Task {
     record: Record,
     /// The version that the last write was to replace, 0 if the key was absent. `None` if no write may have been applied.
     replaces: Option<u64>,
+    /// Read only for a record with flags.
+    side_records: SideRecords,
 }
 
 impl Task {
@@ -107,7 +110,7 @@ impl Batch {
 
     pub(super) fn push(&mut self, line: u64, record: Record) {
         self.bytes += size_bytes(&record);
-        self.tasks.push(Task { line, record, replaces: None });
+        self.tasks.push(Task { line, record, replaces: None, side_records: SideRecords::default() });
     }
 
     pub(super) async fn import(
@@ -120,6 +123,7 @@ impl Batch {
         let collection = tasks.first().and_then(|task| task.record.collection.clone());
         for _ in 0..TRIES_MAX {
             let mut present = read_together(client, collection.as_deref(), &tasks).await?.into_iter();
+            read_side_records(client, collection.as_deref(), &mut tasks).await?;
             let mut writes = Vec::new();
             for task in tasks {
                 let entry = match present.next().flatten() {
@@ -151,7 +155,8 @@ impl Batch {
 /// Counts a record that needs no write, and returns one that does.
 fn plan(task: Task, present: Option<Entry>, policy: Policy, counts: &mut Counts) -> Option<Task> {
     let version = present.as_ref().map_or(0, |entry| entry.version);
-    let is_equal = present.is_some_and(|entry| is_same(&entry.value, &task.record));
+    let is_equal = present.is_some_and(|entry| is_same(&entry.value, &task.record))
+        && task.record.flags.is_none_or(|flags| flags == task.side_records.flags());
     match task.replaces {
         Some(replaced) if is_equal => counts.count_written(replaced),
         None if is_equal => counts.unchanged += 1,
@@ -197,6 +202,19 @@ async fn read_together(
         if let EditOutcome::Read(mut page) = result { Some(entry_of(page.items.pop())) } else { None }
     };
     Ok(results.into_iter().map(entry).collect())
+}
+
+async fn read_side_records(
+    client: &Client,
+    collection: Option<&str>,
+    tasks: &mut [Task],
+) -> Result<(), Diagnostic> {
+    let flagged: Vec<&mut Task> = tasks.iter_mut().filter(|task| task.record.flags.is_some()).collect();
+    let Some(name) = collection.filter(|_| !flagged.is_empty()) else { return Ok(()) };
+    let keys: Vec<&[u8]> = flagged.iter().map(|task| task.record.key.as_slice()).collect();
+    let found = consul_flags::read(&client.collection(name), &keys).await.map_err(diagnose)?;
+    flagged.into_iter().zip(found).for_each(|(task, records)| task.side_records = records);
+    Ok(())
 }
 
 fn entry_of(item: Option<client::Item>) -> Option<Entry> {
@@ -264,7 +282,7 @@ async fn write_collection(
     // Keys with the same TTL in seconds share a lease.
     let (mut leases, mut writes) = (BTreeMap::from([(0, 0)]), Vec::new());
     for task in &tasks {
-        let Record { key, value, ttl, .. } = task.record.clone();
+        let Record { key, value, ttl, flags, .. } = task.record.clone();
         let seconds = ttl.map_or(0, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
         let lease = match leases.get(&seconds) {
             Some(lease) => *lease,
@@ -274,6 +292,8 @@ async fn write_collection(
             }
         };
         leases.insert(seconds, lease);
+        let lease = task.side_records.held_lease().unwrap_or(lease);
+        writes.extend(flags.into_iter().flat_map(|flags| task.side_records.writes(&key, flags, lease)));
         let item = Item { key, value, lease, created: 0, changed: 0 };
         writes.push(Write { item, is_delete: false, expected: task.replaces.unwrap_or(0) });
     }

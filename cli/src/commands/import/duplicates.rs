@@ -69,8 +69,13 @@ mod tests {
             for (repeated, expected) in [(&[][..], None), (&[40, 3][..], Some((40, 101)))] {
                 let mut duplicates = Duplicates::new();
                 for (line, key) in (1..).zip((1..=100).chain(repeated.iter().copied())) {
-                    let record =
-                        Record { collection: None, key: vec![key], value: client::Value::int(0), ttl: None };
+                    let record = Record {
+                        collection: None,
+                        key: vec![key],
+                        value: client::Value::int(0),
+                        ttl: None,
+                        flags: None,
+                    };
                     duplicates.add(line, &record).expect("it is in memory");
                 }
                 assert_eq!(duplicates.find_in_passes_of(pass_keys).expect("it is in memory"), expected);

@@ -62,6 +62,41 @@ fn other_clients_of_the_collection_see_the_same_values() {
 }
 
 #[test]
+fn an_import_keeps_the_flags_of_an_export_and_the_holder_of_a_key() {
+    let (node, folder) = (launch::node(), Folder::new("consul-import"));
+    let file = folder.path("export.json").display().to_string();
+    let import = |flags: u64, args: &[&str]| {
+        let records = (0..150).map(|n| json!({ "key": format!("k{n}"), "flags": flags, "value": "YQ==" }));
+        std::fs::write(&file, Json::from_iter(records).to_string()).unwrap();
+        let (code, out) = node.run_cli(&[&["import", &file, "-o", "json", "--collection"], args].concat());
+        let counts: Json = serde_json::from_str(&out).unwrap();
+        (
+            code.unwrap(),
+            ["created", "overwritten", "unchanged", "kept"].map(|name| counts[name].as_u64().unwrap()),
+        )
+    };
+    assert_eq!(import(u64::MAX, &["consul"]), (0, [150, 0, 0, 0]));
+    assert_eq!(import(u64::MAX, &["consul"]), (0, [0, 0, 150, 0]));
+    assert_eq!(import(7, &["consul"]), (8, [0, 0, 0, 150]));
+    assert_eq!(entry(&node, "k149")["Flags"], u64::MAX);
+
+    let id = session(&node, &json!({ "Behavior": "delete" }));
+    assert!(is_done(&node, &format!("kv/k0?acquire={id}"), "held"));
+    for flags in [7, 0] {
+        assert_eq!(import(flags, &["consul", "--overwrite"]), (0, [0, 150, 0, 0]));
+        assert!(
+            parse(&get(&node, "/v1/kv/?recurse")).as_array().unwrap().iter().all(|e| e["Flags"] == flags)
+        );
+        assert_eq!(entry(&node, "k0")["Session"], *id);
+    }
+    assert!(is_done(&node, &format!("session/destroy/{id}"), ""));
+    assert_eq!(get(&node, "/v1/kv/k0").status, 404);
+
+    assert_eq!(import(7, &["other"]), (8, [150, 0, 0, 0]), "it warns that the flags are lost");
+    assert_eq!(import(7, &["other", "--keep-flags", "--overwrite"]), (0, [0, 150, 0, 0]));
+}
+
+#[test]
 fn a_blocking_query_ends_with_a_change_of_its_keys_and_no_other() {
     let node = launch::node();
     let id = session(&node, &json!({}));
@@ -120,6 +155,21 @@ fn concurrent_clients_at_all_nodes_lose_no_update_and_one_holds_the_lock() {
     for (key, member) in [("by-cas", "Flags"), ("by-lock", "Flags"), ("lock", "LockIndex")] {
         assert_eq!(entry(&nodes[1], key)[member], 3 * INCREMENTS, "{key}");
     }
+}
+
+#[test]
+fn many_writers_of_a_held_key_need_few_attempts_each() {
+    const WRITERS: u64 = 100;
+    let node = launch::node();
+    let id = session(&node, &json!({}));
+    let paths: Vec<_> = (0..WRITERS).map(|n| format!("/v1/kv/a?acquire={id}&flags={n}")).collect();
+    let calls = paths.iter().map(|path| http1::request(node.client_addr(), "PUT", path, &[], ""));
+    for response in http1::block_on(futures_util::future::join_all(calls)) {
+        assert_eq!(response.unwrap().body, "true");
+    }
+    // An index counts log entries, failed commits included.
+    let entries = index(&get(&node, "/v1/kv/a"));
+    assert!((WRITERS..3 * WRITERS).contains(&entries), "{entries}");
 }
 
 #[test]
@@ -194,10 +244,12 @@ fn without_a_quorum_only_stale_reads_are_answered_and_a_waiting_holder_is_told()
         for path in ["/v1/kv/missing", "/v1/kv/?keys", "/v1/session/list", "/v1/health/service/web"] {
             refused.push(scope.spawn(move || get(node, path)));
         }
-        for path in ["kv/b", "session/create", "session/renew/id"] {
+        for path in ["kv/b?acquire=id", "session/create", "session/renew/id"] {
             refused.push(scope.spawn(move || put(node, path, "")));
         }
-        for response in refused.into_iter().map(|thread| thread.join().unwrap()) {
+        // A plain write reads nothing first, so its outcome is unknown until the node has noticed the loss.
+        let late_write = std::iter::once_with(|| put(node, "kv/b", ""));
+        for response in refused.into_iter().map(|thread| thread.join().unwrap()).chain(late_write) {
             let is_clear =
                 response.body.starts_with("No cluster leader\n") && response.body.contains("no quorum");
             assert!(response.status == 500 && is_clear, "{response:?}");

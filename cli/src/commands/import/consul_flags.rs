@@ -1,0 +1,71 @@
+//! The flags of Consul's keys, which are records beside the keys (`docs/design/consul-layout.md`).
+//!
+//! Invariant: importing a key has the effect of Consul's PUT. It replaces value and flags in one revision, and keeps the holder.
+
+use crate::bulk::reader::Item;
+use crate::bulk::writer::Write;
+use client::{Collection, Edit, Error, Range, Span};
+use consul_keys::layout::{self, Kind, MetaRecord};
+use std::collections::BTreeMap;
+use store::Key;
+
+/// The records that the ring has beside one key.
+#[derive(Default)]
+pub(super) struct SideRecords {
+    meta: Option<client::Item>,
+    lock: Option<client::Item>,
+}
+
+pub(super) fn is_valid_key(key: &[u8]) -> bool {
+    str::from_utf8(key).is_ok_and(|key| !key.is_empty() && !key.contains('\0'))
+}
+
+fn record_name(kind: Kind, key: &[u8]) -> String {
+    String::from_utf8_lossy(kind.of(&Key::new(key)).as_bytes()).into_owned()
+}
+
+/// Reads the records of each key, in one call.
+pub(super) async fn read(collection: &Collection, keys: &[&[u8]]) -> Result<Vec<SideRecords>, Error> {
+    let names: Vec<_> =
+        keys.iter().map(|key| [Kind::Meta, Kind::Lock].map(|kind| record_name(kind, key))).collect();
+    let reads = names.iter().flatten().fold(Edit::new(), |edit, name| edit.read(Range::of(Span::key(name))));
+    let mut found: BTreeMap<_, _> =
+        collection.edit(reads).await?.items().map(|item| (item.key.clone(), item.clone())).collect();
+    Ok(names
+        .iter()
+        .map(|[meta, lock]| SideRecords { meta: found.remove(meta), lock: found.remove(lock) })
+        .collect())
+}
+
+impl SideRecords {
+    pub(super) fn flags(&self) -> u64 {
+        let text = self.meta.as_ref().and_then(|item| item.value.as_ref()?.as_str());
+        text.and_then(|text| serde_json::from_str::<MetaRecord>(text).ok()).unwrap_or_default().flags
+    }
+
+    /// The lease that a held key must keep.
+    pub(super) fn held_lease(&self) -> Option<i64> {
+        self.lock.as_ref().and(self.meta.as_ref()).map(|meta| meta.lease)
+    }
+
+    /// The writes that accompany the value of `key`, which gets `lease`.
+    pub(super) fn writes(&self, key: &[u8], flags: u64, lease: i64) -> Vec<Write> {
+        let item = |kind, value, lease| Item {
+            key: record_name(kind, key).into(),
+            value,
+            lease,
+            created: 0,
+            changed: 0,
+        };
+        let meta = MetaRecord { flags, lock_index: 0, locked: self.lock.is_some() };
+        let (is_delete, expected) =
+            (meta == MetaRecord::default(), self.meta.as_ref().map_or(0, |meta| meta.changed));
+        let mut writes =
+            vec![Write { item: item(Kind::Meta, layout::encode(&meta), lease), is_delete, expected }];
+        // Writing the lock again makes the batch conflict with the end of its session.
+        if let Some(client::Item { value: Some(value), lease, changed, .. }) = self.lock.clone() {
+            writes.push(Write { item: item(Kind::Lock, value, lease), is_delete: false, expected: changed });
+        }
+        writes
+    }
+}
