@@ -10,6 +10,7 @@
 
 pub mod cluster;
 pub mod collections;
+pub mod consul_locks;
 pub mod coverage;
 pub mod fault;
 pub mod health;

@@ -35,6 +35,8 @@ pub enum Rule {
     EventsOrdered,
     RangesAtomic,
     LeaseTtlKept,
+    LocksCompared,
+    LockDelayKept,
     AgesTrue,
     FreshnessByQuorum,
     BatchSynced,
@@ -128,6 +130,10 @@ const fn collection_mutation(rule: Rule, name: &'static str, how: &'static str) 
     in_scenario(Scenario::Collections, mutation(rule, name, how, Profile::Steady))
 }
 
+const fn lock_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    in_scenario(Scenario::ConsulLocks, mutation(rule, name, how, Profile::Steady))
+}
+
 const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
     Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
 }
@@ -142,7 +148,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 59] = [
+pub const RULES: [Mutation; 61] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -303,6 +309,8 @@ pub const RULES: [Mutation; 59] = [
     collection_mutation(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
     collection_mutation(Rule::RangesAtomic, "ranges-atomic", "half of a range read is stale"),
     collection_mutation(Rule::LeaseTtlKept, "lease-ttl-kept", "every lease expires after one second"),
+    lock_mutation(Rule::LocksCompared, "locks-compared", "a lock is written without its comparisons"),
+    lock_mutation(Rule::LockDelayKept, "lock-delay-kept", "the lease of a lock delay is reported as ended"),
     mutation(Rule::AgesTrue, "ages-true", "a replica reports half of its age", Profile::Messages),
     mutation(
         Rule::FreshnessByQuorum,

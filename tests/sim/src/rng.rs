@@ -39,6 +39,8 @@ pub enum RngStream {
     Liveness,
     /// Bursts of large and expensive requests.
     Resources,
+    /// The clients of Consul's locks.
+    ConsulLocks,
 }
 
 /// A seeded random number generator.
@@ -64,6 +66,7 @@ impl SimRng {
             RngStream::Layout => 12,
             RngStream::Liveness => 13,
             RngStream::Resources => 14,
+            RngStream::ConsulLocks => 15,
         });
         SimRng(rng)
     }

@@ -17,6 +17,7 @@ mod stale_reader;
 
 use crate::cluster::{Cluster, Residue, SimTimer};
 use crate::collections;
+use crate::consul_locks::LockClients;
 use crate::coverage::Coverage;
 use crate::history::{self, ClientAction, History};
 use crate::invariants::{Violation, violated};
@@ -62,6 +63,8 @@ pub struct SimOutcome {
     pub ops: [u64; 4],
     /// Transactions by outcome: committed, aborted, unknown.
     pub transactions: [u64; 3],
+    /// What the clients of Consul's locks have achieved, and how often.
+    pub lock_events: BTreeMap<&'static str, u64>,
     /// The stale answers that were checked.
     pub stale_reads: StaleCounts,
     /// Operations outside outage windows: (total, answered).
@@ -121,6 +124,9 @@ struct Run<M> {
     collections: collections::CollectionClients,
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
+    locks: LockClients,
+    /// The client of each open request for Consul's locks.
+    open_lock_calls: BTreeMap<RequestId, usize>,
     stale_reader: StaleReader,
     /// The requests of a script, each with its completion once there is one.
     awaited: BTreeMap<RequestId, Option<Option<Reply>>>,
@@ -157,6 +163,8 @@ impl<M: Machine> Run<M> {
             next_calls: Vec::new(),
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
+            locks: LockClients::new(settings),
+            open_lock_calls: BTreeMap::new(),
             stale_reader: StaleReader::new(seed),
             awaited: BTreeMap::new(),
             issued: 0,
@@ -172,7 +180,11 @@ impl<M: Machine> Run<M> {
     fn all(&mut self) -> Result<(), Violation> {
         self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
         match self.settings.scenario {
-            Scenario::Load | Scenario::Hot | Scenario::Transactions | Scenario::Collections => {
+            Scenario::Load
+            | Scenario::Hot
+            | Scenario::Transactions
+            | Scenario::Collections
+            | Scenario::ConsulLocks => {
                 self.form(self.settings.nodes)?;
                 self.start_load();
                 let limit =
@@ -204,6 +216,7 @@ impl<M: Machine> Run<M> {
         self.require_success(&keys, |_, _| ClientAction::Get)?;
         self.final_transaction_reads()?;
         self.check_collections()?;
+        self.locks.check().or_else(|text| violated("locks", text))?;
         self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
         self.check_zones()?;
         self.check_durable_leaks()?;
@@ -426,6 +439,7 @@ impl<M: Machine> Run<M> {
             violation,
             ops,
             transactions: self.clients.outcome_counts,
+            lock_events: self.locks.events(),
             stale_reads: self.cluster.stale_checker().counts,
             undisturbed: self.fault_free_operations(),
             faults,

@@ -49,6 +49,8 @@ pub enum Scenario {
     Transactions,
     /// A ring of a given size whose clients use collections.
     Collections,
+    /// A ring of a given size whose clients compete for locks with Consul's sessions.
+    ConsulLocks,
 }
 
 /// Where the nodes of a run keep their data.

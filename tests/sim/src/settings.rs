@@ -202,6 +202,11 @@ impl Settings {
         FAILOVER_TIME * u32::try_from(per_mille).unwrap_or(u32::MAX) / 1000
     }
 
+    /// The longest jump of a clock that can shorten a lease. A node detects a jump only if it skips one of its timers.
+    pub fn undetected_clock_jump(&self) -> Duration {
+        self.config.ping_interval * 2 + Duration::from_millis(300)
+    }
+
     /// How many replicas may be lost at once.
     pub fn losses_max(&self) -> usize {
         let r = usize::from(self.config.replication_factor);
@@ -217,6 +222,7 @@ impl Settings {
             Scenario::Salvage => " --scenario salvage",
             Scenario::Transactions => " --scenario transactions",
             Scenario::Collections => " --scenario collections",
+            Scenario::ConsulLocks => " --scenario consul-locks",
         };
         let replicas = self.requested_replicas.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();

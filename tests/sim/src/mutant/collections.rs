@@ -27,16 +27,20 @@ impl CollectionMutator {
 
     /// Alters an outbound message so that it violates `rule`.
     pub(crate) fn mutate_outbound(&mut self, rule: Rule, to: NodeRef, message: &mut Message) {
-        if let Message::Attempt { op: PartitionOp::Execute(_, Action::Edit { edit, .. }), .. } = message
-            && let (Rule::LeaseTtlKept, CollectionEdit::Grant { ttl_s, .. }) = (rule, edit)
-        {
-            *ttl_s = 1;
+        if let Message::Attempt { op: PartitionOp::Execute(_, Action::Edit { edit, .. }), .. } = message {
+            match (rule, edit) {
+                (Rule::LeaseTtlKept, CollectionEdit::Grant { ttl_s, .. }) => *ttl_s = 1,
+                (Rule::LocksCompared, CollectionEdit::Txn(txn)) => txn.compares.clear(),
+                _ => {}
+            }
         } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(queried), .. } =
             message
             && let Ok(result) = &mut **queried
         {
             if let QueryData::Changes { revisions, .. } = &mut result.data {
                 misorder(rule, revisions);
+            } else if let (Rule::LockDelayKept, QueryData::Lease(view)) = (rule, &mut result.data) {
+                *view = None;
             } else if let QueryData::Page(page) = &mut result.data
                 && let Some(name) = self.pending_ranges.remove(&(to.id, *operation))
                 && rule == Rule::RangesAtomic

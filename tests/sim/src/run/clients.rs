@@ -33,12 +33,10 @@ impl<M: Machine> Run<M> {
             self.schedule_client(client);
             return Ok(());
         };
-        let is_upgrading = self.operator.as_ref().is_some_and(Operator::is_upgrade_running);
-        if is_upgrading && self.issued_extra < self.settings.ops * 2 {
-            self.issued_extra += 1;
-        } else {
-            self.issued += 1;
+        if self.settings.scenario == Scenario::ConsulLocks {
+            return self.issue_lock_call(client, node.id);
         }
+        self.count_issued();
         if self.settings.scenario == Scenario::Transactions {
             let at = self.cluster.timestamp().0;
             let (open, request) = self.clients.begin(client, at);
@@ -65,6 +63,25 @@ impl<M: Machine> Run<M> {
         self.issue(client, key, action, node.id)
     }
 
+    fn count_issued(&mut self) {
+        let is_upgrading = self.operator.as_ref().is_some_and(Operator::is_upgrade_running);
+        if is_upgrading && self.issued_extra < self.settings.ops * 2 {
+            self.issued_extra += 1;
+        } else {
+            self.issued += 1;
+        }
+    }
+
+    fn issue_lock_call(&mut self, client: usize, node: ring::NodeId) -> Result<(), Violation> {
+        let request = self.locks.next_request(client, self.cluster.now());
+        // Most reads only find that a lock is still taken.
+        if matches!(request, Request::Edit { .. }) {
+            self.count_issued();
+        }
+        self.open_lock_calls.insert(self.cluster.request(node, request)?, client);
+        Ok(())
+    }
+
     pub(super) fn issue(
         &mut self,
         client: usize,
@@ -85,7 +102,10 @@ impl<M: Machine> Run<M> {
 
     pub(super) fn is_answered(&self) -> bool {
         let has_no_txns = self.open_txns.is_empty() && self.next_calls.is_empty();
-        self.open.is_empty() && has_no_txns && self.open_collection_calls.is_empty()
+        self.open.is_empty()
+            && has_no_txns
+            && self.open_collection_calls.is_empty()
+            && self.open_lock_calls.is_empty()
     }
 
     pub(super) fn issue_txn(
@@ -162,6 +182,11 @@ impl<M: Machine> Run<M> {
                 if open.client() < self.settings.clients && self.is_loading {
                     self.schedule_client(open.client());
                 }
+                continue;
+            }
+            if let Some(client) = self.open_lock_calls.remove(&done.id) {
+                let pause = self.locks.on_reply(client, done.reply, at.1);
+                self.cluster.schedule(pause, SimTimer::Client(client));
                 continue;
             }
             let Some((op, client, key, action)) = self.open.remove(&done.id) else { continue };

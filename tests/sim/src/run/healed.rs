@@ -7,7 +7,6 @@ use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::{Profile, Scenario};
 use crate::workload::Workload;
-use core::time::Duration;
 use store::Key;
 
 impl<M: Machine> Run<M> {
@@ -58,8 +57,7 @@ impl<M: Machine> Run<M> {
                 && !self.collections.seen.values().any(collections::CollectionHistory::has_lease)
             {
                 let drift = self.settings.clock_drift_per_mille;
-                // A node detects a clock jump only if the jump skips one of its timers.
-                let jump = self.settings.config.ping_interval * 2 + Duration::from_millis(300);
+                let jump = self.settings.undetected_clock_jump();
                 let check = |seen| {
                     collections::check(seen, drift, jump).or_else(|text| violated("collections", text))
                 };

@@ -2,6 +2,7 @@
 
 mod availability;
 mod collections;
+mod consul_locks;
 mod durable;
 mod leaving;
 mod load;
