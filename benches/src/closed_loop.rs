@@ -3,7 +3,8 @@
 use crate::echo::wire::EchoMessage;
 use crate::echo::wire::echo_client::EchoClient;
 use crate::erlang_rpc::ErlangConnection;
-use crate::json_rpc::{self, Connection};
+use crate::http1::Connection;
+use crate::json_rpc;
 use crate::keys::{Keys, Zipfian};
 use crate::secure::Connector;
 use crate::ycsb::Ycsb;
@@ -241,7 +242,7 @@ async fn json_calls(
     };
     repeat(until, || {
         let (connection, body) = (&connection, body(&keys.draw()));
-        async move { connection.lock().await.call(&body).await }
+        async move { json_rpc::call(&mut *connection.lock().await, &body).await }
     })
     .await
 }

@@ -14,14 +14,20 @@ pub struct DurableRing {
     /// The running nodes. Clearing it kills them.
     pub nodes: Vec<Node>,
     data: PathBuf,
+    env: &'static [(&'static str, &'static str)],
 }
 
 impl DurableRing {
     /// Starts a ring whose data is in a new directory under `parent`, and waits until it is fully replicated.
     pub fn start(parent: &Path) -> Res<DurableRing> {
+        DurableRing::start_with(parent, &[])
+    }
+
+    /// The same, with these environment variables.
+    pub fn start_with(parent: &Path, env: &'static [(&'static str, &'static str)]) -> Res<DurableRing> {
         let data = parent.join(format!("kvnode-benches-ring-{}", std::process::id()));
         std::fs::create_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
-        let mut ring = DurableRing { nodes: Vec::new(), data };
+        let mut ring = DurableRing { nodes: Vec::new(), data, env };
         ring.restart()?;
         for node in &mut ring.nodes {
             node.wait_ready()?;
@@ -36,7 +42,7 @@ impl DurableRing {
         for ip in NODES.map(loopback) {
             let (listen, directory) = (ip.to_string(), self.data.join(ip.to_string()));
             let args = ["--listen", &listen, "--join", &join, "--data-dir", &directory.to_string_lossy()];
-            self.nodes.push(Node::start_with(ip, &args, &[])?);
+            self.nodes.push(Node::start_with(ip, &args, self.env)?);
         }
         Ok(())
     }

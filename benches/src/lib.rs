@@ -4,12 +4,14 @@
 
 pub mod chart;
 pub mod closed_loop;
+pub mod consul_cluster;
 pub mod durable_ring;
 pub mod echo;
 pub mod erlang_rpc;
 pub mod etcd_calls;
 pub mod etcd_cluster;
 pub mod etcd_load;
+pub mod http1;
 pub mod json_rpc;
 pub mod keys;
 pub mod report;

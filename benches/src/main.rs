@@ -5,6 +5,8 @@
 mod commands {
     pub(crate) mod backup;
     pub(crate) mod compare;
+    pub(crate) mod consul;
+    pub(crate) mod consul_checks;
     pub(crate) mod contention;
     pub(crate) mod dns;
     pub(crate) mod durability;
@@ -15,7 +17,9 @@ mod commands {
 }
 
 use clap::Parser;
-use commands::{backup, compare, contention, dns, durability, echo, etcd, overload, scale};
+use commands::{
+    backup, compare, consul, consul_checks, contention, dns, durability, echo, etcd, overload, scale,
+};
 use std::process::ExitCode;
 
 /// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary
@@ -29,6 +33,10 @@ enum Command {
     Durability(durability::Settings),
     /// Backup and restore compared with etcd's snapshots
     Backup(backup::Settings),
+    /// Writes and reads of Consul's keys on a durable ring, compared with Consul on the same disk
+    Consul(consul::Settings),
+    /// Memory and CPU time of ten thousand instances with HTTP checks, and a thousand blocking queries; needs `ulimit -n 20000`
+    ConsulChecks(consul_checks::Settings),
     /// DNS lookups compared with Consul
     Dns(dns::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
@@ -48,6 +56,8 @@ fn main() -> ExitCode {
         Command::Etcd(settings) => etcd::run(&settings),
         Command::Durability(settings) => durability::run(settings),
         Command::Backup(settings) => backup::run(settings),
+        Command::Consul(settings) => consul::run(&settings),
+        Command::ConsulChecks(settings) => consul_checks::run(&settings),
         Command::Dns(settings) => dns::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),

@@ -39,14 +39,23 @@ fn ticks_of(stat: &str) -> Option<u32> {
 
 /// Resident memory of these processes in bytes.
 pub fn resident_bytes(pids: &[u32]) -> Result<u64, String> {
+    status_bytes(pids, "VmRSS:")
+}
+
+/// The most resident memory that a process has had, in bytes.
+pub fn peak_resident_bytes(pid: u32) -> Result<u64, String> {
+    status_bytes(&[pid], "VmHWM:")
+}
+
+fn status_bytes(pids: &[u32], field: &str) -> Result<u64, String> {
     let mut sum = 0;
     for pid in pids {
         let path = format!("/proc/{pid}/status");
         let status = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
         let kib: Option<u64> = status
             .lines()
-            .find_map(|l| l.strip_prefix("VmRSS:")?.trim().strip_suffix("kB")?.trim().parse().ok());
-        sum += kib.ok_or_else(|| format!("{path} has no VmRSS"))? * 1024;
+            .find_map(|l| l.strip_prefix(field)?.trim().strip_suffix("kB")?.trim().parse().ok());
+        sum += kib.ok_or_else(|| format!("{path} has no {field}"))? * 1024;
     }
     Ok(sum)
 }

@@ -5,25 +5,21 @@
 //! cache (`dns_config.use_cache`), which is what kvnode's catalog corresponds to.
 
 use benches::closed_loop::{LoadResult, gather, repeat};
+use benches::consul_cluster::ConsulCluster;
 use benches::report::{Report, measure};
 use benches::runtime;
 use clap::value_parser;
 use client::{Client, Value};
 use harness::Res;
-use harness::address::loopback;
 use harness::binary::scratch;
-use harness::daemon::Daemon;
 use harness::process::{Node, start_ring_with};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Command;
 use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const PORT: u16 = 8600;
-/// The last octets of the addresses of Consul's servers.
-const CONSUL_SERVERS: [u8; 3] = [212, 213, 214];
 /// Instances of each service. Consul returns no more than three over UDP.
 const INSTANCES: u8 = 3;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,27 +50,13 @@ fn instances(services: u16) -> impl Iterator<Item = (String, Ipv4Addr)> {
     })
 }
 
-/// Starts a Consul server that contacts only its two peers. The first one registers the services.
-fn start_consul(index: usize, services: u16) -> Res<Daemon> {
-    let (ip, directory) = (loopback(CONSUL_SERVERS[index]), scratch(&format!("consul-{index}"))?);
-    let peers = CONSUL_SERVERS.map(|last| loopback(last).to_string());
+/// The first server registers the services.
+fn start_consul(services: u16) -> Res<ConsulCluster> {
     let service =
         |(name, ip)| format!(r#"{{"id": "{name}-{ip}", "name": "{name}", "address": "{ip}", "port": 80}}"#);
-    let services: Vec<String> = instances(if index == 0 { services } else { 0 }).map(service).collect();
-    let config = format!(
-        r#"{{"server": true, "bootstrap_expect": 3, "node_name": "n{index}", "bind_addr": "{ip}", "client_addr": "{ip}",
-            "retry_join": {peers:?}, "retry_interval": "1s", "disable_update_check": true, "disable_anonymous_signature": true,
-            "log_level": "warn", "dns_config": {{"use_cache": {}}}, "services": [{}]}}"#,
-        index == 1,
-        services.join(",")
-    );
-    let (file, data) = (directory.join("consul.json"), directory.join("data"));
-    // The data of an earlier run names other addresses.
-    let _ = std::fs::remove_dir_all(&data);
-    std::fs::write(&file, config).map_err(|e| format!("{}: {e}", file.display()))?;
-    let mut command = Command::new("consul");
-    command.arg("agent").arg("-config-file").arg(file).arg("-data-dir").arg(data);
-    Daemon::start("consul", &mut command).map_err(|e| format!("{e}; conda-forge's package is consul"))
+    let services: Vec<String> = instances(services).map(service).collect();
+    let first = format!(r#"{{"services": [{}]}}"#, services.join(","));
+    ConsulCluster::start(&scratch("consul")?, [&first, r#"{"dns_config": {"use_cache": true}}"#, "{}"])
 }
 
 async fn connect(server: SocketAddr) -> Res<UdpSocket> {
@@ -137,7 +119,7 @@ async fn load(server: SocketAddr, record_type: u8, settings: &Settings, time: Du
     gather(clients, started).await
 }
 
-async fn compare(settings: &Settings, nodes: &[Node], consul: &[Daemon]) -> Res<()> {
+async fn compare(settings: &Settings, nodes: &[Node], consul: &ConsulCluster) -> Res<()> {
     let client = Client::connect([nodes[0].endpoint()]).await.map_err(|e| e.to_string())?;
     for (name, ip) in instances(settings.services) {
         client
@@ -147,11 +129,11 @@ async fn compare(settings: &Settings, nodes: &[Node], consul: &[Daemon]) -> Res<
             .map_err(|e| e.to_string())?;
     }
     let node_pids: Vec<u32> = nodes.iter().map(Node::pid).collect();
-    let consul_pids: Vec<u32> = consul.iter().map(Daemon::pid).collect();
+    let consul_pids = consul.pids();
     let sides = [
         ("kvnode", nodes[0].ip(), &node_pids),
-        ("Consul", loopback(CONSUL_SERVERS[0]), &consul_pids),
-        ("Consul with its cache", loopback(CONSUL_SERVERS[1]), &consul_pids),
+        ("Consul", consul.ips()[0], &consul_pids),
+        ("Consul with its cache", consul.ips()[1], &consul_pids),
     ];
     for (_, ip, _) in sides {
         wait_for_services((ip, PORT).into(), settings.services).await?;
@@ -171,9 +153,7 @@ async fn compare(settings: &Settings, nodes: &[Node], consul: &[Daemon]) -> Res<
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let consul = (0..CONSUL_SERVERS.len())
-        .map(|index| start_consul(index, settings.services))
-        .collect::<Res<Vec<_>>>()?;
+    let consul = start_consul(settings.services)?;
     let nodes = start_ring_with(
         3,
         &[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{PORT}")), ("KVNODE_DNS_ZONE", "consul")],

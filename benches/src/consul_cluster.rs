@@ -1,0 +1,63 @@
+//! Three servers of the installed `consul`, for comparisons. They contact only each other.
+
+use harness::Res;
+use harness::address::loopback;
+use harness::daemon::Daemon;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The last octets of the servers' addresses.
+const SERVERS: [u8; 3] = [212, 213, 214];
+
+/// A Consul cluster. Dropping it kills the servers and removes their data.
+#[derive(Debug)]
+pub struct ConsulCluster {
+    servers: Vec<Daemon>,
+    data: PathBuf,
+}
+
+impl ConsulCluster {
+    /// Starts a cluster whose data is in a new directory under `parent`. Each server gets its further settings, a JSON object.
+    pub fn start(parent: &Path, settings: [&str; 3]) -> Res<ConsulCluster> {
+        let data = parent.join(format!("kvnode-benches-consul-{}", std::process::id()));
+        std::fs::create_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
+        let mut cluster = ConsulCluster { servers: Vec::new(), data };
+        let peers = cluster.ips().map(|ip| ip.to_string());
+        for (index, (ip, own)) in peers.iter().zip(settings).enumerate() {
+            let common = format!(
+                r#"{{"server": true, "bootstrap_expect": 3, "node_name": "n{index}", "bind_addr": "{ip}", "client_addr": "{ip}",
+                "retry_join": {peers:?}, "retry_interval": "1s", "disable_update_check": true, "disable_anonymous_signature": true,
+                "log_level": "warn"}}"#
+            );
+            let mut command = Command::new("consul");
+            command.args(["agent", "-data-dir"]).arg(cluster.data.join(ip));
+            for (name, config) in [("common", common.as_str()), ("own", own)] {
+                let file = cluster.data.join(format!("{name}-{index}.json"));
+                std::fs::write(&file, config).map_err(|e| format!("{}: {e}", file.display()))?;
+                command.arg("-config-file").arg(file);
+            }
+            let server = Daemon::start("consul", &mut command);
+            cluster.servers.push(server.map_err(|e| format!("{e}; conda-forge's package is consul"))?);
+        }
+        Ok(cluster)
+    }
+
+    /// The servers' addresses.
+    pub fn ips(&self) -> [Ipv4Addr; 3] {
+        SERVERS.map(loopback)
+    }
+
+    /// The servers' process ids.
+    pub fn pids(&self) -> Vec<u32> {
+        self.servers.iter().map(Daemon::pid).collect()
+    }
+}
+
+impl Drop for ConsulCluster {
+    fn drop(&mut self) {
+        self.servers.clear();
+        // A leftover directory only takes space.
+        let _ = std::fs::remove_dir_all(&self.data);
+    }
+}
