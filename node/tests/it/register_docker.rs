@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Default)]
 struct State {
     containers: Vec<Value>,
+    unhealthy: Vec<Value>,
     subscribers: Vec<TcpStream>,
     is_down: bool,
 }
@@ -79,6 +80,7 @@ fn answer(mut stream: TcpStream, state: &Mutex<State>) {
     }
     let body = match path {
         "/events" => return state.subscribers.push(stream),
+        "/containers/json" if head[0].contains("unhealthy") => json!(state.unhealthy),
         "/containers/json" => json!(state.containers),
         "/networks" => {
             json!([{ "Name": "bridge", "Driver": "bridge" }, { "Name": "ring", "Driver": "overlay" }])
@@ -158,6 +160,22 @@ fn an_address_that_has_moved_to_another_engine_stays_registered() {
     let listed = node.run_cli(&["services"]).1;
     registers[1].signal("CONT");
     assert_eq!(listed, "web 10.9.8.1:80\n");
+}
+
+#[test]
+fn with_the_flag_an_unhealthy_container_is_listed_as_critical() {
+    let (node, engine) = (launch::node(), Engine::start());
+    engine.state.lock().unwrap().unhealthy = vec![container(1, "web")];
+    let command = ["kvnode", "register", "--docker", "--docker-host", &engine.url, "--keep-failing"];
+    let _register = Background::start(&node.ip().to_string(), &command);
+    let all = || node.run_cli(&["services", "--all"]).1;
+    wait("it is critical", || all().starts_with("web 10.9.8.1:80 critical\n"));
+    await_registered(&node, &[]);
+    engine.state.lock().unwrap().unhealthy.clear();
+    engine.run(&[1]);
+    wait("it passes", || all() == "web 10.9.8.1:80 passing\n");
+    engine.run(&[]);
+    wait("it is gone", || all().is_empty());
 }
 
 #[test]

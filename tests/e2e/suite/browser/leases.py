@@ -51,6 +51,9 @@ def services(context):
         expect(instances.locator("tbody tr")).to_have_count(1)
         for words in ("127.0.0.1:80", "passing", "<b>v2</b>", "zone=a"):
             expect(instances).to_contain_text(words)
+    with running("register", "web", "127.0.0.1:82", "--keep-failing", "--health", "tcp://127.0.0.1:82"):
+        expect(tab.get_by_role("table", name="Services")).to_contain_text("1 critical")
+        expect(instances).to_contain_text("Connection refused")
     expect(tab.get_by_text("No service is registered.")).to_be_visible()
     tab.close()
     print("services: listed with tags and metadata, and gone with their owners")
