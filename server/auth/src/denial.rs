@@ -3,7 +3,7 @@
 //! Invariant: the suggested command only adds a permission, and never one for more keys than the request needs.
 
 use crate::grant::{Access, Grant, grant_command};
-use crate::permissions::Permission;
+use crate::permission::Permission;
 use crate::scope::Scope;
 use crate::users_file::UserEntry;
 use errors::{Diagnostic, key_text};

@@ -8,21 +8,23 @@
 //!    that bypass the core call [`Caller::authorize`] themselves. What a request does not show, such as the keys of
 //!    a lease, is checked by `service::collections`.
 
+mod caller;
 mod credentials;
 mod csrf;
 mod denial;
 mod exposure;
 pub mod grant;
 pub mod identity;
-mod permissions;
+mod permission;
 mod scope;
 mod trusted_hosts;
 mod users;
 pub mod users_file;
 
+pub use caller::Caller;
 pub use credentials::{parse_credentials, set_cookie};
 pub use csrf::is_browser_header;
-pub use permissions::{Caller, Permission};
+pub use permission::Permission;
 pub use scope::Scope;
 
 use core::time::Duration;

@@ -2,7 +2,6 @@
 //!
 //! Paths have no version, so the engine uses its own. Every field that is read here exists since API 1.25 or is optional.
 
-use super::labels::SERVICE;
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use probe::http_client::{self, Response};
@@ -23,6 +22,8 @@ const EVENT_BYTES_MAX: usize = 4 << 20;
 /// How much of an error response is shown.
 const ERROR_BYTES_MAX: usize = 1024;
 const ENGINE_PORT: u16 = 2375;
+/// The label that selects the containers to register.
+pub(super) const SERVICE: &str = "kvnode.service";
 
 /// The address of an engine.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The service instance that a container's labels describe.
 
-use super::engine::Container;
+use super::engine::{Container, SERVICE};
 use client::Value;
 use errors::key_text;
 use formats::discovery::{DETAILS_BYTES_MAX, Details, check_name, key_of, parse_meta, parse_tag};
@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 
-pub(super) const SERVICE: &str = "kvnode.service";
 const PORT: &str = "kvnode.port";
 const NETWORK: &str = "kvnode.network";
 const ADDRESS: &str = "kvnode.address";

@@ -6,12 +6,11 @@
 //! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and its comparisons are reads.
 
 use super::denial;
-use super::grant::Access;
+use super::permission::Permission;
 use super::scope::Scope;
 use super::users::User;
 use super::users_file::{NODES, UserEntry};
-use core::fmt;
-use errors::{Diagnostic, key_text};
+use errors::Diagnostic;
 use formats::discovery::COLLECTION;
 use formats::discovery::records::{CATALOG_PREFIX, Kind, REGISTRY};
 use messages::Request;
@@ -21,48 +20,6 @@ use messages::stale::StaleTarget;
 use std::sync::Arc;
 use store::collection::{KeyRange, Op, Txn};
 use store::{CollectionEdit, Key, LeaseId};
-
-/// An action that needs authorization.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permission<'a> {
-    /// Read this plain key, or those with this prefix. The empty key stands for all keys.
-    Read(&'a [u8]),
-    /// Write or delete this plain key.
-    Write(&'a [u8]),
-    /// Read keys of this collection.
-    ReadIn(&'a Key, Scope<'a>),
-    /// Write or delete keys of this collection.
-    WriteIn(&'a Key, Scope<'a>),
-    /// View nodes, load and settings.
-    Monitor,
-    /// Register health checks that make the nodes call an address.
-    Checks,
-    /// Run the named administrative action on nodes or the ring.
-    Administer(&'static str),
-}
-
-impl fmt::Display for Permission<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let quoted = |key: &[u8]| format!("\"{}\"", key_text(&String::from_utf8_lossy(key)));
-        let is_write = matches!(self, Permission::Write(_) | Permission::WriteIn(..));
-        let verb = if is_write { Access::Write } else { Access::Read };
-        match *self {
-            Permission::Read([]) | Permission::Write([]) => write!(f, "{verb} all keys"),
-            Permission::Read(key) | Permission::Write(key) => write!(f, "{verb} {}", quoted(key)),
-            Permission::ReadIn(name, scope) | Permission::WriteIn(name, scope) => {
-                let name = quoted(name.as_bytes());
-                match scope.common_prefix() {
-                    [] => write!(f, "{verb} {name}"),
-                    prefix => write!(f, "{verb} {} in the collection {name}", quoted(prefix)),
-                }
-            }
-            // Clients get this text in the detail `right`, so it stays as released.
-            Permission::Monitor => write!(f, "watch the ring"),
-            Permission::Checks => write!(f, "register checks that the nodes run"),
-            Permission::Administer(what) => write!(f, "administer the ring ({what})"),
-        }
-    }
-}
 
 /// The identity on whose behalf a request runs.
 #[derive(Clone, Debug, Default)]
