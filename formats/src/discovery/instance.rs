@@ -132,9 +132,11 @@ impl Instance {
         self.machine.checks.iter().chain(&self.checks)
     }
 
-    /// The approximate size of its records.
+    /// Its approximate size in a response, which repeats its node for each instance, and its tags for each check.
     pub fn size_bytes(&self) -> usize {
-        self.stored.size_bytes + self.all_checks().map(|check| check.stored.size_bytes).sum::<usize>()
+        self.machine.stored.as_ref().map_or(0, |node| node.size_bytes)
+            + self.stored.size_bytes * (1 + self.checks.len())
+            + self.all_checks().map(|check| check.stored.size_bytes).sum::<usize>()
     }
 
     /// The state of its worst check.

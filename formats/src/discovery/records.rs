@@ -232,7 +232,10 @@ pub struct ProbeRecord {
     /// The runner that last handed the check over, because it could not reach the target.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub failed_at: String,
-    /// The state that this runner found, until the next has confirmed or refuted it.
+    /// The runner that has reached the target where others could not, and so keeps the check.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reached_by: String,
+    /// The state that the failing runner found, until the next has confirmed or refuted it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspected: Option<Status>,
 }

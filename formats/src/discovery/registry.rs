@@ -13,9 +13,13 @@ use super::records::{
 };
 use super::table::{Space, Table};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::collection::CollectionItem;
 use store::{LeaseId, Value};
+
+/// Clients write reports directly, so no admission bounds them. One that does not fit is left out: its entry still lists a healthy instance.
+const REPORTS_BYTES_MAX: usize = 16 << 20;
 
 /// The instances of one service.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +55,7 @@ pub struct Registry {
     /// The last revision at which a service may have lost its last instance.
     removed_at: u64,
     space: Space,
+    report_space: Space,
 }
 
 impl Registry {
@@ -70,6 +75,7 @@ impl Registry {
             revision,
             changed_at: revision,
             removed_at: revision,
+            report_space: Space { used_bytes: 0, bytes_max: REPORTS_BYTES_MAX, has_overflowed: false },
             space: Space { used_bytes: 0, bytes_max, has_overflowed: false },
         }
     }
@@ -79,12 +85,12 @@ impl Registry {
         self.revision
     }
 
-    /// Its approximate size in memory.
+    /// Its approximate size in memory, without the reports.
     pub fn size_bytes(&self) -> usize {
         self.space.used_bytes
     }
 
-    /// Whether every record has fitted.
+    /// Whether every record other than a report has fitted.
     pub fn is_complete(&self) -> bool {
         !self.space.has_overflowed
     }
@@ -160,27 +166,34 @@ impl Registry {
         self.revision = self.revision.max(revision);
     }
 
-    /// Adds or replaces a record, or removes it if the item has no value. Other keys are ignored.
-    pub fn apply(&mut self, item: &CollectionItem) {
+    /// Adds or replaces records, and removes those whose item has no value. Other keys are ignored.
+    pub fn apply<'a>(&mut self, items: impl IntoIterator<Item = &'a CollectionItem>) {
+        let mut owners = BTreeSet::new();
+        items.into_iter().for_each(|item| self.apply_record(item, &mut owners));
+        owners.iter().for_each(|owner| self.rebuild(owner));
+    }
+
+    /// Collects the instances and nodes that have to be built again.
+    fn apply_record(&mut self, item: &CollectionItem, owners: &mut BTreeSet<Id>) {
         let Some((kind, id)) = Kind::split(&item.key) else { return };
         match kind {
             Kind::Probe => return drop(self.probes.apply(&id, item, &mut self.space)),
             Kind::Runner => return drop(self.runners.apply(&id, item, &mut self.space)),
-            Kind::Check => self.apply_check(&id, item),
+            Kind::Check => self.apply_check(&id, item, owners),
             Kind::Report => self.apply_report(&id, item),
             Kind::Heartbeat => {
                 self.heartbeats.apply(&id, item, &mut self.space);
-                self.owner_of(&id).iter().for_each(|owner| self.rebuild(owner));
+                owners.extend(self.owner_of(&id));
             }
             Kind::Node => {
                 self.nodes.apply(&id, item, &mut self.space);
-                self.rebuild(&id);
+                owners.insert(id);
             }
             Kind::Service => {
                 if let Some(old) = self.services.apply(&id, item, &mut self.space) {
                     self.list(&old.record.name, (Origin::Http, id.clone()), None);
                 }
-                self.rebuild_instance(&id);
+                owners.insert(id);
             }
         }
         self.changed_at = self.revision;
@@ -191,23 +204,23 @@ impl Registry {
         Some(Id::new(&check.node, &self.checks.get(check)?.record.service_id))
     }
 
-    fn apply_check(&mut self, id: &Id, item: &CollectionItem) {
+    fn apply_check(&mut self, id: &Id, item: &CollectionItem, owners: &mut BTreeSet<Id>) {
         let before = self.owner_of(id);
         self.checks.apply(id, item, &mut self.space);
         let after = self.owner_of(id);
         if let Some(owner) = before.filter(|before| Some(before) != after.as_ref()) {
             self.check_ids.remove_mut(&(owner.clone(), id.local.clone()));
-            self.rebuild(&owner);
+            owners.insert(owner);
         }
         if let Some(owner) = after {
             self.check_ids.insert_mut((owner.clone(), id.local.clone()));
-            self.rebuild(&owner);
+            owners.insert(owner);
         }
     }
 
     fn apply_report(&mut self, id: &Id, item: &CollectionItem) {
         let (name, Ok(address)) = (&id.node, id.local.parse()) else { return };
-        self.reports.apply(id, item, &mut self.space);
+        self.reports.apply(id, item, &mut self.report_space);
         let key = format!("{name}/{}", id.local);
         let instance = self.reports.get(id).map(|report| Instance::of_report(&key, (name, address), report));
         self.list(name, (Origin::Report, id.clone()), instance);
@@ -266,14 +279,14 @@ pub fn fuzz(bytes: &[u8]) {
     let (mut registry, id) = (Registry::new(1, usize::MAX), Id::new("web", "10.2.1.7:80"));
     for kind in Kind::ALL {
         let (key, value) = (kind.key(&id), Some(Value::string(text)));
-        registry.apply(&CollectionItem {
+        registry.apply([&CollectionItem {
             key,
             value,
             create_revision: 1,
             mod_revision: 1,
             version: 1,
             lease: LeaseId::NONE,
-        });
+        }]);
     }
 }
 
@@ -296,7 +309,7 @@ mod tests {
             lease: LeaseId::NONE,
         };
         registry.advance(revision);
-        registry.apply(&item);
+        registry.apply([&item]);
         item
     }
 
@@ -326,6 +339,16 @@ mod tests {
         assert_eq!((registry.is_complete(), registry.instances().count()), (false, 1));
     }
 
+    #[test]
+    fn reports_are_bounded_and_take_no_space_from_registrations() {
+        let (mut registry, large) = (Registry::new(1, 1 << 30), format!(r#"{{"tags":{:?}}}"#, ["t"; 10_000]));
+        (0..60).for_each(|port| {
+            drop(change(&mut registry, &format!("report/web/10.0.0.1:{port}"), Some(&large)))
+        });
+        assert!((1..60).contains(&registry.instances().count()));
+        assert_eq!((registry.size_bytes(), registry.is_complete()), (0, true));
+    }
+
     proptest! {
         #[test]
         fn following_changes_gives_what_loading_gives_and_moves_the_index(changes in prop::collection::vec(
@@ -343,7 +366,7 @@ mod tests {
                 prop_assert!(is_same || followed.index_of("web") > before.index_of("web"));
             }
             let mut loaded = Registry::new(1, 1 << 20);
-            items.values().for_each(|item| loaded.apply(item));
+            loaded.apply(items.values());
             prop_assert!(loaded.instances().eq(followed.instances()) && loaded.machines().eq(followed.machines()));
             prop_assert_eq!(loaded.size_bytes(), followed.size_bytes());
         }

@@ -19,6 +19,8 @@ use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ID_BYTES_MAX: usize = 512;
+/// Responses repeat the notes of a node's check for each of its instances.
+const NOTES_BYTES_MAX: usize = 2 << 10;
 const HEADERS_MAX: usize = 100;
 const DURATION_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 /// As in Consul. A new check is critical, so a shorter time could deregister an instance that is only starting.
@@ -125,7 +127,7 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
         let record = CheckRecord {
             service_id: check.text("ServiceID")?.to_owned(),
             name: check.text("Name")?.to_owned(),
-            notes: check.text("Notes")?.to_owned(),
+            notes: notes(check)?,
             // Maintenance mode is exempt from limits, so only its own routes create that type.
             r#type: first_text(check, &["Type"])?
                 .filter(|name| *name != MAINTENANCE)
@@ -229,7 +231,7 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
     }
     let seconds = |time: Duration| time.as_secs() + u64::from(time.subsec_nanos() > 0);
     let record = CheckRecord {
-        notes: members.text("Notes")?.to_owned(),
+        notes: notes(members)?,
         r#type: check_type(probe.as_ref().map_or("", |probe| &probe.url)).to_owned(),
         status: status(members)?.unwrap_or_default(),
         ttl_s: ttl.map(seconds),
@@ -275,7 +277,7 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
     let milliseconds = |time: Duration| time.as_secs() * 1000 + u64::from(time.subsec_millis());
     let definition = ProbeDefinition {
         url,
-        agent_address: agent.address,
+        agent_address: agent.origin,
         interval_ms: milliseconds(interval),
         timeout_ms: milliseconds(duration(members, "Timeout")?.unwrap_or(TIMEOUT_DEFAULT)),
         method: members.text("Method")?.to_owned(),
@@ -320,6 +322,11 @@ fn first_text<'a>(members: Members<'a>, names: &[&str]) -> Decoded<Option<&'a st
         }
     }
     Ok(None)
+}
+
+fn notes(members: Members<'_>) -> Decoded<String> {
+    let notes = Some(members.text("Notes")?).filter(|notes| notes.len() <= NOTES_BYTES_MAX);
+    notes.map(str::to_owned).ok_or_else(|| malformed(format!("Notes has more than {NOTES_BYTES_MAX} bytes")))
 }
 
 fn required(members: Members<'_>, names: &[&str]) -> Decoded<String> {

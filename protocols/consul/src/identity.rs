@@ -23,6 +23,8 @@ pub(crate) struct Agent {
     pub(crate) name: String,
     /// It is unknown behind a proxy that does not forward it.
     pub(crate) address: Option<IpAddr>,
+    /// Where the request really came from. A check may call the loopback address only of that machine.
+    pub(crate) origin: Option<IpAddr>,
 }
 
 impl Agent {
@@ -37,7 +39,7 @@ impl Agent {
             (None, Some(ip)) => ip.to_string(),
             (None, None) => node_name(&format!("user-{}", caller.name().replace([' ', '/'], "-")))?,
         };
-        Ok(Agent { address: name.parse().ok().or(address), name })
+        Ok(Agent { address: name.parse().ok().or(address), origin: address, name })
     }
 }
 

@@ -42,7 +42,7 @@ use params::Params;
 use response::Error;
 use runtime::{offload, task};
 use service::Api;
-use service::discovery::access::authorize_any_read;
+use service::discovery::access::{authorize_any_read, authorize_spelling};
 use std::io;
 use tonic::body::Body;
 
@@ -135,6 +135,7 @@ async fn answer_from_catalog(
 ) -> Result<Response<Body>, Error> {
     selection.authorize(caller)?;
     let (view, index) = read::read(api, caller, selection, params).await?;
+    selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
     offload::charge(view.size_bytes(selection.service())).await;
     let mut response = catalog::render(selection, &view, &api.info().datacenter, params)?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());

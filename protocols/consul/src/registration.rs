@@ -12,7 +12,7 @@ use errors::{Diagnostic, abbreviate};
 use formats::discovery::records::{CheckRecord, truncate_output};
 use http::{Response, StatusCode};
 use http_server::body::ClientBody;
-use registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange};
+use registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange, maintenance_id};
 use registrar::error::RegistrarError;
 use runtime::offload;
 use service::Api;
@@ -126,8 +126,8 @@ fn catalog_node(members: Members<'_>, datacenter: &str) -> Result<String, Error>
 /// Maintenance mode is a critical check with an ID that clients know.
 fn maintenance(service_id: Option<&str>, params: &Params) -> Result<RegistryChange, Diagnostic> {
     let (id, name) = match service_id {
-        Some(id) => (format!("_service_maintenance:{id}"), "Service Maintenance Mode"),
-        None => ("_node_maintenance".to_owned(), "Node Maintenance Mode"),
+        Some(id) => (maintenance_id(id), "Service Maintenance Mode"),
+        None => (maintenance_id(""), "Node Maintenance Mode"),
     };
     if !params.enable.ok_or_else(|| malformed("the parameter enable is missing".to_owned()))? {
         return Ok(match service_id {
@@ -154,7 +154,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     if bytes.len() > BODY_BYTES_MAX {
         return;
     }
-    let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()) };
+    let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), origin: None };
     for route in [
         Route::Service,
         Route::Check,
@@ -173,7 +173,7 @@ mod tests {
 
     /// Only decodes, so no check is run.
     fn refusal(check: &str) -> (u16, String) {
-        let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()) };
+        let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), origin: None };
         let body = format!(r#"{{"Name":"web","Check":{{"Interval":"1s",{check}}}}}"#);
         let error = decode(&Route::Service, &agent, &Params::default(), body.as_bytes(), "dc1").unwrap_err();
         let text = format!("{error:?}");

@@ -24,6 +24,9 @@ use tonic::body::Body;
 /// The longest duration of Go, which stands for an unknown age. A larger number would wrap around in the client.
 const AGE_MAX: Duration = Duration::from_nanos(u64::MAX / 2);
 
+/// A response can be many times larger than the records behind it, so its size also bounds the time for rendering it.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
 /// A failed request.
 #[derive(Debug)]
 pub(crate) struct Error {
@@ -201,10 +204,11 @@ pub(crate) fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Body>> {
 
 /// Renders a response, after it has reserved the memory for it: many blocking queries can end at once.
 pub(crate) fn json(value: &impl Serialize, params: &Params) -> Result<Response<Body>, Error> {
-    let mut size = ByteCount(0);
-    encode(&mut size, value, params)?;
-    request_budget::reserve_response(size.0)?;
-    let mut bytes = Vec::with_capacity(size.0);
+    let mut size = ByteCount::default();
+    let measured = encode(&mut size, value, params);
+    size.refusal.map_or(measured, Err)?;
+    request_budget::reserve_response(size.bytes)?;
+    let mut bytes = Vec::with_capacity(size.bytes);
     encode(&mut bytes, value, params)?;
     Ok(with_body("application/json", bytes))
 }
@@ -221,12 +225,26 @@ fn encode(mut to: impl io::Write, value: &impl Serialize, params: &Params) -> Re
     })
 }
 
-/// Measures what is written to it.
-struct ByteCount(usize);
+/// Measures what is written to it, up to [`RESPONSE_BYTES_MAX`].
+#[derive(Default)]
+struct ByteCount {
+    bytes: usize,
+    refusal: Option<Diagnostic>,
+}
 
 impl io::Write for ByteCount {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len();
+        self.bytes += bytes.len();
+        if self.bytes > RESPONSE_BYTES_MAX {
+            let cause = format!("it has more than {} MiB", RESPONSE_BYTES_MAX >> 20);
+            self.refusal = Some(Diagnostic::new(
+                errors::VALUE_TOO_LONG,
+                "the response is too large",
+                cause,
+                "ask for one service, a tag or a longer prefix",
+            ));
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         Ok(bytes.len())
     }
 

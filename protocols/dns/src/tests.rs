@@ -331,7 +331,7 @@ fn registry() -> Registry {
         ("check/n/b", r#"{"service_id":"b","status":"critical"}"#),
         ("service/n/c", r#"{"name":"mail","address":"mx.example","port":25}"#),
     ] {
-        registry.apply(&item(&format!("catalog/{key}"), Value::string(json)));
+        registry.apply([&item(&format!("catalog/{key}"), Value::string(json))]);
     }
     registry
 }

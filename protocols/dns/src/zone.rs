@@ -43,6 +43,7 @@ impl Targets {
     /// Ignores a host that is no domain name.
     pub(super) fn add_host(&mut self, host: &str, port: u16) {
         if self.hosts.len() < RECORDS_MAX
+            && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
             && let Ok(name) = Name::from_labels(host.trim_end_matches('.').split('.').map(str::as_bytes))
         {
             self.hosts.push((name, port));

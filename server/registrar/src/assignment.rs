@@ -54,11 +54,23 @@ impl<'a> Assignment<'a> {
         self.candidates.iter().max_by_key(|c| c.hash.wrapping_mul(task)).is_some_and(|c| c.name == self.own)
     }
 
+    /// Whether a check calls a loopback address, and the runner that could reach it is gone. Its state then says nothing about its target.
+    pub(crate) fn is_stranded(&self, probe: &ProbeRecord, local_to: Option<IpAddr>) -> bool {
+        let was_local =
+            probe.reached_by.parse().is_ok_and(|runner: SocketAddr| Some(runner.ip()) == local_to);
+        was_local && self.candidates.iter().all(|c| c.ip != local_to)
+    }
+
     /// This runner's duty for a check. `local_to` is the machine whose loopback address the check calls: a runner there comes first.
     pub(crate) fn duty(&self, check: &Id, probe: &ProbeRecord, local_to: Option<IpAddr>) -> Option<Duty> {
         let check = hash(check);
         let rank = |c: &Candidate<'_>| {
-            (local_to.is_some() && c.ip == local_to, c.name != probe.failed_at, c.hash.wrapping_mul(check))
+            (
+                local_to.is_some() && c.ip == local_to,
+                c.name != probe.failed_at,
+                c.name == probe.reached_by,
+                c.hash.wrapping_mul(check),
+            )
         };
         let own = rank(self.candidates.iter().find(|c| c.name == self.own)?);
         let ahead = self.candidates.iter().filter(|c| rank(c) > own).take(2).count();
@@ -93,6 +105,22 @@ mod tests {
             assert!(before == 3 || primary(3, check, "", None) == before);
         }
         assert!(shares.iter().all(|share| (200..300).contains(share)), "{shares:?}");
+    }
+
+    #[test]
+    fn the_one_runner_that_reaches_a_target_keeps_it_and_is_missed() {
+        let runners = [0, 1, 2].map(|i| Id::new(&format!("10.2.1.{i}:14195"), ""));
+        let probe = ProbeRecord { reached_by: runners[2].node.clone(), ..ProbeRecord::default() };
+        let (all, local) = (Assignment::among(runners.iter(), &probe.reached_by), Some([10, 2, 1, 2].into()));
+        assert!(
+            (0..20).all(|i| all.duty(&Id::new("n", &i.to_string()), &probe, None) == Some(Duty::Primary))
+        );
+        let rest = Assignment::among(runners[..2].iter(), "");
+        assert!(
+            rest.is_stranded(&probe, local)
+                && !rest.is_stranded(&probe, None)
+                && !all.is_stranded(&probe, local)
+        );
     }
 
     #[test]

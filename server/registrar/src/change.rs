@@ -19,6 +19,17 @@ use std::collections::BTreeSet;
 
 /// The type of the checks that put an instance or a node into maintenance mode.
 pub const MAINTENANCE: &str = "maintenance";
+const NODE_MAINTENANCE: &str = "_node_maintenance";
+const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+
+/// The ID of the check that puts an instance into maintenance mode, or for the empty ID, its node.
+pub fn maintenance_id(service_id: &str) -> String {
+    if service_id.is_empty() {
+        NODE_MAINTENANCE.to_owned()
+    } else {
+        format!("{SERVICE_MAINTENANCE}{service_id}")
+    }
+}
 
 /// A check to register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,9 +105,7 @@ impl Planner<'_, '_> {
             }
             RegistryChange::RemoveNode => {
                 authorize_write(self.caller, None)?;
-                self.plan.delete(Kind::Node, &self.id(""));
-                registry.services.of_node(self.node).for_each(|(id, _)| self.plan.delete(Kind::Service, id));
-                registry.checks.of_node(self.node).for_each(|(id, _)| self.plan.remove_check(id));
+                self.plan.remove_node(self.node);
             }
             RegistryChange::Heartbeat(local, status, output) => {
                 let id = self.id(local);
@@ -142,8 +151,7 @@ impl Planner<'_, '_> {
                 .try_for_each(|record| authorize_write(self.caller, Some(&record.name)))?;
             self.plan.replace(Kind::Service, &id, old, new);
             for check in registry.checks_of(&id).into_iter().filter(|_| additions.replaces_checks) {
-                if check.stored.record.r#type != MAINTENANCE
-                    && additions.checks.iter().all(|new| new.id != check.id)
+                if check.id != maintenance_id(local) && additions.checks.iter().all(|new| new.id != check.id)
                 {
                     self.plan.remove_check(&self.id(&check.id));
                     removed.insert(check.id);
@@ -159,8 +167,7 @@ impl Planner<'_, '_> {
             );
             self.register_check(check, additions)?;
             // Maintenance mode always finds a place.
-            if ids.difference(&removed).count() + usize::from(check.record.r#type != MAINTENANCE) > CHECKS_MAX
-            {
+            if ids.difference(&removed).filter(|id| **id != maintenance_id(owner)).count() >= CHECKS_MAX {
                 return Err(too_many_checks().into());
             }
         }
@@ -170,9 +177,23 @@ impl Planner<'_, '_> {
     fn register_check(&mut self, new: &NewCheck, additions: &Additions) -> Planned {
         let (registry, id, owner) = (self.plan.registry, self.id(&new.id), self.id(&new.record.service_id));
         self.authorize_check(&id)?;
+        if (new.id == NODE_MAINTENANCE || new.id.starts_with(SERVICE_MAINTENANCE))
+            && new.id != maintenance_id(&owner.local)
+        {
+            let (message, cause) = (
+                "the ID of the check is reserved; nothing was applied",
+                "it belongs to the maintenance mode of another instance or node",
+            );
+            return Err(
+                Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "choose another ID").into()
+            );
+        }
         let old = registry.check(&id).filter(|old| old.stored.record.service_id == owner.local);
         if owner.local.is_empty() {
             authorize_write(self.caller, None)?;
+            if old.is_none() {
+                self.plan.depend_on_no_new_check(self.node);
+            }
         } else {
             let added =
                 additions.service.as_ref().filter(|(local, _)| *local == owner.local).map(|added| &added.1);

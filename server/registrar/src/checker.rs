@@ -2,39 +2,45 @@
 //!
 //! Invariants:
 //! 1. A result is written only if the check and this node's registration as a runner are as they were before the run began.
-//! 2. The open connections are bounded. Critical checks have their own bound, so that targets that never answer delay no others.
+//! 2. The open connections are bounded. Critical checks have their own bound, and so have new and suspected ones, so that targets that never answer delay no others.
 
 use crate::assignment::{Assignment, Duty, hash};
 use crate::dialer::{Dialer, local_to};
 use crate::plan::Plan;
 use crate::verdict::{Judge, Verdict};
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use formats::discovery::records::{CheckRecord, Id, Kind, ProbeRecord, Status};
 use formats::discovery::registry::Registry;
 use formats::discovery::table::Stored;
+use messages::Failure;
 use runtime::task;
 use rustix::process::{Resource, getrlimit};
 use service::Api;
+use service::collections::CollectionError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// Consul has the same least interval. The greatest only keeps the arithmetic in range.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// A standby runs a check once in this many intervals.
 const STANDBY_INTERVALS: u32 = 3;
-/// The most concurrent runs of critical checks, and of the others. Each also gets at most a sixteenth of the open files.
+/// The most concurrent runs of each of those groups. Each also gets at most a sixteenth of the open files.
 const RUNS_MAX: u64 = 512;
 
 struct Shared {
     api: Api,
     own: Id,
     dialer: Dialer,
+    /// Whether the log already says that results cannot be written.
+    has_warned: AtomicBool,
     critical_runs: Semaphore,
+    undecided_runs: Semaphore,
     other_runs: Semaphore,
 }
 
@@ -82,8 +88,15 @@ impl Checker {
         let runs = || Semaphore::new(usize::try_from(runs).expect("it is at most RUNS_MAX"));
         let dialer =
             Dialer::new(api.info().overlay_addr.ip(), api.info().tls().and_then(|tls| tls.ca_file()));
-        let shared =
-            Shared { api: api.clone(), own: own.clone(), dialer, critical_runs: runs(), other_runs: runs() };
+        let shared = Shared {
+            api: api.clone(),
+            own: own.clone(),
+            dialer,
+            has_warned: AtomicBool::new(false),
+            critical_runs: runs(),
+            undecided_runs: runs(),
+            other_runs: runs(),
+        };
         Checker { shared: Arc::new(shared), scheduled: BTreeMap::new() }
     }
 
@@ -137,10 +150,19 @@ impl Shared {
         self.api.catalog().current_registry()
     }
 
+    fn runs_for(&self, registry: &Registry, id: &Id) -> Option<&Semaphore> {
+        let is_undecided = registry.checks.get(id)?.record.output.is_empty()
+            || registry.probes.get(id)?.record.suspected.is_some();
+        Some(match is_known_critical(registry, id) {
+            true => &self.critical_runs,
+            false if is_undecided => &self.undecided_runs,
+            false => &self.other_runs,
+        })
+    }
+
     /// `None` if it changed nothing.
     async fn run_once(&self, id: &Id, duty: Duty, judge: &mut Judge, written_at: &mut Instant) -> Option<()> {
-        let runs =
-            if is_known_critical(&*self.registry()?, id) { &self.critical_runs } else { &self.other_runs };
+        let runs = self.runs_for(&*self.registry()?, id)?;
         let _permit = runs.acquire().await;
         let basis = |registry: &Registry| {
             let (check, probe) = (Arc::clone(registry.checks.get(id)?), Arc::clone(registry.probes.get(id)?));
@@ -162,6 +184,10 @@ impl Shared {
             .filter(|now| verdict != Verdict::Nothing && basis(now).as_ref() == Some(&before))?;
         let (mut new_check, mut new_probe) =
             (check.clone(), ProbeRecord { suspected: None, ..probe.clone() });
+        let is_local = local_to(&probe.definition) == Some(self.api.info().overlay_addr.ip());
+        if outcome.has_response && (is_local || duty == Duty::Standby) {
+            (new_probe.reached_by, new_probe.failed_at) = (self.own.node.clone(), String::new());
+        }
         match verdict {
             Verdict::HandOver(status) => {
                 (new_probe.failed_at, new_probe.suspected) = (self.own.node.clone(), Some(status))
@@ -176,6 +202,14 @@ impl Shared {
         *written_at = Instant::now();
         let result = plan.commit(self.api.collections()).await;
         debug!(node = id.node, check = id.local, ?verdict, ?result, "wrote the result of a health check");
+        if result == Err(CollectionError::Failure(Failure::Full))
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            let fix = "delete keys, or raise --max-memory (KVNODE_MAX_MEMORY)";
+            warn!(fix, "the ring's memory is full, so health checks keep their last state, also in DNS");
+        } else if result.is_ok() {
+            self.has_warned.store(false, Ordering::Relaxed);
+        }
         result.ok()?.then_some(())
     }
 }

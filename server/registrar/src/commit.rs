@@ -47,7 +47,7 @@ pub async fn apply(
     }
 }
 
-/// Refuses registrations long before the nodes' copies overflow. Changes of state are never refused, and an instance that exists can change
+/// Refuses registrations long before the nodes' copies overflow. This limit refuses no change of state, and an instance that exists can change
 /// its tags for longer than new ones are admitted.
 fn check_space(
     registry: &Registry,

@@ -5,6 +5,7 @@
 use formats::discovery::records::{Id, Kind, Marker, REGISTRY, encode};
 use formats::discovery::registry::Registry;
 use futures_util::{StreamExt, stream};
+use messages::Failure;
 use messages::collections::{Query, QueryData};
 use serde::Serialize;
 use service::collections::{CollectionError, Collections};
@@ -27,11 +28,18 @@ pub(crate) struct Plan<'a> {
     pub(crate) registry: &'a Registry,
     reads: BTreeSet<(Kind, Id)>,
     writes: BTreeMap<(Kind, Id), Write>,
+    /// Comparisons and operations on ranges.
+    txn: Txn,
     renewals: Vec<LeaseId>,
+    obsolete_leases: Vec<LeaseId>,
 }
 
 pub(crate) fn collection() -> Key {
     Key::new(REGISTRY.as_bytes())
+}
+
+fn records_of(kind: Kind, node: &str) -> KeyRange {
+    KeyRange::prefix(kind.key(&Id::new(node, "")).as_bytes())
 }
 
 pub(crate) fn put_op(key: Key, value: Value, lease: LeaseId) -> Op {
@@ -56,7 +64,14 @@ pub(crate) async fn release(collections: &Collections, lease: LeaseId) {
 
 impl<'a> Plan<'a> {
     pub(crate) fn new(registry: &'a Registry) -> Plan<'a> {
-        Plan { registry, reads: BTreeSet::new(), writes: BTreeMap::new(), renewals: Vec::new() }
+        Plan {
+            registry,
+            reads: BTreeSet::new(),
+            writes: BTreeMap::new(),
+            txn: Txn::default(),
+            renewals: Vec::new(),
+            obsolete_leases: Vec::new(),
+        }
     }
 
     pub(crate) fn depend_on(&mut self, kind: Kind, id: &Id) {
@@ -65,6 +80,9 @@ impl<'a> Plan<'a> {
 
     fn write(&mut self, kind: Kind, id: &Id, write: Write) {
         self.depend_on(kind, id);
+        self.obsolete_leases.extend(
+            self.registry.heartbeats.get(id).filter(|_| kind == Kind::Heartbeat).map(|beat| beat.lease),
+        );
         self.writes.insert((kind, id.clone()), write);
     }
 
@@ -112,6 +130,24 @@ impl<'a> Plan<'a> {
         self.registry.checks_of(id).iter().for_each(|check| self.remove_check(&Id::new(&id.node, &check.id)));
     }
 
+    /// Deletes ranges, so that the transaction is small however much the node has.
+    pub(crate) fn remove_node(&mut self, node: &str) {
+        for kind in [Kind::Check, Kind::Heartbeat, Kind::Node, Kind::Service, Kind::Probe] {
+            self.txn.success.push(Op::Delete { span: records_of(kind, node), include_previous: false });
+        }
+        self.obsolete_leases.extend(self.registry.heartbeats.of_node(node).map(|(_, beat)| beat.lease));
+    }
+
+    /// Conflicts with any check that is added on this node meanwhile.
+    pub(crate) fn depend_on_no_new_check(&mut self, node: &str) {
+        let next = i64::try_from(self.registry.revision() + 1).unwrap_or(i64::MAX);
+        self.txn.compares = vec![Compare {
+            span: records_of(Kind::Check, node),
+            relation: Relation::Less,
+            target: CompareOperand::CreateRevision(next),
+        }];
+    }
+
     /// The size of each record that it writes.
     pub(crate) fn record_sizes(&self) -> impl Iterator<Item = usize> {
         self.writes.values().filter_map(|write| match write {
@@ -131,35 +167,46 @@ impl<'a> Plan<'a> {
                 return Ok(false);
             }
         }
-        if self.writes.is_empty() {
+        if self.writes.is_empty() && self.txn.success.is_empty() {
             return Ok(true);
         }
-        let mut txn = Txn {
-            compares: self.reads.iter().map(|(kind, id)| self.unchanged(*kind, id)).collect(),
-            ..Txn::default()
+        let mut granted = Vec::new();
+        let result = self.submit(collections, &mut granted).await;
+        let unused = match result {
+            Ok(true) => self.obsolete_leases,
+            Ok(false)
+            | Err(CollectionError::Store(_) | CollectionError::Failure(Failure::Full | Failure::Busy)) => {
+                granted
+            }
+            // The leases may be in use, or there is no quorum to revoke them.
+            Err(_) => Vec::new(),
         };
-        let (mut granted, mut replaced) = (Vec::new(), Vec::new());
-        for ((kind, id), write) in self.writes {
-            replaced.extend(
-                self.registry.heartbeats.get(&id).filter(|_| kind == Kind::Heartbeat).map(|beat| beat.lease),
-            );
+        stream::iter(unused).for_each_concurrent(REVOCATIONS_MAX, |lease| release(collections, lease)).await;
+        result
+    }
+
+    async fn submit(
+        &self,
+        collections: &Collections,
+        granted: &mut Vec<LeaseId>,
+    ) -> Result<bool, CollectionError> {
+        let mut txn = self.txn.clone();
+        txn.compares.extend(self.reads.iter().map(|(kind, id)| self.unchanged(*kind, id)));
+        for ((kind, id), write) in &self.writes {
             txn.success.push(match write {
-                Write::Put(value) => put_op(kind.key(&id), value, LeaseId::NONE),
-                Write::Delete => delete_op(kind.key(&id)),
+                Write::Put(value) => put_op(kind.key(id), value.clone(), LeaseId::NONE),
+                Write::Delete => delete_op(kind.key(id)),
                 Write::Leased(ttl_s) => {
-                    let (lease, _) = collections.grant(&collection(), None, ttl_s).await?;
+                    let (lease, _) = collections.grant(&collection(), None, *ttl_s).await?;
                     granted.push(lease);
-                    put_op(kind.key(&id), encode(&Marker {}), lease)
+                    put_op(kind.key(id), encode(&Marker {}), lease)
                 }
             });
         }
-        let is_applied = match collections.edit(&collection(), CollectionEdit::Txn(txn)).await {
-            Err(CollectionError::Store(StoreError::LeaseNotFound)) => false,
-            edited => edited?.txn.is_some_and(|txn| txn.succeeded),
-        };
-        let unused = if is_applied { replaced } else { granted };
-        stream::iter(unused).for_each_concurrent(REVOCATIONS_MAX, |lease| release(collections, lease)).await;
-        Ok(is_applied)
+        match collections.edit(&collection(), CollectionEdit::Txn(txn)).await {
+            Err(CollectionError::Store(StoreError::LeaseNotFound)) => Ok(false),
+            edited => Ok(edited?.txn.is_some_and(|txn| txn.succeeded)),
+        }
     }
 
     fn unchanged(&self, kind: Kind, id: &Id) -> Compare {

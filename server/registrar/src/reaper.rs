@@ -1,9 +1,11 @@
 //! Deregisters instances whose check has been critical for longer than they asked for.
 //!
 //! Invariant: it is never early. The time starts again when the check moves to another runner, and after an outage.
+//! It does not run while a recovery could not be seen or written.
 
 use crate::assignment::Assignment;
-use crate::plan::Plan;
+use crate::dialer::local_to;
+use crate::plan::{Plan, collection};
 use formats::discovery::records::{Id, Status};
 use formats::discovery::registry::Registry;
 use futures_util::future::join_all;
@@ -34,6 +36,9 @@ impl Reaper {
                 && !check.record.service_id.is_empty()
                 && registry.check(id).is_some_and(|check| check.status() == Status::Critical)
                 && assignment.owns(id)
+                && !registry.probes.get(id).is_some_and(|probe| {
+                    assignment.is_stranded(&probe.record, local_to(&probe.record.definition))
+                })
             {
                 let create_revision = check.create_revision;
                 let at = before
@@ -46,10 +51,14 @@ impl Reaper {
     }
 
     /// Deregisters what is due in the registry that was last observed.
-    pub(crate) async fn reap(&self, registry: &Registry, collections: &Collections) {
+    pub(crate) async fn reap(&mut self, registry: &Registry, collections: &Collections) {
         let due = self.0.iter().filter(|(_, since)| since.at.elapsed().as_secs() >= since.deregister_after_s);
         let instances: Vec<Id> =
             due.filter_map(|(check, _)| registry.owner_of(check)).take(BATCH_MAX).collect();
+        // A ring that is full still deletes, but refuses a lease, as it refuses the write of a check that has recovered.
+        if !instances.is_empty() && collections.grant(&collection(), None, 1).await.is_err() {
+            return self.0.values_mut().for_each(|since| since.at = Instant::now());
+        }
         let deregister = |id: Id| async move {
             let mut plan = Plan::new(registry);
             plan.remove_service(&id);

@@ -39,11 +39,18 @@ impl Services {
     pub(crate) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let client = target.connect().await?;
         let span = self.name.as_ref().map_or_else(Span::all, |name| Span::prefix(&format!("{name}/")));
-        let Stale { value: entries, mut age } = self.read(client.collection(COLLECTION), span).await?;
+        let Stale { value: mut entries, mut age } = self.read(client.collection(COLLECTION), span).await?;
+        // The copy of an instance that was registered over HTTP has a lowercase name.
+        if let Some(name) =
+            self.name.as_ref().filter(|name| entries.is_empty() && name.contains(char::is_uppercase))
+        {
+            let span = Span::prefix(&format!("{}/", name.to_ascii_lowercase()));
+            Stale { value: entries, age } = self.read(client.collection(COLLECTION), span).await?;
+        }
         let mut registry = Registry::new(0, usize::MAX);
         if self.all {
             let records = self.read(client.collection(REGISTRY), Span::prefix(CATALOG_PREFIX)).await?;
-            records.value.iter().for_each(|item| registry.apply(item));
+            registry.apply(&records.value);
             age = age.zip(records.age).map(|(first, second)| first.max(second));
         }
         let has_name = |i: &&Arc<Instance>| {

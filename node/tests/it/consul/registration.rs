@@ -179,6 +179,12 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
         (&db_user, "agent/maintenance?enable=true", Json::Null, 403),
         (&db_user, "catalog/register", json!({ "Node": "127.0.0.1", "Address": "10.2.1.9" }), 403),
         (&db_user, "catalog/deregister", json!({ "Node": "127.0.0.1" }), 403),
+        (
+            &db_user,
+            "agent/check/register",
+            json!({ "Name": "_service_maintenance:a/1", "ServiceID": "db", "TTL": "1s" }),
+            400,
+        ),
         (&reader, "agent/service/deregister/none", Json::Null, 403),
     ] {
         assert_eq!(put(&node, route, &[("x-consul-token", token)], &body).status, status, "{route} {body}");
@@ -192,6 +198,10 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
         let response = get(&node, &format!("/v1/{route}?token={db_user}"));
         assert!(response.status == status && !response.body.contains("web"), "{response:?}");
     }
+    let mut command = launch::kvnode();
+    command.args(["put", "DB/10.2.1.7:80", "", "--collection", "services", "--endpoint", &node.endpoint()]);
+    assert!(command.env("KVNODE_TOKEN", &writer).output().unwrap().status.success());
+    assert_eq!(get(&node, &format!("/v1/catalog/service/DB?token={db_user}")).status, 403);
     for (token, args, exit) in [
         (&reader, &["ls", "catalog/"][..], 0),
         (&reader, &["ls", "probe/"], 7),
@@ -206,6 +216,21 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
             .env("KVNODE_TOKEN", token);
         assert_eq!(command.output().unwrap().status.code(), Some(exit), "{args:?}");
     }
+}
+
+#[test]
+fn concurrent_checks_of_an_agent_keep_to_the_limit_and_leave_room_for_maintenance() {
+    let node = launch::node();
+    let add = |i: u32| {
+        put(&node, "agent/check/register", &[], &json!({ "Name": i.to_string(), "TTL": "1h" })).status
+    };
+    assert!((0..60).all(|i| add(i) == 200));
+    thread::scope(|scope| (60..80).for_each(|i| drop(scope.spawn(move || add(i)))));
+    write(&node, "agent/maintenance?enable=true", Json::Null);
+    let checks = read(&node, "agent/checks");
+    assert!(checks["_node_maintenance"].is_object() && add(0) == 200, "{checks}");
+    write(&node, "catalog/deregister", json!({ "Node": checks["0"]["Node"] }));
+    assert_eq!(read(&node, "agent/checks"), json!({}));
 }
 
 #[test]

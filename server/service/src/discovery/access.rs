@@ -1,5 +1,6 @@
 //! A user's permissions for the service `NAME` are those for the prefix `NAME/` in the collection `services`, wherever it is stored.
 
+use super::view::View;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use formats::discovery::COLLECTION;
@@ -15,6 +16,15 @@ fn keys_of(name: Option<&str>) -> KeyRange {
 /// Checks that the caller may read a service, or without a name, all.
 pub fn authorize_read(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
     caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
+}
+
+/// Keys in `services` with a name that is not lowercase need the permission for exactly that spelling.
+pub fn authorize_spelling(caller: &Caller, view: &View, name: &str) -> Result<(), Diagnostic> {
+    if view.snapshot.service(name).is_none() {
+        return Ok(());
+    }
+    let keys = KeyRange::prefix(format!("{name}/").as_bytes());
+    caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys)))
 }
 
 /// Checks that the caller may register a service, or without a name, all.

@@ -65,7 +65,7 @@ impl Contents for Registry {
 
     fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>) {
         self.advance(revision);
-        items.into_iter().for_each(|item| self.apply(item));
+        self.apply(items);
     }
 }
 
