@@ -99,9 +99,13 @@ impl Destination {
 
     fn persist_by_time(&self, mut temporary: NamedTempFile, time_ms: u64) -> io::Result<PathBuf> {
         let time = report::time_text(time_ms).replace(['-', ':'], "");
-        for number in 1..=BACKUPS_PER_SECOND_MAX {
+        let path_of = |number: u32| {
             let suffix = if number == 1 { String::new() } else { format!("_{number:03}") };
-            let path = self.directory.join(format!("kvnode-{time}{suffix}.backup"));
+            self.directory.join(format!("kvnode-{time}{suffix}.backup"))
+        };
+        // A number that `--keep` has freed would sort this backup before older ones.
+        let last = (1..=BACKUPS_PER_SECOND_MAX).rfind(|number| path_of(*number).exists()).unwrap_or(0);
+        for path in (last + 1..=BACKUPS_PER_SECOND_MAX).map(path_of) {
             match temporary.persist_noclobber(&path) {
                 Ok(_) => return Ok(path),
                 Err(e) if path.symlink_metadata().is_ok() => temporary = e.file,
