@@ -181,8 +181,9 @@ impl Service for GrpcApi {
             request_budget::reserve_stream(&self.info().memory_budget).map_err(ApiError::from)?;
         let watch = self.collections().watch(&name, span_from_wire(r.span), from, r.shows_before).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
-        // Backpressure: responses are built only as fast as the client reads them.
-        let (responses, stream) = mpsc::channel(1);
+        // Backpressure: responses are built only as fast as the client reads them. The second place is for the final error.
+        let (responses, stream) = mpsc::channel(2);
+        let last = responses.clone().try_reserve_owned().expect("the channel is new");
         let api = self.clone();
         task::spawn(async move {
             let _reservation = reservation;
@@ -191,8 +192,7 @@ impl Service for GrpcApi {
                 () = responses.closed() => return,
                 end = api.stream_watch(watch, &name, ring, &responses) => end,
             };
-            // If the client has not read the previous response, its stream ends without the error.
-            let _ = responses.try_send(Err(end.into()));
+            last.send(Err(end.into()));
         });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
