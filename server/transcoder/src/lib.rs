@@ -18,7 +18,7 @@ pub use response_reader::ResponseReader;
 
 use prost::Message;
 use prost_reflect::DescriptorPool;
-use prost_types::field_descriptor_proto::Type;
+use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FileDescriptorSet};
 use std::io;
 
@@ -66,6 +66,8 @@ fn make_shallow(message: &mut DescriptorProto) {
     for field in message.field.iter_mut().filter(|field| field.r#type() == Type::Message) {
         field.set_type(Type::Bytes);
         field.type_name = None;
+        // An empty message differs from a missing one, but empty bytes do only if they are optional.
+        field.proto3_optional = Some(field.label() != Label::Repeated);
     }
     message.nested_type.iter_mut().for_each(make_shallow);
 }

@@ -54,6 +54,16 @@ fn filled(kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
     message
 }
 
+fn with_empty_messages(kind: &MessageDescriptor) -> DynamicMessage {
+    let mut message = DynamicMessage::new(kind.clone());
+    for field in kind.fields().filter(|field| field.supports_presence()) {
+        if let Some(nested) = field.kind().as_message().filter(|nested| nested.full_name() != VALUE) {
+            message.set_field(&field, Field::Message(DynamicMessage::new(nested.clone())));
+        }
+    }
+    message
+}
+
 #[test]
 fn every_message_has_the_json_that_the_protobuf_library_gives_it() {
     for descriptors in [proto::v1::FILE_DESCRIPTOR_SET, proto::etcd::FILE_DESCRIPTOR_SET] {
@@ -65,7 +75,9 @@ fn every_message_has_the_json_that_the_protobuf_library_gives_it() {
             let methods: Vec<_> = services.flat_map(|s| s.methods().collect::<Vec<_>>()).collect();
             assert!(methods.len() > 30);
             for kind in methods.iter().flat_map(|method| [method.input(), method.output()]) {
-                for message in [DynamicMessage::new(kind.clone()), filled(&kind, 4)] {
+                for message in
+                    [DynamicMessage::new(kind.clone()), with_empty_messages(&kind), filled(&kind, 4)]
+                {
                     let expected =
                         message.serialize_with_options(serde_json::value::Serializer, &options).unwrap();
                     assert_eq!(write(&transcoder, &kind, message.encode_to_vec().into()), expected);
