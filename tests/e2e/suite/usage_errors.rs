@@ -148,7 +148,7 @@ fn dissolves(survivor: &Node, discarded: &Node) -> Res<()> {
     ensure(dry_run.code == Some(8), || {
         format!("dissolve ended with {:?}: {}", dry_run.code, dry_run.stderr)
     })?;
-    mentions(&dry_run.stdout, &["about 1 keys", "this was a dry run"])?;
+    mentions(&dry_run.stdout, &["about 1 key on", "this was a dry run"])?;
     let value = cli::get(&discarded.endpoint(), "whose")?;
     ensure(value == "other", || format!("a dry dissolve left {value:?}"))?;
     let unnamed = cli::run(&["dissolve", "--endpoint", &discarded.endpoint(), "--yes"])?;
