@@ -75,7 +75,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
     let old_id = a.id();
     drop((a, b));
     let file = damage(&folder.path("a"));
-    let damaged = contents(&folder.path("a"));
+    let mut damaged = contents(&folder.path("a"));
 
     // Without join addresses, it finds its ring by the stored ones.
     let a = Process::spawn(&folder, "a", at[0], &[], &[]);
@@ -87,6 +87,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
     let b = Process::spawn(&folder, "b", at[1], &at, &[]);
     [&a, &b, &c].into_iter().for_each(Process::wait_fully_replicated);
     assert_ne!(a.id(), old_id);
+    assert!(damaged.remove(Path::new("lock")).is_some() && folder.path("a/lock").exists(), "the lock stays");
     assert!(damaged == contents(&folder.path("a/set-aside-1")), "the damaged files were not kept");
     drop(c);
     assert_eq!(a.ok(&["get", "k"]), "v\n");
