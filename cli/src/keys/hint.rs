@@ -1,4 +1,4 @@
-//! Looks for a missing key in the other key space that newcomers confuse it with.
+//! Looks for a missing key in the other key space that new users confuse it with.
 //!
 //! Invariant: it reads with the user's own permissions, and any error means no hint. So it reveals nothing that the user
 //! could not read.

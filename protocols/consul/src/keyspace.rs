@@ -42,7 +42,7 @@ impl<'a> Keyspace<'a> {
         self.caller.authorize(Permission::WriteIn(&self.name, scope))
     }
 
-    /// Whoever renews, destroys or locks with a session must be allowed to write all keys that it holds.
+    /// A user that renews, destroys or locks with a session must be allowed to write all keys that it holds.
     async fn authorize_session(&self, session: &Session) -> Result<(), Error> {
         if self.caller.may(Permission::WriteIn(&self.name, Scope::All)) {
             return Ok(());

@@ -284,7 +284,7 @@ fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
     if name.as_bytes() != REGISTRY.as_bytes() {
         return is_listed(entry, permission);
     }
-    // The permissions for the services extend to their health. Whoever writes other records can make the nodes call any address.
+    // The permissions for the services extend to their health. A user that writes other records can make the nodes call any address.
     let services = Key::new(COLLECTION.as_bytes());
     if let Permission::ReadIn(..) = permission {
         let is_public = scope.is_within(CATALOG_PREFIX.as_bytes())

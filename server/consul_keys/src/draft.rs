@@ -9,7 +9,7 @@ use store::{Key, Value};
 /// What an operation does to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Sets the key, whoever holds it.
+    /// Sets the key, even if a session holds it.
     Set(Content),
     /// Sets the key if it has this `ModifyIndex`, or with 0 if it does not exist.
     Cas(Content, u64),
@@ -17,7 +17,7 @@ pub enum Verb {
     Lock(Content, String),
     /// Sets and releases the key, if this session holds it.
     Unlock(Content, String),
-    /// Deletes the key, whoever holds it.
+    /// Deletes the key, even if a session holds it.
     Delete,
     /// Deletes the key, unless it has another `ModifyIndex`.
     DeleteCas(u64),

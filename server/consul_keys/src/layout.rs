@@ -172,7 +172,7 @@ pub struct SessionRecord {
     pub ttl: String,
     /// What its end does to its keys.
     pub behavior: Behavior,
-    /// How long nobody can lock its keys after its end.
+    /// How long no session can lock its keys after its end.
     pub lock_delay_ns: u64,
     /// The lease of its delay records; 0 without a lock delay.
     pub delay_lease: i64,

@@ -1,4 +1,4 @@
-//! Calls the target of a check on behalf of whoever registered it.
+//! Calls the target of a check on behalf of the user that registered it.
 //!
 //! Invariants:
 //! 1. No connection goes to a link-local address, where clouds serve a machine's credentials. A name is resolved once, and the addresses

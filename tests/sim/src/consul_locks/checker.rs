@@ -94,7 +94,7 @@ impl LockHistory {
             .collect()
     }
 
-    /// Until when the holder can rely on nobody else having the lock, on the fastest clock of the run.
+    /// Until when the holder can rely on no other client having the lock, on the fastest clock of the run.
     fn protected_until(&self, hold: &Hold) -> Time {
         let at_least =
             |time: Duration| (time * (1000 - self.drift_per_mille) / 1000).saturating_sub(self.clock_jump);
