@@ -10,6 +10,7 @@ use crate::common::http1::{self, Headers, Response};
 use crate::common::launch::{self, Requests, kvnode, wait, wait_for};
 use harness::address::address;
 use harness::process::Node;
+use serde_json::json;
 use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -144,10 +145,15 @@ fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
     let folder = Folder::new("consul-restart");
     let ips = [address(), address(), address()];
     let [first, second, third] = durable_ring(&folder, ips);
-    // Each write now needs the first node's vote, with which it logs the decisions before it.
+    // Each write now needs the first node's vote, with which it logs the decisions before it. The catalog needs both collections,
+    // and in a new ring a replica that has logged no decision answers no stale read.
     drop(second);
-    for key in ["web/10.2.1.7:80", "other", "another"] {
+    for (key, port) in [("web/10.2.1.7:80", 1), ("other", 2), ("another", 3)] {
         wait("it is written", || first.run_cli(&["put", key, "", "--collection", "services"]).0 == Some(0));
+        let db = json!({ "Name": "db", "Address": "10.2.1.8", "Port": port });
+        wait("it is registered", || {
+            registration::put(&first, "agent/service/register", &[], &db).status == 200
+        });
     }
     drop((third, first));
     let first = durable_node(&folder, ips, 0);
@@ -155,6 +161,6 @@ fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
         let response = first.http_get("/v1/catalog/services?stale").ok_or("no response")?;
         if response.status == 200 { Ok(response) } else { Err(response.body) }
     });
-    assert_eq!((&*stale.body, stale.header("x-consul-knownleader")), (r#"{"web":[]}"#, "false"));
+    assert_eq!((&*stale.body, stale.header("x-consul-knownleader")), (r#"{"db":[],"web":[]}"#, "false"));
     assert_eq!(stale.header("x-consul-lastcontact"), "9223372036854");
 }
