@@ -179,12 +179,14 @@ fn write_set(ops: &[Op]) -> Option<(BTreeSet<Key>, Vec<KeyRange>)> {
             }
         };
         let overlaps = |keys: &BTreeSet<Key>, spans: &[KeyRange]| {
-            spans.iter().any(|s| match &s.until {
-                _ if s.is_empty() => false,
-                RangeEnd::SingleKey => keys.contains(&s.from),
-                RangeEnd::Before(end) => keys.range(&s.from..end).next().is_some(),
-                RangeEnd::Unbounded => keys.range(&s.from..).next().is_some(),
-            })
+            // Without the first test, many deletes would take quadratic time.
+            !keys.is_empty()
+                && spans.iter().any(|s| match &s.until {
+                    _ if s.is_empty() => false,
+                    RangeEnd::SingleKey => keys.contains(&s.from),
+                    RangeEnd::Before(end) => keys.range(&s.from..end).next().is_some(),
+                    RangeEnd::Unbounded => keys.range(&s.from..).next().is_some(),
+                })
         };
         if !keys.is_disjoint(&new_keys) || overlaps(&keys, &new_spans) || overlaps(&new_keys, &spans) {
             return None;
