@@ -144,6 +144,12 @@ impl Instance {
         self.all_checks().map(Check::status).max().unwrap_or(Status::Passing)
     }
 
+    /// Whether it is a report that claims health. That counts only beside an entry: a ring whose memory is full deletes the entry of a
+    /// failed instance, but refuses the new report.
+    pub fn needs_entry(&self) -> bool {
+        self.origin == Origin::Report && self.status() != Status::Critical
+    }
+
     /// The address of its machine; empty if that is unknown.
     pub fn machine_address(&self) -> String {
         match &self.machine.stored {
@@ -205,11 +211,11 @@ pub fn merge<'a>(
     let (reports, others): (Vec<_>, Vec<_>) = registered.partition(|i| i.origin == Origin::Report);
     let mut reports: BTreeMap<&str, _> = reports.into_iter().map(|i| (i.id.as_str(), i)).collect();
     let choose = |entry: Instance| match reports.remove(entry.id.as_str()) {
-        Some(report) if report.status() != Status::Critical => Arc::clone(report),
+        Some(report) if report.needs_entry() => Arc::clone(report),
         Some(_) | None => Arc::new(entry),
     };
     let mut all: Vec<_> = entries.map(choose).collect();
-    all.extend(reports.into_values().chain(others).cloned());
+    all.extend(reports.into_values().filter(|report| !report.needs_entry()).chain(others).cloned());
     all
 }
 

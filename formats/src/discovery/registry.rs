@@ -7,6 +7,7 @@
 //!
 //! A clone takes constant time.
 
+use super::check_name;
 use super::instance::{Check, Instance, Machine, Origin};
 use super::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, Marker, NodeRecord, ProbeRecord, Report, ServiceRecord, Status,
@@ -219,7 +220,8 @@ impl Registry {
     }
 
     fn apply_report(&mut self, id: &Id, item: &CollectionItem) {
-        let (name, Ok(address)) = (&id.node, id.local.parse()) else { return };
+        // Services are grouped without regard to case, but the permission to report `Web` must not reach `web`.
+        let (name, Ok(()), Ok(address)) = (&id.node, check_name(&id.node), id.local.parse()) else { return };
         self.reports.apply(id, item, &mut self.report_space);
         let key = format!("{name}/{}", id.local);
         let instance = self.reports.get(id).map(|report| Instance::of_report(&key, (name, address), report));
@@ -293,6 +295,9 @@ pub fn fuzz(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::discovery::instance::merge;
+    use crate::discovery::table::Stored;
+    use crate::discovery::{Details, instance_of};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
     use store::Key;
@@ -326,6 +331,31 @@ mod tests {
         ] {
             change(&mut registry, key, json);
             assert_eq!(registry.instances_of("web").next().unwrap().status(), status, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_report_is_listed_as_healthy_only_beside_its_entry() {
+        let (mut registry, key) = (Registry::new(1, 1 << 20), "web/10.0.0.1:80");
+        for (status, alone) in [("passing", 0), ("warning", 0), ("critical", 1)] {
+            let report = format!(r#"{{"checks":[{{"status":"{status}"}}]}}"#);
+            let item = change(&mut registry, &format!("report/{key}"), Some(&report));
+            let entry = Instance::of_entry(
+                key,
+                instance_of(key).unwrap(),
+                &Stored::new(Details::default(), &item, 0),
+            );
+            assert_eq!(merge([].into_iter(), registry.instances()).len(), alone, "{status}");
+            assert_eq!(merge([entry].into_iter(), registry.instances()).len(), 1, "{status}");
+        }
+    }
+
+    #[test]
+    fn a_report_under_another_spelling_does_not_join_the_service() {
+        let mut registry = Registry::new(1, 1 << 20);
+        for (name, instances) in [("Web", 0), ("web", 1)] {
+            change(&mut registry, &format!("report/{name}/10.0.0.1:80"), Some("{}"));
+            assert_eq!(registry.instances_of("web").count(), instances, "{name}");
         }
     }
 

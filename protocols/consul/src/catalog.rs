@@ -79,7 +79,9 @@ fn tags_by_service<'a>(view: &'a View, params: &Params) -> BTreeMap<&'a str, BTr
             .or_default()
             .extend(service.entries().flat_map(|entry| &entry.stored.record.tags));
     }
-    for instance in view.registry.instances().filter(|i| has_node_meta(&i.machine, params)) {
+    for instance in
+        view.registry.instances().filter(|i| !i.needs_entry() && has_node_meta(&i.machine, params))
+    {
         services.entry(&instance.service().name).or_default().extend(&instance.service().tags);
     }
     services

@@ -4,7 +4,7 @@ use super::query::Query;
 use super::response::{self, Transport};
 use super::zone::{Instances, RECORDS_MAX, Selector, Targets, Zone};
 use core::time::Duration;
-use formats::discovery::instance::Instance;
+use formats::discovery::instance::{Instance, Origin};
 use formats::discovery::records::Status;
 use service::discovery::{Catalog, Entry, Service, View};
 use std::net::{IpAddr, SocketAddr};
@@ -87,12 +87,12 @@ pub(super) fn look_up(view: &View, selector: &Selector<'_>) -> Instances {
     }
 }
 
-/// The instances in the registry that are in service. As in Consul, that includes those with a warning.
+/// The instances that were registered over HTTP and are in service. As in Consul, that includes those with a warning.
 fn registered<'a>(view: &'a View, service: &str) -> impl Iterator<Item = &'a Instance> {
     view.registry
         .instances_of(service)
         .map(Arc::as_ref)
-        .filter(|instance| instance.status() != Status::Critical)
+        .filter(|instance| instance.origin == Origin::Http && instance.status() != Status::Critical)
 }
 
 /// Up to [`RECORDS_MAX`] entries of each family, and as many instances of each kind from the registry.

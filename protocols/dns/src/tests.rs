@@ -321,7 +321,7 @@ fn the_largest_rrset_fits_a_tcp_message() {
     assert!(is_truncated && records > 300, "the longest zone leaves space for {records} records");
 }
 
-/// `db` has a warning and a critical instance, and `mail` has only a host name.
+/// `db` has a warning and a critical instance, `mail` has only a host name, and `gone` only a report that has outlived its entry.
 fn registry() -> Registry {
     let mut registry = Registry::new(1, 1 << 20);
     for (key, json) in [
@@ -330,6 +330,7 @@ fn registry() -> Registry {
         ("service/n/b", r#"{"name":"db","address":"10.2.1.2","tags":["replica"]}"#),
         ("check/n/b", r#"{"service_id":"b","status":"critical"}"#),
         ("service/n/c", r#"{"name":"mail","address":"mx.example","port":25}"#),
+        ("report/gone/10.2.1.9:80", r#"{"checks":[{"status":"passing"}]}"#),
     ] {
         registry.apply([&item(&format!("catalog/{key}"), Value::string(json))]);
     }
@@ -347,6 +348,7 @@ fn critical_instances_are_left_out_and_a_host_name_is_an_alias() {
         ("db", RecordType::A, ResponseCode::NoError, &["10.2.1.1"][..]),
         ("primary.db", RecordType::A, ResponseCode::NoError, &["10.2.1.1"]),
         ("replica.db", RecordType::A, ResponseCode::NXDomain, &[]),
+        ("gone", RecordType::A, ResponseCode::NXDomain, &[]),
         ("mail", RecordType::A, ResponseCode::NoError, &["mx.example."]),
         ("mail", RecordType::SRV, ResponseCode::NoError, &["0 0 25 mx.example."]),
     ] {
