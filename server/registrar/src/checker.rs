@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A result is written only if the check and this node's registration as a runner are as they were before the run began.
-//! 2. The open connections are bounded. Critical checks have their own bound, and so have new and suspected ones, so that targets that never answer delay no others.
+//! 2. The open connections and name lookups are bounded. Critical checks have their own bounds, and so have new and suspected ones, so that targets that never answer delay no others.
 
 use crate::assignment::{Assignment, Duty, hash};
 use crate::dialer::{Dialer, local_to};
@@ -32,6 +32,14 @@ const INTERVAL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 const STANDBY_INTERVALS: u32 = 3;
 /// The most concurrent runs of each of those groups. Each also gets at most a sixteenth of the open files.
 const RUNS_MAX: u64 = 512;
+/// The most concurrent name lookups of each group. Each occupies a thread.
+const LOOKUPS_MAX: usize = 32;
+
+/// What one group of checks may do at the same time.
+struct Permits {
+    runs: Semaphore,
+    lookups: Arc<Semaphore>,
+}
 
 struct Shared {
     api: Api,
@@ -39,9 +47,9 @@ struct Shared {
     dialer: Dialer,
     /// Whether the log already says that results cannot be written.
     has_warned: AtomicBool,
-    critical_runs: Semaphore,
-    undecided_runs: Semaphore,
-    other_runs: Semaphore,
+    critical: Permits,
+    undecided: Permits,
+    others: Permits,
 }
 
 struct Scheduled {
@@ -85,7 +93,10 @@ fn is_known_critical(registry: &Registry, id: &Id) -> bool {
 impl Checker {
     pub(crate) fn new(api: &Api, own: &Id) -> Checker {
         let runs = getrlimit(Resource::Nofile).current.map_or(RUNS_MAX, |files| RUNS_MAX.min(files / 16));
-        let runs = || Semaphore::new(usize::try_from(runs).expect("it is at most RUNS_MAX"));
+        let permits = || Permits {
+            runs: Semaphore::new(usize::try_from(runs).expect("it is at most RUNS_MAX")),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+        };
         let dialer =
             Dialer::new(api.info().overlay_addr.ip(), api.info().tls().and_then(|tls| tls.ca_file()));
         let shared = Shared {
@@ -93,9 +104,9 @@ impl Checker {
             own: own.clone(),
             dialer,
             has_warned: AtomicBool::new(false),
-            critical_runs: runs(),
-            undecided_runs: runs(),
-            other_runs: runs(),
+            critical: permits(),
+            undecided: permits(),
+            others: permits(),
         };
         Checker { shared: Arc::new(shared), scheduled: BTreeMap::new() }
     }
@@ -150,20 +161,20 @@ impl Shared {
         self.api.catalog().current_registry()
     }
 
-    fn runs_for(&self, registry: &Registry, id: &Id) -> Option<&Semaphore> {
+    fn permits_for(&self, registry: &Registry, id: &Id) -> Option<&Permits> {
         let is_undecided = registry.checks.get(id)?.record.output.is_empty()
             || registry.probes.get(id)?.record.suspected.is_some();
         Some(match is_known_critical(registry, id) {
-            true => &self.critical_runs,
-            false if is_undecided => &self.undecided_runs,
-            false => &self.other_runs,
+            true => &self.critical,
+            false if is_undecided => &self.undecided,
+            false => &self.others,
         })
     }
 
     /// `None` if it changed nothing.
     async fn run_once(&self, id: &Id, duty: Duty, judge: &mut Judge, written_at: &mut Instant) -> Option<()> {
-        let runs = self.runs_for(&*self.registry()?, id)?;
-        let _permit = runs.acquire().await;
+        let permits = self.permits_for(&*self.registry()?, id)?;
+        let _permit = permits.runs.acquire().await;
         let basis = |registry: &Registry| {
             let (check, probe) = (Arc::clone(registry.checks.get(id)?), Arc::clone(registry.probes.get(id)?));
             // The task may not have been stopped yet.
@@ -176,7 +187,7 @@ impl Shared {
         };
         let before = basis(&*self.registry()?)?;
         let (check, probe) = (&before.0.record, &before.1.record);
-        let outcome = self.dialer.run(&probe.definition).await;
+        let outcome = self.dialer.run(&probe.definition, &permits.lookups).await;
         self.api.info().traffic.record_health_check(outcome.status == Status::Critical);
         let verdict = judge.judge(duty, (check, probe), &outcome, written_at.elapsed());
         let registry = self

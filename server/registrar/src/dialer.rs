@@ -5,6 +5,7 @@
 //!    that were judged are those that are called.
 //! 2. A loopback address means the machine that registered the check, as it does for a Consul agent.
 //! 3. The node's certificate is never presented, because it would let the check act as a node.
+//! 4. The wait for other checks' name lookups does not count towards a check's timeout.
 
 use core::time::Duration;
 use formats::discovery::records::ProbeDefinition;
@@ -15,14 +16,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tls::{Credentials, MaybeTlsStream};
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// A longer timeout of a check is cut to this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// Each lookup of a name occupies a thread, also after its check has timed out.
-const LOOKUPS_MAX: usize = 32;
 /// How long the trusted CAs are used before their files are read again.
 const TRUST_AGE_MAX: Duration = Duration::from_secs(60);
 /// The metadata services of AWS over IPv6 and of Alibaba Cloud, which are not link-local.
@@ -85,24 +84,34 @@ pub(crate) struct Dialer {
     own_ip: IpAddr,
     ca_file: Option<PathBuf>,
     trust: Mutex<Option<(Instant, Credentials)>>,
-    lookups: Arc<Semaphore>,
 }
 
 impl Dialer {
     pub(crate) fn new(own_ip: IpAddr, ca_file: Option<PathBuf>) -> Dialer {
-        Dialer { own_ip, ca_file, trust: Mutex::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+        Dialer { own_ip, ca_file, trust: Mutex::default() }
     }
 
-    pub(crate) async fn run(&self, definition: &ProbeDefinition) -> Outcome {
+    /// Runs a check once. If its host is a name, it first waits for one of the `lookups`.
+    pub(crate) async fn run(&self, definition: &ProbeDefinition, lookups: &Arc<Semaphore>) -> Outcome {
+        let check = match validate(definition) {
+            Ok(check) => check,
+            Err(cause) => return Outcome::no_response(&cause),
+        };
+        let lookup = match check.host().parse::<IpAddr>() {
+            Ok(_) => None,
+            Err(_) => Arc::clone(lookups).acquire_owned().await.ok(),
+        };
         let timeout = Duration::from_millis(definition.timeout_ms).min(TIMEOUT_MAX);
-        match validate(definition) {
-            Ok(check) => check.run(self.connect(&check, definition), timeout).await,
-            Err(cause) => Outcome::no_response(&cause),
-        }
+        check.run(self.connect(&check, definition, lookup), timeout).await
     }
 
-    async fn connect(&self, check: &HealthCheck, definition: &ProbeDefinition) -> io::Result<MaybeTlsStream> {
-        let mut addresses = self.resolve(check.host(), check.port()).await?;
+    async fn connect(
+        &self,
+        check: &HealthCheck,
+        definition: &ProbeDefinition,
+        lookup: Option<OwnedSemaphorePermit>,
+    ) -> io::Result<MaybeTlsStream> {
+        let mut addresses = resolve(check.host(), check.port(), lookup).await?;
         for address in &mut addresses {
             address.set_ip(
                 destination(address.ip(), definition.agent_address, self.own_ip).map_err(io::Error::other)?,
@@ -116,18 +125,6 @@ impl Dialer {
         };
         let name = Some(definition.tls_server_name.as_str()).filter(|name| !name.is_empty());
         tls::connect(config.map_err(io::Error::other)?, name.unwrap_or(check.host()), socket).await
-    }
-
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(ip) = host.parse() {
-            return Ok(vec![SocketAddr::new(ip, port)]);
-        }
-        let (permit, target) = (Arc::clone(&self.lookups).acquire_owned().await, (host.to_owned(), port));
-        spawn_blocking(move || {
-            let _permit = permit;
-            Ok(target.to_socket_addrs()?.collect())
-        })
-        .await?
     }
 
     /// The CAs of the system and of the ring.
@@ -148,7 +145,20 @@ impl Dialer {
     }
 }
 
-/// These tests open no socket.
+/// A lookup keeps its thread and its permit also after the check has timed out.
+async fn resolve(host: &str, port: u16, permit: Option<OwnedSemaphorePermit>) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(ip) = host.parse() {
+        return Ok(vec![SocketAddr::new(ip, port)]);
+    }
+    let target = (host.to_owned(), port);
+    spawn_blocking(move || {
+        let _permit = permit;
+        Ok(target.to_socket_addrs()?.collect())
+    })
+    .await?
+}
+
+/// These tests call no address but that of their own listener.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,6 +181,25 @@ mod tests {
             assert_eq!((called(ip, "10.2.1.7"), called("127.0.0.1", ip)), (None, None), "{ip}");
         }
         assert_eq!(called("fd00::7", "").unwrap(), "fd00::7");
+    }
+
+    #[tokio::test]
+    async fn a_check_that_waits_for_the_lookups_of_others_does_not_time_out() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let own = listener.local_addr().unwrap();
+        let definition = ProbeDefinition {
+            url: format!("tcp://localhost:{}", own.port()),
+            timeout_ms: 2000,
+            agent_address: Some(own.ip()),
+            ..ProbeDefinition::default()
+        };
+        let (dialer, lookups) = (Dialer::new(own.ip(), None), Arc::new(Semaphore::new(0)));
+        let end_of_other_lookups = async {
+            tokio::time::sleep(Duration::from_millis(definition.timeout_ms + 100)).await;
+            lookups.add_permits(1);
+        };
+        let (outcome, ()) = tokio::join!(dialer.run(&definition, &lookups), end_of_other_lookups);
+        assert!(outcome.has_response, "{outcome:?}");
     }
 
     #[test]
