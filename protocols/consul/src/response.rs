@@ -5,7 +5,6 @@ use crate::params::{Consistency, Params};
 use bytes::Bytes;
 use core::time::Duration;
 use errors::{Code, Diagnostic, abbreviate};
-use formats::discovery::COLLECTION;
 use formats::discovery::records::Id;
 use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
@@ -13,12 +12,9 @@ use http_body_util::Full;
 use proto::error::ApiError;
 use runtime::request_budget;
 use serde::Serialize;
-use service::collections::CollectionError;
 use service::discovery::{CATALOG_BYTES_MAX, STALE_AFTER};
-use service::error::collection_error;
 use std::borrow::Cow;
 use std::io;
-use store::Key;
 use tonic::body::Body;
 
 /// The longest duration of Go, which stands for an unknown age. A larger number would wrap around in the client.
@@ -57,12 +53,6 @@ impl From<Diagnostic> for Error {
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Error {
         error.diagnostic().clone().into()
-    }
-}
-
-impl From<CollectionError> for Error {
-    fn from(error: CollectionError) -> Error {
-        collection_error(&Key::new(COLLECTION.as_bytes()), error).into()
     }
 }
 

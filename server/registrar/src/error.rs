@@ -2,6 +2,7 @@
 
 use errors::Diagnostic;
 use formats::discovery::records::{Id, REGISTRY};
+use proto::error::ApiError;
 use service::collections::CollectionError;
 use service::error::collection_error;
 use store::Key;
@@ -23,8 +24,14 @@ impl From<Diagnostic> for RegistrarError {
     }
 }
 
+impl From<ApiError> for RegistrarError {
+    fn from(error: ApiError) -> RegistrarError {
+        error.diagnostic().clone().into()
+    }
+}
+
 impl From<CollectionError> for RegistrarError {
     fn from(error: CollectionError) -> RegistrarError {
-        collection_error(&Key::new(REGISTRY.as_bytes()), error).diagnostic().clone().into()
+        collection_error(&Key::new(REGISTRY.as_bytes()), error).into()
     }
 }

@@ -72,10 +72,10 @@ impl<'a> Reader<'a> {
     /// This node's catalog, for a caller that may read `span` of the services.
     pub(super) async fn catalog(&mut self, span: &KeyRange) -> Result<View, ApiError> {
         self.api.collections().check_range_permission(&self.collection, span).map_err(closed)?;
-        if let Some(view) = self.linearizable(self.api.catalog().sync()).await? {
+        if let Some(view) = self.fallback.linearizable(self.api.catalog().sync()).await? {
             return Ok(view);
         }
-        let view = self.api.catalog().read_stale(Duration::MAX).await.map_err(|e| self.error(e))?;
+        let view = self.api.catalog().read_stale(Duration::MAX).await?;
         self.fallback.record(Some(view.age).filter(|age| *age < Duration::MAX));
         Ok(view)
     }

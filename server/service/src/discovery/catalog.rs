@@ -5,11 +5,12 @@
 use super::follower::{Contents, Follower, STALE_AFTER};
 use super::snapshot::Snapshot;
 use super::view::View;
-use crate::collections::{CollectionError, Collections};
+use crate::collections::Collections;
 use core::time::Duration;
 use formats::discovery::COLLECTION;
 use formats::discovery::records::REGISTRY;
 use formats::discovery::registry::Registry;
+use proto::error::ApiError;
 use runtime::task;
 use std::sync::{Arc, Once};
 use store::collection::CollectionItem;
@@ -124,20 +125,20 @@ impl Catalog {
     }
 
     /// A linearizable read of the services. It costs one small read at each of two leaders.
-    pub async fn sync(self: &Arc<Catalog>) -> Result<View, CollectionError> {
+    pub async fn sync(self: &Arc<Catalog>) -> Result<View, ApiError> {
         self.start();
-        let (snapshot, registry) = tokio::try_join!(self.entries.sync(), self.registry.sync())?;
+        let (snapshot, registry) = tokio::try_join!(biased; self.entries.sync(), self.registry.sync())?;
         Ok(View { snapshot, registry, age: Duration::ZERO })
     }
 
     /// A linearizable read of the registry alone.
-    pub async fn sync_registry(self: &Arc<Catalog>) -> Result<Arc<Registry>, CollectionError> {
+    pub async fn sync_registry(self: &Arc<Catalog>) -> Result<Arc<Registry>, ApiError> {
         self.start();
         self.registry.sync().await
     }
 
     /// The copy if it is no older than `age_max`, and else a linearizable read.
-    pub async fn read_stale(self: &Arc<Catalog>, age_max: Duration) -> Result<View, CollectionError> {
+    pub async fn read_stale(self: &Arc<Catalog>, age_max: Duration) -> Result<View, ApiError> {
         tokio::select! {
             biased;
             view = self.wait_for(|view| view.age <= age_max) => Ok(view),

@@ -11,12 +11,14 @@
 //! 3. The copy is kept through any loss of the quorum. A node that has left its ring offers none.
 
 use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
+use crate::error::collection_error;
 use core::convert::Infallible;
 use core::future::pending;
 use core::time::Duration;
 use messages::Failure;
 use messages::api::Phase;
 use parking_lot::Mutex;
+use proto::error::ApiError;
 use runtime::event_loop::PROBE_KEY;
 use std::sync::Arc;
 use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
@@ -110,9 +112,10 @@ impl<C: Contents> Follower<C> {
     }
 
     /// A linearizable read. It costs one small read at the leader.
-    pub(super) async fn sync(&self) -> Result<Arc<C>, CollectionError> {
+    pub(super) async fn sync(&self) -> Result<Arc<C>, ApiError> {
         let unavailable = CollectionError::Failure(Failure::Unavailable { waited: SYNC_TIMEOUT });
-        timeout(SYNC_TIMEOUT, self.confirm()).await.unwrap_or(Err(unavailable))
+        let confirmed = timeout(SYNC_TIMEOUT, self.confirm()).await.unwrap_or(Err(unavailable));
+        confirmed.map_err(|e| collection_error(&self.name, e))
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<C>>> {
