@@ -141,6 +141,13 @@ async fn a_request_that_is_not_understood_changes_nothing_and_says_why() {
     let node = fake_node().await;
     for (method, body, expected, cause) in [
         ("kv/put", r#"{"key":"k","value":1,"conditon":{}}"#, (400, "KV-REQ-001"), "conditon: unknown field"),
+        ("collections/edit", r#"{"then":[{"delete":{}}]}"#, (400, "KV-REQ-001"), "span: expected key"),
+        (
+            "collections/edit",
+            r#"{"then":[{"delete":{"span":{"key":null}}}]}"#,
+            (400, "KV-REQ-001"),
+            "span: expected key",
+        ),
         ("kv/put", r#"{"key":7,"value":1}"#, (400, "KV-REQ-001"), "key: expected a string"),
         (
             "kv/put",
@@ -244,7 +251,8 @@ async fn a_watch_has_one_line_for_each_revision_and_ends_with_its_error() {
     assert!(watch.next().await.unwrap()["ring"].as_str().unwrap().starts_with("r-"));
     let first = call(addr, "collections/edit", put_item("a", &json!("two\nlines"))).await["revision"].take();
     call(addr, "collections/edit", put_item("b", &json!(1))).await;
-    let last = call(addr, "collections/edit", json!({ "collection": "c", "then": [{ "delete": {} }] })).await;
+    let delete_all = json!({ "delete": { "span": { "prefix": "" } } });
+    let last = call(addr, "collections/edit", json!({ "collection": "c", "then": [delete_all] })).await;
     let put = watch.next_change().await;
     assert_eq!((&put["revision"], &put["events"][0]["item"]["value"]), (&first, &json!("two\nlines")));
     let deleted = watch.next_change().await;

@@ -124,7 +124,7 @@ const PATHS: &[(&str, &str, &[&str])] = &[
 pub fn transcoder() -> io::Result<Transcoder> {
     Transcoder::new(
         proto::etcd::FILE_DESCRIPTOR_SET,
-        Options { ignores_unknown_fields: true, writes_defaults: false },
+        Options { ignores_unknown_fields: true, writes_defaults: false, required_fields: &[] },
     )
 }
 

@@ -31,7 +31,15 @@ pub(crate) const PREFIX: &str = "/kvnode/v1/";
 /// A body may be this many times as long as the largest message, which leaves room for base64 and escapes.
 const TEXT_FACTOR: usize = 2;
 /// A misspelt condition must not make a write unconditional.
-const OPTIONS: Options = Options { ignores_unknown_fields: false, writes_defaults: true };
+const OPTIONS: Options = Options {
+    ignores_unknown_fields: false,
+    writes_defaults: true,
+    // An empty span means all keys, and a script's unset variable easily becomes `null`.
+    required_fields: &[(
+        "kvnode.v1.DeleteItems.span",
+        r#"expected key, prefix or from_to; {"prefix": ""} deletes all keys"#,
+    )],
+};
 const STREAM_FORMAT: StreamFormat = StreamFormat {
     envelope: ["", "\n"],
     error_line: |transcoder, status| response::describe(transcoder, status).1,

@@ -32,6 +32,8 @@ pub struct Options {
     pub ignores_unknown_fields: bool,
     /// A response includes the fields that are 0, false or empty.
     pub writes_defaults: bool,
+    /// The full names of message fields that a request must not leave empty, each with the error's text.
+    pub required_fields: &'static [(&'static str, &'static str)],
 }
 
 /// Converts the messages of one API. Clones share their state.

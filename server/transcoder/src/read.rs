@@ -87,7 +87,16 @@ impl Transcoder {
             self.read_field(&field, json, &mut message).map_err(|e| e.inside(&name))?;
             given.push(field);
         }
+        for field in kind.fields().filter(|field| !given.contains(field)) {
+            self.check_optional(&field).map_err(|e| e.inside(field.name()))?;
+        }
         Ok(message)
+    }
+
+    /// Fails for one of the required fields.
+    fn check_optional(&self, field: &FieldDescriptor) -> Result<(), InvalidField> {
+        let required = self.options.required_fields.iter().find(|(name, _)| *name == field.full_name());
+        required.map_or(Ok(()), |(_, reason)| Err(InvalidField::new(*reason)))
     }
 
     /// Appends the encoding of one field to `message`.
@@ -101,15 +110,21 @@ impl Transcoder {
         let Some(nested) = kind.as_message().filter(|_| !field.is_map()) else {
             return self.read_scalars(field, json, message);
         };
-        let mut add =
-            |json| self.read_message(nested, json).map(|m| encode_bytes(field.number(), &m, message));
+        let mut add = |json| {
+            let encoded = self.read_message(nested, json)?;
+            if encoded.is_empty() {
+                self.check_optional(field)?;
+            }
+            encode_bytes(field.number(), &encoded, message);
+            Ok(())
+        };
         if !field.is_list() {
             return add(json);
         }
         let Json::Array(elements) = json else { return Err(InvalidField::new("expected a list")) };
-        (0..)
-            .zip(elements)
-            .try_for_each(|(i, json): (u64, _)| add(json).map_err(|e| e.inside(&format!("[{i}]"))))
+        (0..).zip(elements).try_for_each(|(i, json): (u64, _)| {
+            add(json).map_err(|e: InvalidField| e.inside(&format!("[{i}]")))
+        })
     }
 
     /// The same for a field without nested messages, which the library converts.

@@ -6,7 +6,8 @@ use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions, V
 use proto::framing::take_message;
 use serde_json::{Value as Json, json};
 
-const STRICT: Options = Options { ignores_unknown_fields: false, writes_defaults: false };
+const STRICT: Options =
+    Options { ignores_unknown_fields: false, writes_defaults: false, required_fields: &[] };
 
 fn native() -> Transcoder {
     Transcoder::new(proto::v1::FILE_DESCRIPTOR_SET, STRICT).unwrap()
