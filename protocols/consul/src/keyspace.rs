@@ -42,10 +42,14 @@ impl<'a> Keyspace<'a> {
         self.caller.authorize(Permission::WriteIn(&self.name, scope))
     }
 
-    /// A user that renews, destroys or locks with a session must be allowed to write all keys that it holds.
+    /// A user that renews, destroys or locks with a session must be allowed to write all keys that it holds. Every reader of a held key
+    /// sees the session's ID, so the session of another user needs permission for the whole collection.
     async fn authorize_session(&self, session: &Session) -> Result<(), Error> {
         if self.caller.may(Permission::WriteIn(&self.name, Scope::All)) {
             return Ok(());
+        }
+        if session.record.owner.as_ref().is_some_and(|owner| owner != self.caller.name()) {
+            return Ok(self.authorize_write(Scope::All)?);
         }
         let records = self.lease(session.lease).await?.map(|lease| lease.keys).unwrap_or_default();
         let keys: Vec<Key> = records.iter().filter_map(Kind::split).map(|(key, _)| key).collect();

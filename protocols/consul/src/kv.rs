@@ -10,7 +10,7 @@ use crate::response::{self, Error};
 use auth::Scope;
 use consul_keys::direct;
 use consul_keys::draft::{Content, Operation, Refusal, Verb};
-use consul_keys::layout::{self, Entry};
+use consul_keys::layout::{self, Entry, Records};
 use errors::Diagnostic;
 use http::Response;
 use http_server::body::ClientBody;
@@ -56,24 +56,27 @@ async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<
     let authorize = || keyspace.authorize_read(Scope::Key(key));
     authorize()?;
     let (span, mut reader) = (layout::key_span(key), Reader::new(keyspace, params.consistency));
-    let mut entry = reader.key(key).await?.entry();
-    let waits = match entry.as_ref().and_then(|entry| entry.modify_index) {
+    let mut records = reader.key(key).await?;
+    let changed_at =
+        |records: &Records| records.entry()?.modify_index.filter(|_| !records.has_undated_release());
+    let waits = match changed_at(&records) {
         Some(modify_index) => modify_index <= params.index,
         None => params.index > 0 && !reader.has_changed(&span, params.index).await?,
     };
     if waits {
-        drop(entry);
+        drop(records);
         let woken = keyspace.wait(&span, reader.revision(), params, authorize).await?;
         reader = keyspace.reader_after(woken, params);
-        entry = reader.key(key).await?.entry();
+        records = reader.key(key).await?;
     }
+    let entry = records.entry();
     offload::charge(entry.as_ref().map_or(0, |entry| entry.value.as_bytes().len())).await;
     let mut response = match &entry {
         None => response::not_found(),
         Some(entry) if params.kv.is_raw => response::raw(&layout::bytes_of(&entry.value))?,
         Some(entry) => response::json(&[EntryJson::new(key, entry, true)], params)?,
     };
-    let index = entry.and_then(|entry| entry.modify_index).unwrap_or(reader.revision());
+    let index = changed_at(&records).unwrap_or(reader.revision());
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }

@@ -103,6 +103,10 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
         authorize_any_read(&caller)
             .or_else(|refusal| keyspace.authorize_read(Scope::Any).map_err(|_| refusal))?;
     }
+    if matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_)) && caller.token().is_none() {
+        // No other API returns keys for a GET, which the router's CSRF check cannot judge.
+        api.info().access.check_rebinding(&head.headers)?;
+    }
     let own_agent = || Agent::of(head, &caller, api.info());
     match endpoint {
         Endpoint::Catalog(selection) => answer_from_catalog(api, &caller, &selection, &params).await,

@@ -129,6 +129,7 @@ pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Opti
         behavior,
         lock_delay_ns: u64::try_from(lock_delay(members)?.as_nanos()).unwrap_or(u64::MAX),
         delay_lease: 0,
+        owner: None,
     };
     let ttl = ttl(&record.ttl)?;
     Ok((record, ttl))

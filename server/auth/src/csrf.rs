@@ -14,7 +14,7 @@
 
 use super::TrustedHosts;
 use errors::Diagnostic;
-use http::header::{HOST, ORIGIN};
+use http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, Uri};
 
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -65,6 +65,19 @@ pub(crate) fn check(
         return Err(refused(format!("its origin is {origin}, and its Host header says {host}"), FIX_PROXY));
     }
     // After DNS rebinding a page can forge any header that a proxy adds, so `Host` itself must be trusted.
+    check_host(names, host)
+}
+
+/// Refuses a GET with which a page may read data after DNS rebinding. That needs plain HTTP, where the request has neither of the two
+/// headers. Every browser sends `Accept-Language`, and hardly any other client does.
+pub(crate) fn check_read(names: &TrustedHosts, headers: &HeaderMap) -> Result<(), Diagnostic> {
+    if headers.contains_key(SITE) || !headers.contains_key(ACCEPT_LANGUAGE) {
+        return Ok(());
+    }
+    text(headers, HOST).map_or(Ok(()), |host| check_host(names, host))
+}
+
+fn check_host(names: &TrustedHosts, host: &str) -> Result<(), Diagnostic> {
     if !names.contains(split_host_port(host).0) {
         let cause = format!("{host} is not a trusted host name, so this could be DNS rebinding");
         return Err(refused(cause, FIX_UNTRUSTED_HOST));

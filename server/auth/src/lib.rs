@@ -84,6 +84,11 @@ impl AccessControl {
         csrf::check(&self.trusted_hosts, request.method(), request.uri(), request.headers())
     }
 
+    /// Refuses a GET of keys that a browser may have sent for another site's page, after DNS rebinding.
+    pub fn check_rebinding(&self, headers: &HeaderMap) -> Result<(), Diagnostic> {
+        csrf::check_read(&self.trusted_hosts, headers)
+    }
+
     /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.
     pub fn authenticate(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Diagnostic> {
         let Some(loaded) = &self.users else { return Ok(Caller::UNAUTHENTICATED) };

@@ -6,7 +6,7 @@
 //! 3. It never puts and deletes the same record, which the collection would refuse.
 
 use crate::draft::{Draft, Slot};
-use crate::layout::{self, Behavior, Entry, Kind, MetaRecord};
+use crate::layout::{self, Entry, Kind, MetaRecord};
 use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, RangeEnd, Relation, Txn};
 use store::{Key, LeaseId, Value};
 
@@ -16,7 +16,11 @@ pub(crate) fn transaction(draft: &Draft, revision: u64) -> Option<Txn> {
     for (key, slot) in draft.slots.iter().filter(|(_, slot)| slot.is_written) {
         write_records(key, slot, &mut success);
     }
-    for prefix in &draft.deleted_trees {
+    // A tree sorts directly before those that it contains, whose deletion would repeat all ranges between their survivors.
+    let mut trees = Vec::from_iter(&draft.deleted_trees);
+    trees.sort();
+    trees.dedup_by(|inner, outer| inner.as_bytes().starts_with(outer.as_bytes()));
+    for prefix in trees {
         success.extend(tree_without_survivors(draft, prefix).into_iter().map(delete));
     }
     (!success.is_empty()).then(|| Txn { compares: compares(draft, revision), success, failure: Vec::new() })
@@ -57,7 +61,7 @@ fn write_records(key: &Key, slot: &Slot, ops: &mut Vec<Op>) {
         None => {}
     };
     let (entry, holder) = (slot.entry.as_ref(), slot.entry.as_ref().and_then(|entry| entry.holder.as_ref()));
-    let lease = holder.filter(|h| h.lock.behavior == Behavior::Delete).map_or(LeaseId::NONE, |h| h.lease);
+    let lease = entry.map_or(LeaseId::NONE, Entry::lease);
     set(Kind::Value, entry.map(|entry| (entry.value.clone(), lease)));
 
     let meta = entry.map(meta_of).filter(|meta| *meta != MetaRecord::default());
@@ -90,12 +94,17 @@ fn meta_of(entry: &Entry) -> MetaRecord {
 /// The ranges of a deleted tree, without the keys that were set afterwards and the records of running lock delays.
 fn tree_without_survivors(draft: &Draft, prefix: &Key) -> Vec<KeyRange> {
     let tree = layout::tree_span(prefix);
-    let keys = draft.slots.iter().filter(|(_, slot)| slot.entry.is_some());
-    let delays = draft.delayed_keys.iter().map(|key| Kind::Delay.of(key));
+    let has_prefix = |key: &Key| key.as_bytes().starts_with(prefix.as_bytes());
+    let keys = draft
+        .slots
+        .range(prefix..)
+        .take_while(|(key, _)| has_prefix(key))
+        .filter(|(_, slot)| slot.entry.is_some());
+    let delays =
+        draft.delayed_keys.range(prefix..).take_while(|key| has_prefix(key)).map(|key| Kind::Delay.of(key));
     let mut survivors: Vec<(Key, Key)> = keys
         .map(|(key, _)| (key.clone(), layout::key_end(key)))
         .chain(delays.map(|record| (record.clone(), layout::joined(&record, b"\0"))))
-        .filter(|(first, _)| tree.contains(first))
         .collect();
     survivors.sort();
     let (mut spans, mut from) = (Vec::new(), tree.from);

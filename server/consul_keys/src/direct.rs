@@ -52,7 +52,7 @@ fn outcome(verb: &Verb, result: &TxnResult) -> Option<bool> {
     }
 }
 
-/// Writes the key if it has another value, and otherwise only compares its meta record.
+/// Writes the key if it has another value or a lease, and otherwise only compares its meta record.
 fn set(key: &Key, Content { value, flags }: &Content) -> Option<Op> {
     let bytes = layout::bytes_of(value);
     // A stored number or list is compared in its encoding, which starts with a control character.
@@ -65,7 +65,9 @@ fn set(key: &Key, Content { value, flags }: &Content) -> Option<Op> {
         put(key.clone(), Some(value.clone()), LeaseId::NONE),
         branch(has_meta, Vec::new(), vec![write_meta]),
     ];
-    Some(branch(equal(key.clone(), CompareOperand::Value(value.clone())), compare, write))
+    let is_same = [CompareOperand::Value(value.clone()), CompareOperand::Lease(LeaseId::NONE.0)];
+    let compares = is_same.map(|target| equal(key.clone(), target)).into();
+    Some(Op::Txn(Box::new(Txn { compares, success: compare, failure: write })))
 }
 
 /// The test for the meta record that a plain write leaves, and the operation that produces it.

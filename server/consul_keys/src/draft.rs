@@ -246,17 +246,19 @@ impl Slot {
         self.entry.clone()
     }
 
-    /// A write that changes nothing keeps the `ModifyIndex`.
+    /// A write that changes nothing keeps the `ModifyIndex`. Removing a TTL that another API has set is a change.
     fn write(&mut self, content: &Content, lock_index: u64, holder: Option<Holder>) -> Option<Entry> {
+        let stored = self.stored.get(layout::Kind::Value);
         let is_same = |entry: &Entry| {
             (entry.flags, entry.lock_index, &entry.holder) == (content.flags, lock_index, &holder)
                 && layout::bytes_of(&entry.value) == layout::bytes_of(&content.value)
+                && (self.is_written || stored.is_some_and(|item| item.lease == entry.lease()))
         };
         if self.entry.as_ref().is_some_and(is_same) {
             return self.read();
         }
         // A record changes once in a revision, so a key that is deleted and set again keeps its `CreateIndex`.
-        let create_index = self.stored.get(layout::Kind::Value).map(|item| item.create_revision);
+        let create_index = stored.map(|item| item.create_revision);
         let Content { value, flags } = content.clone();
         self.entry = Some(Entry { value, flags, lock_index, holder, create_index, modify_index: None });
         self.is_written = true;

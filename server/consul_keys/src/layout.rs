@@ -176,6 +176,9 @@ pub struct SessionRecord {
     pub lock_delay_ns: u64,
     /// The lease of its delay records; 0 without a lock delay.
     pub delay_lease: i64,
+    /// The user that has created it, in a ring with users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
 }
 
 impl SessionRecord {
@@ -249,6 +252,12 @@ impl Entry {
     pub fn session(&self) -> Option<&str> {
         self.holder.as_ref().map(|holder| holder.lock.session.as_str())
     }
+
+    /// The lease that a write through Consul's API gives its value.
+    pub(crate) fn lease(&self) -> LeaseId {
+        let holder = self.holder.as_ref().filter(|holder| holder.lock.behavior == Behavior::Delete);
+        holder.map_or(LeaseId::NONE, |holder| holder.lease)
+    }
 }
 
 /// The stored records of one key.
@@ -290,6 +299,15 @@ impl Records {
             create_index: Some(item.create_revision),
             modify_index: Some(item.mod_revision.max(released_at.map_or(0, |i| i.mod_revision + 1))),
         })
+    }
+
+    /// Whether the holder has ended, and another API has written the value since it was locked. The records do not show which came
+    /// first, so the `ModifyIndex` may be the same as before the holder's end.
+    pub fn has_undated_release(&self) -> bool {
+        let (Some(value), Some(meta)) = (self.get(Kind::Value), self.get(Kind::Meta)) else { return false };
+        value.mod_revision > meta.mod_revision
+            && self.get(Kind::Lock).is_none()
+            && decode(meta).is_some_and(|meta: MetaRecord| meta.locked)
     }
 
     /// The delay record and its lease, if the session that wrote it has ended.

@@ -24,11 +24,21 @@ pub async fn create<B: Backend>(
         .map(|ttl| ttl * TTL_FACTOR)
         .map_or(UNLIMITED_TTL_S, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
     let lease = backend.grant(ttl_s).await?;
-    if let Some(delay) = record.delay() {
-        record.delay_lease = backend.grant(ttl_s + delay.ttl_s()).await?.0;
+    let stored = async {
+        if let Some(delay) = record.delay() {
+            record.delay_lease = backend.grant(ttl_s + delay.ttl_s()).await?.0;
+        }
+        let store = put(layout::session_key(id), Some(layout::encode(&record)), lease);
+        backend.edit(CollectionEdit::Txn(Txn::unconditional(store))).await
+    };
+    let Err(error) = stored.await else { return Ok(()) };
+    // The client does not learn the ID, so it cannot end the leases, which may have no TTL.
+    for lease in [lease, LeaseId(record.delay_lease)].into_iter().filter(|lease| *lease != LeaseId::NONE) {
+        if backend.edit(CollectionEdit::Revoke { lease }).await.is_err() {
+            break;
+        }
     }
-    let store = put(layout::session_key(id), Some(layout::encode(&record)), lease);
-    backend.edit(CollectionEdit::Txn(Txn::unconditional(store))).await.map(drop)
+    Err(error)
 }
 
 /// Restarts the TTL of a session. Returns false if it has ended.

@@ -130,3 +130,21 @@ fn deleting_all_keys_spares_the_sessions_and_what_is_set_afterwards() {
     let left: Vec<Key> = keys.filter(|key| !is_deleted(key)).collect();
     assert_eq!(left, [layout::session_key(A), layout::session_key(B), key("plain")]);
 }
+
+#[test]
+fn a_tree_that_is_deleted_repeatedly_has_one_range_between_two_lock_delays() {
+    let delayed_keys = ["a/1", "a/2", "b"].map(key).into();
+    let mut draft = Draft { delayed_keys, ..Draft::default() };
+    let operations =
+        ["a/", "a/1", "a", "a/"].map(|name| Operation { key: key(name), verb: Verb::DeleteTree });
+    draft.apply_all(&operations).unwrap();
+    assert_eq!(transaction(&draft, REVISION).unwrap().success.len(), 3);
+}
+
+#[test]
+fn a_session_record_keeps_its_owner() {
+    let text = r#"{"name":"","node":"","node_checks":[],"ttl":"","behavior":"release","lock_delay_ns":0,"delay_lease":0,"owner":"vault"}"#;
+    let record = SessionRecord { owner: Some("vault".into()), ..SessionRecord::default() };
+    assert_eq!(layout::encode(&record), Value::string(text));
+    assert_eq!(serde_json::from_str::<SessionRecord>(text).unwrap(), record);
+}

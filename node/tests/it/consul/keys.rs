@@ -62,6 +62,23 @@ fn other_clients_of_the_collection_see_the_same_values() {
 }
 
 #[test]
+fn a_blocking_query_notices_the_end_of_a_holder_after_another_client_has_written_its_key() {
+    let node = launch::node();
+    let id = session(&node, &json!({ "LockDelay": "0s" }));
+    assert!(is_done(&node, &format!("kv/k?acquire={id}"), "1"));
+    assert_eq!(node.run_cli(&["put", "k", "2", "--collection", "consul"]).0, Some(0));
+    let held = index(&get(&node, "/v1/kv/k"));
+    assert!(is_done(&node, &format!("session/destroy/{id}"), ""));
+    let began = Instant::now();
+    let released = get(&node, &format!("/v1/kv/k?index={held}&wait=30s"));
+    assert!(index(&released) > held && began.elapsed() < Duration::from_secs(30), "{released:?}");
+
+    let began = Instant::now();
+    get(&node, &format!("/v1/kv/k?index={}&wait=200ms", index(&released)));
+    assert!(began.elapsed() >= Duration::from_millis(200), "the next query blocks");
+}
+
+#[test]
 fn an_import_keeps_the_flags_of_an_export_and_the_holder_of_a_key() {
     let (node, folder) = (launch::node(), Folder::new("consul-import"));
     let file = folder.path("export.json").display().to_string();
@@ -313,6 +330,22 @@ fn a_web_page_cannot_write_and_a_browser_does_not_run_a_value() {
 }
 
 #[test]
+fn a_web_page_cannot_read_keys_after_dns_rebinding() {
+    let node = launch::node();
+    let (foreign, browser) = (("host", "other.example:8000"), ("accept-language", "en"));
+    for path in ["/v1/kv/?keys", "/v1/session/list"] {
+        for (headers, status) in [
+            (&[foreign, browser][..], 403),
+            (&[foreign], 200),
+            (&[browser], 200),
+            (&[foreign, browser, ("sec-fetch-site", "none")], 200),
+        ] {
+            assert_eq!(request(&node, "GET", path, headers).status, status, "{path} {headers:?}");
+        }
+    }
+}
+
+#[test]
 fn keys_and_sessions_need_the_permissions_of_their_collection() {
     let folder = Folder::new("consul-users");
     let tokens =
@@ -361,6 +394,9 @@ fn users_with_different_prefixes_cannot_reach_each_others_keys_or_sessions() {
         http1::block_on(http1::request(node.client_addr(), method, &path, &headers, body)).unwrap()
     };
     let id = parse(&call(&a, "PUT", "session/create", ""))["ID"].as_str().unwrap().to_owned();
+    for path in [format!("kv/b/lock?acquire={id}"), format!("session/destroy/{id}")] {
+        assert_eq!(call(&b, "PUT", &path, "").status, 403, "the session holds no key yet: {path}");
+    }
     let txn = |verb: &str, key: &str| json!([{ "KV": { "Verb": verb, "Key": key } }]).to_string();
     let calls = [
         ("PUT", format!("kv/a/lock?acquire={id}"), String::new()),

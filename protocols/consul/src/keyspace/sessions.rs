@@ -19,7 +19,8 @@ impl Keyspace<'_> {
         let id = random_uuid()?;
         // Without a quorum this read fails with a definite error. The outcome of a grant could be unknown.
         self.collections().revision(&self.name).await.map_err(|e| self.error(e))?;
-        sessions::create(self, &id, record, ttl).await?;
+        let owner = self.api.info().access.has_users().then(|| self.caller.name().to_owned());
+        sessions::create(self, &id, SessionRecord { owner, ..record }, ttl).await?;
         Ok(id)
     }
 

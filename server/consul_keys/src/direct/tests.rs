@@ -81,6 +81,17 @@ fn writes_of_a_key_without_a_holder_need_no_draft() {
     }
 }
 
+#[test]
+fn a_write_of_the_same_value_removes_the_lease_that_another_api_has_set() {
+    let (mut replica, value) = (Replica::new(), Value::string("a"));
+    replica.replace_session(2, Behavior::Release);
+    replica.apply(5, put(name(), Some(value.clone()), LEASE));
+    let operation = Operation { key: name(), verb: Verb::Set(Content { value, flags: 0 }) };
+    assert_eq!(replica.directly(6, &operation), Some(true));
+    replica.replace_session(7, Behavior::Release);
+    assert!(replica.records().entry().is_some());
+}
+
 proptest! {
     #[test]
     fn a_direct_write_has_the_effect_of_a_draft(steps in prop::collection::vec((0..12, 0..3_usize, 0..3_u64), 60)) {
@@ -100,7 +111,12 @@ proptest! {
                 9 => {
                     // Another API writes or deletes the value.
                     let null = put(name(), Some(Value::encode(&store::Data::Null)), LeaseId::NONE);
-                    let op = if flags == 0 { delete(KeyRange::one(name())) } else { null };
+                    let leased = put(name(), Some(content.value), LEASE);
+                    let op = match flags {
+                        0 => delete(KeyRange::one(name())),
+                        1 => null,
+                        _ => leased,
+                    };
                     both.iter_mut().for_each(|replica| replica.apply(index, op.clone()));
                     continue;
                 }
