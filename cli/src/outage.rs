@@ -4,6 +4,7 @@
 //! 1. An explained error keeps its exit code and its outcome.
 //! 2. If no node reports its status, as to a user without that permission, the error stays as it is.
 
+use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::process::block_on;
 use client::Client;
@@ -114,4 +115,12 @@ pub(super) async fn warning(client: &Client) -> Option<String> {
     let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await.ok()?.ok()?;
     let outage = health::outage(&status)?;
     Some(format!("{}{}; 'kvnode status' says what to do", outage.summary, missing_text(&outage)))
+}
+
+/// Why a call has failed that the command repeats by itself: the outage if there is one, and else the error.
+pub(super) async fn retry_reason(client: &Client, error: &client::Error) -> String {
+    match SYMPTOMS.contains(&diagnose(error.clone()).code) {
+        true => warning(client).await.unwrap_or_else(|| error.to_string()),
+        false => error.to_string(),
+    }
 }

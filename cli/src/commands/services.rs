@@ -99,12 +99,13 @@ impl Register {
         let report_key = format!("{}{key}", Kind::Report.prefix());
         let registration = Registrations {
             report: Registration::new(
-                client.collection(REGISTRY),
+                &client,
+                REGISTRY,
                 format!("the health of {label}"),
                 report_key,
                 self.ttl,
             ),
-            entry: Registration::new(client.collection(COLLECTION), label, key, self.ttl),
+            entry: Registration::new(&client, COLLECTION, label, key, self.ttl),
         };
         if self.command.is_empty() {
             self.run_alone(registration, &target.files).await

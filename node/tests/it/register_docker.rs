@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::Background;
+use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, wait};
+use harness::address::address;
 use harness::process::Node;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -15,6 +17,7 @@ struct State {
     unhealthy: Vec<Value>,
     subscribers: Vec<TcpStream>,
     is_down: bool,
+    fails_to_list_networks: bool,
 }
 
 struct Engine {
@@ -82,6 +85,7 @@ fn answer(mut stream: TcpStream, state: &Mutex<State>) {
         "/events" => return state.subscribers.push(stream),
         "/containers/json" if head[0].contains("unhealthy") => json!(state.unhealthy),
         "/containers/json" => json!(state.containers),
+        "/networks" if state.fails_to_list_networks => return,
         "/networks" => {
             json!([{ "Name": "bridge", "Driver": "bridge" }, { "Name": "ring", "Driver": "overlay" }])
         }
@@ -143,6 +147,47 @@ fn entries_follow_restarts_of_the_engine_the_ring_and_the_command() {
     successor.await_output("registered web at 10.9.8.3:80");
     engine.run(&[]);
     await_registered(&node, &[]);
+}
+
+#[test]
+fn containers_are_followed_while_the_engine_cannot_list_its_networks() {
+    let (node, engine) = (launch::node(), Engine::start());
+    engine.run(&[1]);
+    let register = engine.register(&node, "1h");
+    await_registered(&node, &[1]);
+    engine.state.lock().unwrap().fails_to_list_networks = true;
+    engine.run(&[2]);
+    await_registered(&node, &[2]);
+
+    let mut in_new_network = container(3, "web");
+    in_new_network["NetworkSettings"]["Networks"]["new"] = json!({ "IPAddress": "172.18.0.2" });
+    engine.state.lock().unwrap().containers = vec![in_new_network, container(4, "web")];
+    engine.emit("start", 3, "");
+    await_registered(&node, &[3, 4]);
+    register.await_output("cannot read the networks of the Docker engine");
+}
+
+#[test]
+fn a_container_that_the_user_may_not_register_holds_up_no_other() {
+    let (folder, engine) = (Folder::new("docker-denied"), Engine::start());
+    let user = |verb, prefix| {
+        let args = ["user", verb, "host", "--users", "users", "--collection", "services", "--write", prefix];
+        let output = folder.kvnode().args(args).args(["--read", ""]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let token = format!("KVNODE_TOKEN={}", user("add", "web/").trim());
+    let ip = address();
+    let node = launch::ready(launch::spawn_program(folder.kvnode(), ip, &[ip], &["--users", "users"]));
+    engine.state.lock().unwrap().containers = vec![container(1, "mail"), container(2, "web")];
+    let command = [&token, "kvnode", "register", "--docker", "--docker-host", &engine.url];
+    let register = Background::start(&node.endpoint(), &command);
+    register.await_output("registered web at 10.9.8.2:80");
+    user("grant", "mail/");
+    register.await_output("registered mail at 10.9.8.1:80");
+    let output = register.output();
+    let counts = ["cannot register mail", "registered web"].map(|line| output.matches(line).count());
+    assert_eq!(counts, [1, 1], "{output}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. What is registered follows from the engine's list of containers. An event only says when to read that list, so a
 //!    missed event, or a restart of either side, leaves nothing wrong for long.
-//! 2. A container with invalid labels is reported once, and affects no other.
+//! 2. A container that has invalid labels, or that the user may not register, is reported once, and affects no other.
 
 mod engine;
 mod entries;
@@ -15,7 +15,7 @@ use super::health::report;
 use crate::client_error::diagnose;
 use crate::output::print_stderr;
 use client::Client;
-use engine::{Event, Events};
+use engine::{Container, Event, Events};
 use entries::{Entries, Instances};
 use errors::{Diagnostic, Exit, key_text};
 use formats::discovery::records::{Kind, REGISTRY, ReportedCheck};
@@ -46,8 +46,14 @@ pub(super) async fn run(
     keeps_failing: bool,
 ) -> Result<Exit, Diagnostic> {
     let mut signals = crate::process::stop_signals()?;
-    let mut follower =
-        Follower { engine, network, keeps_failing, stopping: BTreeMap::new(), problems: BTreeSet::new() };
+    let mut follower = Follower {
+        engine,
+        network,
+        keeps_failing,
+        is_overlay: BTreeMap::new(),
+        stopping: BTreeMap::new(),
+        problems: BTreeSet::new(),
+    };
     let instances = follower.list().await.map_err(|e| {
         Diagnostic::new(
             errors::CANNOT_CONNECT,
@@ -57,8 +63,8 @@ pub(super) async fn run(
         )
     })?;
     let [(healthy_sender, healthy), (failing_sender, failing)] = instances.map(watch::channel);
-    let mut entries = Entries::new(client.collection(COLLECTION), "", ttl);
-    let mut reports = Entries::new(client.collection(REGISTRY), Kind::Report.prefix(), ttl);
+    let mut entries = Entries::new(client, COLLECTION, "", ttl);
+    let mut reports = Entries::new(client, REGISTRY, Kind::Report.prefix(), ttl);
     tokio::select! {
         _ = signals.next() => {}
         never = follower.follow([healthy_sender, failing_sender], ttl) => match never {},
@@ -75,6 +81,8 @@ struct Follower {
     engine: Engine,
     network: Option<String>,
     keeps_failing: bool,
+    /// Whether each network spans machines, for those between which the listed containers leave a choice.
+    is_overlay: BTreeMap<String, bool>,
     /// The containers that have received their stop signal, by id, and when.
     stopping: BTreeMap<String, Instant>,
     /// The problems that the last list had, which are already reported.
@@ -151,12 +159,23 @@ impl Follower {
         if self.keeps_failing {
             containers.extend(self.engine.containers(false).await?.into_iter().map(|c| (c, false)));
         }
-        let overlays = self.engine.overlay_networks().await?;
         self.stopping.retain(|_, since| since.elapsed() < DRAIN_TIME_MAX);
         containers.retain(|(container, _)| !self.stopping.contains_key(&container.id));
         // Of two containers that claim one address, the same one always gets it.
         containers.sort_by(|a, b| a.0.id.cmp(&b.0.id));
         let (mut entries, mut reports, mut problems) = (Instances::new(), Instances::new(), BTreeSet::new());
+        if let Err(e) = self.classify_networks(containers.iter().map(|(container, _)| container)).await {
+            problems.insert(format!(
+                "cannot read the networks of the Docker engine at {}, retrying: {e}",
+                self.engine
+            ));
+        }
+        let overlays = self
+            .is_overlay
+            .iter()
+            .filter(|(_, is_overlay)| **is_overlay)
+            .map(|(name, _)| name.clone())
+            .collect();
         for (container, is_healthy) in &containers {
             let name = key_text(container.name());
             match labels::entry(container, self.network.as_deref(), &overlays) {
@@ -177,6 +196,20 @@ impl Follower {
         problems.difference(&self.problems).for_each(print_stderr);
         self.problems = problems;
         Ok([entries, reports])
+    }
+
+    /// Asks the engine only about new networks. A manager of a swarm answers this call slowly or not at all while the swarm has no quorum.
+    async fn classify_networks(&mut self, containers: impl Iterator<Item = &Container>) -> io::Result<()> {
+        let names: BTreeSet<&str> = containers
+            .flat_map(|container| labels::candidate_networks(container, self.network.as_deref()))
+            .collect();
+        self.is_overlay.retain(|name, _| names.contains(name.as_str()));
+        if self.is_overlay.len() < names.len() {
+            let overlays = self.engine.overlay_networks().await?;
+            self.is_overlay =
+                names.into_iter().map(|name| (name.to_owned(), overlays.contains(name))).collect();
+        }
+        Ok(())
     }
 }
 

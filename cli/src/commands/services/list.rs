@@ -109,7 +109,7 @@ impl Services {
     fn not_found(&self, name: &str) -> Diagnostic {
         let healthy = if self.all { "" } else { "healthy " };
         let cause = match (self.tags.is_empty(), self.all) {
-            (true, false) => "it is not registered, or its health checks fail".to_owned(),
+            (true, false) => "it is not registered, its health checks fail, or its instances have host names, which only --all lists".to_owned(),
             (true, true) => {
                 "it is not registered, or it fails and 'kvnode register' runs without --keep-failing"
                     .to_owned()

@@ -6,8 +6,9 @@
 //! 3. A lease that could not be renewed is revoked only after the entry has moved to a new one. The ring may have kept that
 //!    lease through the outage, and revoking it first would delete the entry.
 
+use crate::outage::retry_reason;
 use crate::output::print_stderr;
-use client::{Collection, Edit, Error, Item, Lease, Span, Value};
+use client::{Client, Collection, Edit, Error, Item, Lease, Span, Value};
 use futures_util::future::try_join_all;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,6 +26,7 @@ pub(super) type Wanted = Option<Result<Value, String>>;
 /// The entry of one instance of a service.
 #[derive(Debug)]
 pub(super) struct Registration {
+    client: Client,
     services: Collection,
     /// The instance, for messages.
     label: String,
@@ -37,8 +39,18 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub(super) fn new(services: Collection, label: String, key: String, ttl: Duration) -> Self {
-        Registration { services, label, key, ttl, lease: None, superseded: None, has_registered: false }
+    pub(super) fn new(client: &Client, collection: &str, label: String, key: String, ttl: Duration) -> Self {
+        let (client, services) = (client.clone(), client.collection(collection));
+        Registration {
+            client,
+            services,
+            label,
+            key,
+            ttl,
+            lease: None,
+            superseded: None,
+            has_registered: false,
+        }
     }
 
     /// Follows `health` until this is dropped. It returns only if the ring refuses the first registration: a service that
@@ -103,7 +115,8 @@ impl Registration {
                     self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
                     let problem = Some(e.to_string());
                     if problem != last_problem {
-                        print_stderr(format!("cannot register {}, retrying: {e}", self.label));
+                        let reason = retry_reason(&self.client, &e).await;
+                        print_stderr(format!("cannot register {}, retrying: {reason}", self.label));
                     }
                     last_problem = problem;
                 }
@@ -145,7 +158,7 @@ impl Registration {
             why = changed => match why {
                 Ok(why) => why,
                 // A user who may write but not read can only follow the lease.
-                Err(e) if e.detail().is_some_and(|d| d.code == errors::PERMISSION_DENIED.code) => {
+                Err(e) if is_denied(&e) => {
                     print_stderr(format!("cannot watch the entry of {}: {e}", self.label));
                     lease.lost().await;
                     "its lease has ended".to_owned()
@@ -154,6 +167,11 @@ impl Registration {
             },
         }
     }
+}
+
+/// Whether the user lacks a permission.
+pub(super) fn is_denied(e: &Error) -> bool {
+    e.detail().is_some_and(|d| d.code == errors::PERMISSION_DENIED.code)
 }
 
 /// Whether retrying is futile, as with a wrong token. An overloaded node rejects requests too, but only for a while.

@@ -5,21 +5,26 @@
 //! 2. An entry is deleted only while it is on one of these leases. Its address may by now belong to a container on another host.
 //! 3. A lease that could not be renewed is revoked only after all entries have moved to a new one.
 
-use crate::commands::services::registration::{WRITE_INTERVAL, is_refusal};
+use crate::commands::services::registration::{WRITE_INTERVAL, is_denied, is_refusal};
+use crate::outage::retry_reason;
 use crate::output::print_stderr;
-use client::{Collection, Compare, Edit, Error, Lease, Revision, Span, Value, Watch};
+use client::{Client, Collection, Compare, Edit, Error, Lease, Revision, Span, Value, Watch};
 use formats::discovery::records::Kind;
 use proto::v1::compare::{Relation, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// How often an entry that the user may not write is tried again.
+const DENIED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The values of entries, by key.
 pub(super) type Instances = BTreeMap<String, Value>;
 
 /// The entries of one process.
 pub(super) struct Entries {
+    client: Client,
     services: Collection,
     /// What all their keys start with.
     prefix: &'static str,
@@ -29,27 +34,31 @@ pub(super) struct Entries {
     superseded: Option<Lease>,
     /// The keys that this process may have written, with the value if the entry needs no write.
     written: BTreeMap<String, Option<Value>>,
+    /// The wanted keys that the user may not write, which are already reported.
+    denied: BTreeSet<String>,
     has_registered: bool,
     /// The last failure, which is already reported.
     problem: Option<String>,
 }
 
 impl Entries {
-    pub(super) fn new(services: Collection, prefix: &'static str, ttl: Duration) -> Entries {
+    pub(super) fn new(client: &Client, collection: &str, prefix: &'static str, ttl: Duration) -> Entries {
         let written = BTreeMap::new();
         Entries {
-            services,
+            client: client.clone(),
+            services: client.collection(collection),
             prefix,
             ttl,
             lease: None,
             superseded: None,
             written,
+            denied: BTreeSet::new(),
             has_registered: false,
             problem: None,
         }
     }
 
-    /// Follows `wanted` until this is dropped. It returns only if the ring refuses the first registration.
+    /// Follows `wanted` until this is dropped. It returns only if the ring refuses the first registration as a whole.
     pub(super) async fn follow(&mut self, mut wanted: watch::Receiver<Instances>) -> Error {
         loop {
             let next_attempt = Instant::now() + WRITE_INTERVAL;
@@ -60,7 +69,8 @@ impl Entries {
                     // The lease has ended before its renewal noticed.
                     self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
                     if self.problem.replace(e.to_string()) != self.problem {
-                        print_stderr(format!("cannot register containers, retrying: {e}"));
+                        let reason = retry_reason(&self.client, &e).await;
+                        print_stderr(format!("cannot register containers, retrying: {reason}"));
                     }
                 }
             }
@@ -93,6 +103,7 @@ impl Entries {
             let damaged = tokio::select! {
                 () = current.lost() => return Ok(()),
                 Ok(()) = wanted.changed() => BTreeSet::new(),
+                () = sleep(DENIED_RETRY_INTERVAL), if !self.denied.is_empty() => BTreeSet::new(),
                 damaged = next_damage(&mut changes, &instances, lease) => damaged?,
             };
             self.written.extend(damaged.into_iter().map(|key| (key, None)));
@@ -105,17 +116,32 @@ impl Entries {
         for key in gone {
             self.written.insert(key.clone(), None);
             let is_ours = Compare::new(Span::key(&key), Relation::Equal, Target::Lease(lease));
-            self.services.edit(Edit::new().when(is_ours).delete(Span::key(&key))).await?;
+            let was_denied = self.denied.remove(&key);
+            match self.services.edit(Edit::new().when(is_ours).delete(Span::key(&key))).await {
+                Ok(_) => print_stderr(format!("deregistered {}", describe(&key))),
+                Err(e) if !is_denied(&e) => return Err(e),
+                Err(_) if was_denied => {}
+                Err(e) => print_stderr(format!("cannot deregister {}: {e}", describe(&key))),
+            }
             self.written.remove(&key);
-            print_stderr(format!("deregistered {}", describe(&key)));
         }
         for (key, value) in instances {
             let written = self.written.entry(key.clone()).or_default();
             if written.as_ref() != Some(value) {
                 *written = None;
-                self.services.edit(Edit::new().put_with(key, value, lease)).await?;
-                *written = Some(value.clone());
-                print_stderr(format!("registered {}", describe(key)));
+                match self.services.edit(Edit::new().put_with(key, value, lease)).await {
+                    Ok(_) => {
+                        *written = Some(value.clone());
+                        self.denied.remove(key);
+                        print_stderr(format!("registered {}", describe(key)));
+                    }
+                    Err(e) if !is_denied(&e) => return Err(e),
+                    Err(e) => {
+                        if self.denied.insert(key.clone()) {
+                            print_stderr(format!("cannot register {}, retrying: {e}", describe(key)));
+                        }
+                    }
+                }
             }
         }
         Ok(())

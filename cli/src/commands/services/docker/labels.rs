@@ -43,6 +43,17 @@ pub(super) fn entry(
     }
 }
 
+/// The networks of a container, if [`entry`] has to know which of them are overlays.
+pub(super) fn candidate_networks<'a>(
+    container: &'a Container,
+    default_network: Option<&str>,
+) -> Vec<&'a str> {
+    let networks = Vec::from_iter(container.addresses().into_keys());
+    let is_chosen = default_network.is_some()
+        || [NETWORK, ADDRESS].iter().any(|label| container.labels.contains_key(*label));
+    if is_chosen || networks.len() < 2 { Vec::new() } else { networks }
+}
+
 fn invalid(label: &str, value: &str, cause: &str) -> String {
     format!("its label {}=\"{}\" is not valid: {cause}", key_text(label), key_text(value))
 }
