@@ -9,6 +9,9 @@ use formats::health::{self, Outage};
 use formats::status::{self, address_of, id_of, kind_name, node_text, phase_name, zone_text};
 use proto::v1;
 
+/// A node reports more free space than this for a file system without a size.
+const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
+
 /// Show node and ring status.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode status\n  kvnode status --endpoint 10.2.1.3:8000 -o json")]
@@ -25,6 +28,11 @@ fn plain(s: &v1::StatusResponse) -> String {
     let outage = health::outage(s);
     let mut lines = vec![health::health_summary(s)];
     lines.extend(outage.iter().flat_map(outage_lines));
+    let mut findings = s.findings.iter().map(|finding| format!("finding: {finding}"));
+    if matches!(s.phase(), v1::Phase::Joining | v1::Phase::Probation) {
+        // The first line is that of a healthy single node, so what the node waits for follows at once.
+        lines.extend(findings.next());
+    }
     let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
     let (used, limit) = (rounded_size_text(s.bytes), rounded_size_text(s.bytes_max));
     lines.extend([
@@ -41,13 +49,17 @@ fn plain(s: &v1::StatusResponse) -> String {
     lines.extend(Some(s.access.clone()).filter(|access| !access.is_empty()));
     lines.extend(health::durability_summary(s).filter(|_| outage.is_none()));
     lines.extend(s.durability.as_ref().and_then(|d| d.disk.as_ref()).map(|disk| {
-        let (used, free) = (rounded_size_text(disk.used_bytes), rounded_size_text(disk.free_bytes));
+        let used = rounded_size_text(disk.used_bytes);
+        let free = match disk.free_bytes {
+            UNLIMITED_BYTES_MIN.. => "without a size limit".to_owned(),
+            bytes => format!("{} free", rounded_size_text(bytes)),
+        };
         format!(
-            "{used} on disk in {}, {free} free; the last sync took {} us",
+            "{used} on disk in {}, {free}; the last sync took {} us",
             disk.path, disk.last_sync_microseconds
         )
     }));
-    lines.extend(s.findings.iter().map(|finding| format!("finding: {finding}")));
+    lines.extend(findings);
     lines.extend(health::notes(s).iter().filter(|_| outage.is_none()).map(|note| format!("note: {note}")));
     lines.join("\n")
 }

@@ -36,8 +36,9 @@ fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef
         let (quorum, dead) = (members.len() / 2 + 1, count(&|id| ctx.process.is_dead(id)));
         // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
         let is_available = voting >= quorum || dead > 0 && dead < quorum && voting + dead == members.len();
+        // Silent memory-only members leave the hash ring, and so lower `full`, even if their partitions cannot replace them.
         // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
-        s.under_replicated += usize::from(voting < full || members.iter().any(is_missed));
+        s.under_replicated += usize::from(voting < full || !is_available || members.iter().any(is_missed));
         s.without_quorum += usize::from(!is_available);
         s.tolerated = s.tolerated.min(healthy.saturating_sub(quorum));
     }

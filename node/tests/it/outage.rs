@@ -1,6 +1,7 @@
 //! What the command line, the health checks and the metrics say while a ring cannot serve.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::background::Background;
 use crate::common::folder::{ExitAndOutput, Folder, run};
 use crate::common::launch::{self, Requests, wait};
 use crate::common::{SILENT_KEY, fake_node};
@@ -102,6 +103,23 @@ fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
     assert!(!has_metric(&node, "etcd_server_proposals_failed_total 0"));
 }
 
+#[test]
+fn a_memory_only_ring_without_a_quorum_is_not_fully_replicated() {
+    let [node, others @ ..] = launch::ring::<3>();
+    wait("it is written", || node.run_cli(&["put", "k", "v"]).0 == Some(0));
+    let command = "kvnode register web 10.2.1.7:80 --timeout 1s --ttl 3s".split(' ');
+    let register = Background::start(&node.endpoint(), &Vec::from_iter(command));
+    register.await_output("registered web");
+    drop(others);
+    wait("it has given both up", || {
+        node.run_cli(&["status"]).1.starts_with("1 node")
+            && has_metric(&node, "kvnode_partitions_without_quorum 1024")
+    });
+    assert!(has_metric(&node, "kvnode_partitions_under_replicated 1024"));
+    assert!(has_metric(&node, "kvnode_fully_replicated 0"));
+    register.await_output("retrying: no quorum: 2 nodes do not respond");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_that_wait_for_a_quorum_all_end_and_delay_no_stale_one() {
     let folder = Folder::new("outage-listings");
@@ -132,6 +150,8 @@ fn a_first_start_that_waits_for_a_node_names_it_and_the_way_out() {
             code == Some(exit) && is_helpful(&text)
         });
     }
+    let status = node.run_cli(&["status"]).1;
+    assert!(status.lines().nth(1).is_some_and(is_helpful), "{status}");
 }
 
 #[tokio::test]
