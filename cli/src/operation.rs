@@ -146,15 +146,32 @@ fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
     Ok(ParsedOperation { key: key.clone(), operation, bytes_variant: None })
 }
 
-/// Parses one operation per line, skipping empty lines and lines that start with `#`.
+/// The lines of a file with their numbers, without empty ones and those that start with `#`.
+fn operation_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let lines = (1..).zip(text.lines().map(|l| l.strip_suffix('\r').unwrap_or(l)));
+    lines.filter(|(_, l)| !l.trim().is_empty() && !l.trim_start().starts_with('#'))
+}
+
+/// Parses one operation per line.
 pub fn parse_lines(text: &str, is_json: bool) -> Result<Vec<ParsedOperation>, Diagnostic> {
-    let lines = text.lines().map(|l| l.strip_suffix('\r').unwrap_or(l)).enumerate();
-    let lines = lines.filter(|(_, l)| !l.trim().is_empty() && !l.trim_start().starts_with('#'));
-    let one = |(i, l): (usize, &str)| {
-        operation(l, is_json)
-            .map_err(|e| Diagnostic { message: format!("line {}: {}", i + 1, e.message), ..e })
+    let one = |(number, line)| {
+        operation(line, is_json)
+            .map_err(|e| Diagnostic { message: format!("line {number}: {}", e.message), ..e })
     };
-    lines.map(one).collect()
+    operation_lines(text).map(one).collect()
+}
+
+/// Warnings about a file of plain values that its author may have meant differently. Scripts may rely on such values, so they are not refused.
+pub(super) fn warnings(text: &str) -> Vec<String> {
+    let first = |is_doubtful: fn(&str) -> bool, what: &str| {
+        let has_value = |line: &str| matches!(word(line).0, "put" | "cas");
+        let (number, _) = operation_lines(text).find(|(_, line)| has_value(line) && is_doubtful(line))?;
+        Some(format!("line {number}: {what}; if that is intended, write the operation as JSON"))
+    };
+    let blanks =
+        first(|line| line.ends_with(char::is_whitespace), "the blanks at its end are part of the value");
+    let comment = first(|line| line.contains(" # "), "'#' starts no comment here, and is part of the value");
+    blanks.into_iter().chain(comment).collect()
 }
 
 #[cfg(test)]
@@ -188,6 +205,17 @@ mod tests {
         same("cas b x y ", "b", &Operation::test_and_set("b", &Value::string("x"), &Value::string("y ")));
         same("get a ", "a", &Operation::get("a"));
         same("incr a -5 ", "a", &Operation::add_on_number("a", &Value::int(-5)));
+    }
+
+    #[test]
+    fn a_file_gets_a_warning_if_a_value_ends_in_blanks_or_seems_to_have_a_comment() {
+        let clean = "# a # b \r\nput a #fff\r\nget a \n[\"put\", \"a\", \"1 # 2 \"] \n";
+        assert_eq!(warnings(clean), Vec::<String>::new());
+        let found = warnings("get a\nput a one \r\nput b two # note\nput c three \n");
+        assert!(
+            found[0].starts_with("line 2: the blanks") && found[1].starts_with("line 3: '#'"),
+            "{found:?}"
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::client_error::diagnose;
 use crate::input::read_text;
-use crate::operation::{ParsedOperation, operation, parse_lines};
+use crate::operation::{ParsedOperation, operation, parse_lines, warnings};
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use crate::value_types::with_type_hint;
@@ -60,8 +60,9 @@ async fn execute(kv: &Client, operations: &[Operation]) -> Result<Vec<Result<Ans
 
 impl Txn {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let mut written: Vec<ParsedOperation> = match &self.file {
-            Some(path) => parse_lines(&read_text(path)?, self.json)?,
+        let file = self.file.as_deref().map(read_text).transpose()?;
+        let mut written: Vec<ParsedOperation> = match &file {
+            Some(text) => parse_lines(text, self.json)?,
             None => self.operations.iter().map(|o| operation(o, self.json)).collect::<Result<_, _>>()?,
         };
         let kv = target.connect().await?;
@@ -84,6 +85,8 @@ impl Txn {
         let mut output = Output::new("", json, rows(&["KEY", "VALUE"], table));
         output.plain = plain.into_bytes();
         output.notes.push(format!("committed {}", count_text(written.len(), "operation")));
+        output.warnings.extend(file.iter().filter(|_| !self.json).flat_map(|text| warnings(text)));
+        output.warnings.extend(written.is_empty().then(|| "the file has no operations".to_owned()));
         output.has_changed = true;
         Ok(output)
     }
