@@ -113,6 +113,7 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
         ))?;
     }
     let mut output = survey.output(&format!("recovered {kept} of {target}; the node can be started"));
+    output.notes.push("the state and the figures are those before the recovery".to_owned());
     output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
     let sizes = WalSizes::for_capacity(dir.free_bytes().map_err(|e| diagnose(&e))?);
     let original =

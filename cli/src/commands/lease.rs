@@ -179,7 +179,7 @@ impl Lease {
             output.notes.push("there may be more: some members did not list their collections".to_owned());
             output.exit = Exit::Findings;
         } else if is_empty {
-            output.notes.push("no leases; the TTL of a plain key needs none".to_owned());
+            output.notes.push("no leases that you may read; the TTL of a plain key needs none".to_owned());
         }
         Ok(output)
     }

@@ -88,7 +88,10 @@ async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
         }
         output.notes.push("there may be more: some members did not return a complete list".to_owned());
     } else if all.is_empty() {
-        output.notes.push("no collections; 'kvnode put KEY VALUE --collection NAME' creates one".to_owned());
+        output.notes.push(
+            "no collections that you may read; 'kvnode put KEY VALUE --collection NAME' creates one"
+                .to_owned(),
+        );
     }
     if io::stdout().is_terminal() {
         output

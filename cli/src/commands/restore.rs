@@ -7,6 +7,7 @@
 use crate::backups::retry::{Retry, is_transient};
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
+use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
@@ -213,14 +214,23 @@ pub(crate) struct RaiseRevision {
     /// The new revision is higher than this
     #[arg(long, value_name = "REVISION")]
     above: u64,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
 }
 
 impl RaiseRevision {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let client = target.connect().await?;
+        let name = key_text(&self.collection);
+        if !self.yes && has_terminal() {
+            let ring = ring_name(&client, target).await;
+            confirm(&format!(
+                "This discards the history of the collection \"{name}\" in {ring}. Its revision cannot be lowered again."
+            ))?;
+        }
         let revision =
             client.raise_revision(&self.collection, self.above).await.map_err(diagnose_new_call)?;
-        let name = key_text(&self.collection);
         let plain = format!("collection \"{name}\" is at revision {revision}");
         let table = rows(&["COLLECTION", "REVISION"], vec![vec![name, revision.to_string()]]);
         let json = json!({ "collection": self.collection, "revision": revision });

@@ -2,6 +2,7 @@
 
 mod permissions;
 
+use crate::confirm::{confirm, has_terminal};
 use crate::output::{Output, columns, rows};
 use auth::grant::Grant;
 use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
@@ -62,6 +63,9 @@ enum UserCommand {
         /// Revoke the user's previous tokens
         #[arg(long)]
         only: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Remove a user
     #[command(
@@ -70,10 +74,26 @@ enum UserCommand {
     Remove {
         /// The user
         name: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// List all users and their permissions
     #[command(after_help = "Examples:\n  kvnode user list\n  kvnode user list -o json")]
     List,
+}
+
+impl UserCommand {
+    /// What it destroys, unless `--yes` is given.
+    fn unconfirmed_effect(&self) -> Option<String> {
+        if let UserCommand::Remove { name, yes: false } = self {
+            Some(format!("removes the user {name}"))
+        } else if let UserCommand::Token { name, only: true, yes: false } = self {
+            Some(format!("revokes all present tokens of the user {name}"))
+        } else {
+            None
+        }
+    }
 }
 
 /// A user with its permissions and certificates.
@@ -145,6 +165,9 @@ impl User {
                 )
             })?;
         let path = resolve(&path);
+        if let Some(effect) = self.what.unconfirmed_effect().filter(|_| has_terminal()) {
+            confirm(&format!("This {effect} in {}.", path.display()))?;
+        }
         let _lock = lock(&path);
         let is_new = matches!(self.what, UserCommand::Add(_)) && !path.exists();
         let mut file = if is_new { UsersFile::default() } else { UsersFile::read(&path)? };
@@ -172,15 +195,15 @@ impl User {
                 }
                 Ok(output)
             })?,
-            UserCommand::Token { name, only } => edit(&mut file, &name, |entry| {
+            UserCommand::Token { name, only, .. } => edit(&mut file, &name, |entry| {
                 if only {
                     entry.tokens.clear();
                 }
                 Ok(with_token(&name, Some(issue_token(entry)?)))
             })?,
-            UserCommand::Remove { name } => {
+            UserCommand::Remove { name, .. } => {
                 file.users.remove(&name).ok_or_else(|| unknown(&file, &name))?;
-                done()
+                Output { notes: vec![format!("removed the user {name} from {}", path.display())], ..done() }
             }
         };
         write(&path, &file)?;

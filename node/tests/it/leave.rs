@@ -1,28 +1,14 @@
 //! `kvnode leave` retires the node that was meant, and says which that is.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::folder::{ExitAndOutput, run};
+use crate::common::folder::{on_terminal, run};
 use crate::common::launch::{self, Requests, kvnode};
 use harness::process::Node;
 use serde_json::Value as Json;
-use std::io::Write;
-use std::process::{Command, Stdio};
 
 fn status(node: &Node, field: &str) -> String {
     let status: Json = serde_json::from_str(&node.run_cli(&["status", "-o", "json"]).1).unwrap();
     status[field].as_str().unwrap().to_owned()
-}
-
-/// Runs the program on a terminal, at which `answer` is typed.
-fn on_terminal(arguments: &str, answer: &str) -> ExitAndOutput {
-    let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_kvnode"));
-    let mut script = Command::new("script");
-    script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut script = script.spawn().unwrap();
-    let mut keyboard = script.stdin.take().unwrap();
-    keyboard.write_all(answer.as_bytes()).unwrap();
-    let out = script.wait_with_output().unwrap();
-    (out.status.code(), String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod client_port;
 mod collection_limits;
 mod collections;
 mod common;
+mod confirmations;
 mod connection_limits;
 mod connections;
 mod consul;

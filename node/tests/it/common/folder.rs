@@ -3,6 +3,7 @@
 use super::launch;
 use harness::process::Node;
 use std::fs;
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -18,6 +19,18 @@ pub(crate) type ExitAndOutput = (Option<i32>, String);
 pub(crate) fn run(command: &mut Command) -> ExitAndOutput {
     let out = command.stdin(Stdio::null()).output().unwrap();
     (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+}
+
+/// Runs the program on a terminal, at which `answer` is typed.
+pub(crate) fn on_terminal(arguments: &str, answer: &str) -> ExitAndOutput {
+    let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_kvnode"));
+    let mut script = Command::new("script");
+    script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut script = script.spawn().unwrap();
+    let mut keyboard = script.stdin.take().unwrap();
+    keyboard.write_all(answer.as_bytes()).unwrap();
+    let out = script.wait_with_output().unwrap();
+    (out.status.code(), String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
 /// A temporary directory, which is deleted when dropped.
