@@ -338,7 +338,7 @@ mod tests {
     fn a_report_is_listed_as_healthy_only_beside_its_entry() {
         let (mut registry, key) = (Registry::new(1, 1 << 20), "web/10.0.0.1:80");
         for (status, alone) in [("passing", 0), ("warning", 0), ("critical", 1)] {
-            let report = format!(r#"{{"checks":[{{"status":"{status}"}}]}}"#);
+            let report = format!(r#"{{"checks":[{{"url":"","status":"{status}","output":""}}]}}"#);
             let item = change(&mut registry, &format!("report/{key}"), Some(&report));
             let entry = Instance::of_entry(
                 key,
