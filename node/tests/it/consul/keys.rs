@@ -339,6 +339,7 @@ fn a_web_page_cannot_read_keys_after_dns_rebinding() {
             (&[foreign], 200),
             (&[browser], 200),
             (&[foreign, browser, ("sec-fetch-site", "none")], 200),
+            (&[foreign, ("accept-language", "*"), ("sec-fetch-mode", "cors")], 200),
         ] {
             assert_eq!(request(&node, "GET", path, headers).status, status, "{path} {headers:?}");
         }
