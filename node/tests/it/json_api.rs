@@ -148,6 +148,12 @@ async fn a_request_that_is_not_understood_changes_nothing_and_says_why() {
             (400, "KV-REQ-001"),
             "span: expected key",
         ),
+        (
+            "collections/edit",
+            r#"{"then":[{"delete":{"span":{"from_to":{"from":"a","to":null}}}}]}"#,
+            (400, "KV-REQ-001"),
+            "to: expected a key",
+        ),
         ("kv/put", r#"{"key":7,"value":1}"#, (400, "KV-REQ-001"), "key: expected a string"),
         (
             "kv/put",

@@ -35,10 +35,11 @@ const OPTIONS: Options = Options {
     ignores_unknown_fields: false,
     writes_defaults: true,
     // An empty span means all keys, and a script's unset variable easily becomes `null`.
-    required_fields: &[(
-        "kvnode.v1.DeleteItems.span",
-        r#"expected key, prefix or from_to; {"prefix": ""} deletes all keys"#,
-    )],
+    required_fields: &[
+        ("kvnode.v1.DeleteItems.span", r#"expected key, prefix or from_to; {"prefix": ""} deletes all keys"#),
+        ("kvnode.v1.FromTo.from", r#"expected a key, or "" for no lower bound"#),
+        ("kvnode.v1.FromTo.to", r#"expected a key, or "" for no upper bound"#),
+    ],
 };
 const STREAM_FORMAT: StreamFormat = StreamFormat {
     envelope: ["", "\n"],

@@ -32,7 +32,7 @@ pub struct Options {
     pub ignores_unknown_fields: bool,
     /// A response includes the fields that are 0, false or empty.
     pub writes_defaults: bool,
-    /// The full names of message fields that a request must not leave empty, each with the error's text.
+    /// The full names of fields that a request must not omit, or give as an empty message, each with the error's text.
     pub required_fields: &'static [(&'static str, &'static str)],
 }
 
