@@ -61,6 +61,9 @@ pub(super) async fn put(api: &Api, name: &Key, body: &Json) -> Answer {
         Expiry::Keep if expected != 0 => None,
         Expiry::Keep | Expiry::Never => Some(LeaseId::NONE),
         Expiry::AfterSeconds(seconds) => {
+            // A refused write must leave no lease.
+            let permitted = api.collections().check_write_permission(name, &key);
+            permitted.map_err(|e| api_error_json(&collection_error(name, e.into())))?;
             let granted = api.collections().grant(name, None, u64::from(seconds)).await;
             Some(granted.map_err(|e| api_error_json(&collection_error(name, e)))?.0)
         }

@@ -40,6 +40,11 @@ impl Collections {
         self.check(Permission::ReadIn(collection, Scope::Range(span)))
     }
 
+    /// Checks that the caller has permission to write a key of a collection.
+    pub fn check_write_permission(&self, collection: &Key, key: &Key) -> Result<(), HandleError> {
+        self.check(Permission::WriteIn(collection, Scope::Key(key)))
+    }
+
     /// Checks that the caller still has permission to read some part of a collection.
     pub fn check_any_permission(&self, collection: &Key) -> Result<(), HandleError> {
         self.check(Permission::ReadIn(collection, Scope::Any))
