@@ -90,14 +90,12 @@ fn open_read_only(path: &Path) -> Result<DataDir, Diagnostic> {
 
 /// An intact directory is rewritten too: it may be an old copy that no peer has refused yet.
 fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
-    // Opening for writing would create a missing directory.
-    if !path.exists() {
+    let found = DataDir::open_read_only(Arc::new(OsDisk::default()), path).and_then(|dir| dir.node_id());
+    // Opening for writing would create the directory and its lock file.
+    if matches!(found, Ok(None) | Err(storage::Error::NotFound { .. })) {
         return Err(diagnose(&storage::Error::NotFound { path: path.to_owned() }));
     }
-    let was_interrupted = matches!(
-        DataDir::open_read_only(Arc::new(OsDisk::default()), path),
-        Err(storage::Error::Interrupted { .. })
-    );
+    let was_interrupted = matches!(found, Err(storage::Error::Interrupted { .. }));
     let dir = DataDir::open(Arc::new(OsDisk::for_directory(path)), path).map_err(|e| diagnose(&e))?;
     let survey = Survey::read(&dir)?;
     let node = survey.check_recoverable()?.id;

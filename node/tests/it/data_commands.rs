@@ -43,6 +43,9 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     let check = ["data", "check", path];
     assert_eq!(error_code(&["data", "recover", path, "--yes"]), "KV-DATA-002");
     assert!(!dir.exists());
+    fs::create_dir(&dir).unwrap();
+    assert_eq!(error_code(&["data", "recover", path, "--yes"]), "KV-DATA-002");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 
     let node = start();
     for (key, value) in [("before", "1"), ("hit", "needle"), ("after", "2"), ("last", "3")] {
