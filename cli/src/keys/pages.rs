@@ -126,10 +126,15 @@ impl<'a> KeyPages<'a> {
             Range::of(Span::prefix(prefix)).at(self.revision).limit(self.keys_left.min(COLLECTION_PAGE_KEYS));
         let range = if has_values { range } else { range.keys_only() };
         let range = range.after(self.after.as_deref().unwrap_or_default());
-        let Stale { value: page, age } =
+        let Stale { value: mut page, age } =
             stale.read_page(&self.kv.collection(collection), range).await.map_err(diagnose)?;
+        if page.is_more && ring::to_u64(page.items.len()) < self.keys_left {
+            // A key that is not UTF-8 arrives altered, and the next page would start after other keys.
+            let exact = page.items.iter().rposition(|item| !item.key.contains(char::REPLACEMENT_CHARACTER));
+            page.items.truncate(exact.map_or(0, |last| last + 1));
+        }
         let last = page.items.last().map(|item| &item.key);
-        if page.is_more && last == self.after.as_ref() {
+        if page.is_more && last.is_none() {
             let cause =
                 "etcd's clients have written keys that are not UTF-8, and a page cannot start after one";
             let fix = "list them with 'etcdctl get --prefix', or with 'kvnode export'";
