@@ -12,7 +12,7 @@ mod batch;
 mod consul_flags;
 mod duplicates;
 
-use crate::confirm::confirm;
+use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use crate::ring_name::ring_name;
@@ -24,7 +24,7 @@ use duplicates::Duplicates;
 use errors::{Diagnostic, Exit};
 use serde_json::json;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read, Seek, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::PathBuf;
 use tempfile::SpooledTempFile;
 use tokio::task::JoinSet;
@@ -98,7 +98,7 @@ impl Import {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let (mut input, warnings) = self.open_checked()?;
         let mut client = target.connect().await?;
-        if self.overwrite && !self.dry_run && !self.yes && io::stdin().is_terminal() {
+        if self.overwrite && !self.dry_run && !self.yes && has_terminal() {
             self.confirm_overwriting(&client, target, &mut input).await?;
             // The connection may have been closed while the prompt waited.
             client = target.connect().await?;

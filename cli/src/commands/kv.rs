@@ -262,7 +262,12 @@ impl Put {
             (None, Some(ttl)) => kv.put_for(&self.key, value, condition, ttl).await.map_err(diagnose)?,
             (None, None) => kv.put_if(&self.key, value, condition).await.map_err(diagnose)?,
         };
-        Ok(written("written", &self.key, version))
+        let mut output = written("written", &self.key, version);
+        // In a loop that reads lines, an unset variable makes this take the loop's input.
+        if self.value.is_none() && self.file.is_none() {
+            output.notes.push("the value was read from standard input".to_owned());
+        }
+        Ok(output)
     }
 }
 
