@@ -322,7 +322,9 @@ fn classify_detail(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error
         Error::Conflict { detail, version, value }
     } else if code == Code::FailedPrecondition {
         Error::WrongType(detail)
-    } else if code == Code::Unavailable || detail.is_any_of(&[errors::NODE_BUSY, errors::MEMORY_FULL]) {
+    } else if code == Code::Unavailable
+        || detail.is_any_of(&[errors::NODE_BUSY, errors::MEMORY_FULL, errors::QUOTA_EXCEEDED])
+    {
         Error::Unavailable(detail)
     } else {
         Error::Rejected(detail)

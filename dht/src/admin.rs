@@ -3,5 +3,6 @@
 pub(crate) mod forced_recovery;
 pub(crate) mod inspection;
 pub(crate) mod listing;
+pub(crate) mod rates;
 pub(crate) mod removal;
 pub(crate) mod upgrade;

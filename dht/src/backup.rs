@@ -3,12 +3,13 @@
 //!
 //! Source: `docs/design/protocol.md`, "Backup and restore".
 
+mod collection;
 mod cut;
 mod restore;
 mod stream;
 
 use crate::context::Context;
-use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
+use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter, limits};
 use cut::Cut;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{Failure, Reply, RequestId};
@@ -29,6 +30,7 @@ enum Phase {
     Confirm(Cut),
     Pages(u64),
     Restore(RestorePhase),
+    Collection { if_aborted: BackupError },
 }
 
 /// What follows a request or a phase.
@@ -62,7 +64,16 @@ impl Backups {
     ) {
         let next = match request {
             _ if ctx.peers.feature_level == 0 => Next::Reply(Err(BackupError::UpgradeNotFinished)),
-            BackupRequest::Begin => Cut::new(ctx).pin(ctx),
+            BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
+            BackupRequest::BeginCollection { collection } => {
+                match limits::check_edit(&ctx.config, &collection, None) {
+                    Some(failure) => Next::Reply(Err(BackupError::Failed(failure))),
+                    None => Cut::new(ctx, Some(collection)).pin(ctx),
+                }
+            }
+            BackupRequest::Administer { collection, step } => {
+                collection::begin(ctx, &collection, step).unwrap_or_else(|error| Next::Reply(Err(error)))
+            }
             BackupRequest::Next { backup } => self.streams.read(ctx, gateway, backup),
             BackupRequest::End { backup } => {
                 self.streams.end(ctx, gateway, backup);
@@ -109,6 +120,7 @@ impl Backups {
             Phase::Confirm(cut) => cut.on_confirmed(ctx, gateway, &mut self.streams, results),
             Phase::Pages(backup) => Next::Reply(self.streams.on_pages(ctx, gateway, backup, results)),
             Phase::Restore(phase) => phase.end(ctx, results),
+            Phase::Collection { if_aborted } => Next::Reply(collection::end(&if_aborted, results)),
         };
         self.proceed(ctx, gateway, id, next);
     }

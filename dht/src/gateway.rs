@@ -313,7 +313,7 @@ impl Gateway {
         if o.size > LARGE_BYTES {
             timeout += Duration::from_millis(u64::try_from(o.size / BYTES_PER_MS).unwrap_or(u64::MAX));
         }
-        if matches!(o.operation, GatewayOp::Execute(Action::Restore { .. })) {
+        if matches!(o.operation, GatewayOp::Execute(Action::Restore { .. } | Action::Administer { .. })) {
             timeout *= RESTORE_TIMEOUT_FACTOR;
         }
         o.wake_at = (ctx.now + timeout).min(o.began + o.timeout);
@@ -401,7 +401,7 @@ impl Gateway {
                         }
                     }
                     Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
-                    Rejection::Full | Rejection::Locked => {
+                    Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
                         // As leader this node has counted the refusal already.
                         if rejection == Rejection::Full && from.id != ctx.me.id {
                             ctx.refused_writes.record(ctx.now);

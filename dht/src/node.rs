@@ -17,6 +17,7 @@ mod zones;
 use crate::admin::forced_recovery::ForcedRecovery;
 use crate::admin::inspection::Inspections;
 use crate::admin::listing::Listings;
+use crate::admin::rates::CollectionRates;
 use crate::admin::removal;
 use crate::admin::upgrade::Upgrade;
 use crate::backup::Backups;
@@ -46,6 +47,7 @@ use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
+use messages::collections::Query;
 use messages::keys::KeyQuery;
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
@@ -57,7 +59,7 @@ use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use store::Action;
+use store::{Action, CollectionEdit, Key};
 
 /// The sans-IO core of one node.
 #[derive(Debug)]
@@ -81,6 +83,7 @@ pub struct DhtNode {
     pub(crate) tx_recovery: TxnRecovery,
     inspections: Inspections,
     listings: Listings,
+    rates: CollectionRates,
     stale_reads: StaleReads,
     freshness: FreshnessChecks,
     recovery: ForcedRecovery,
@@ -161,6 +164,7 @@ impl DhtNode {
             tx_recovery: TxnRecovery::default(),
             inspections: Inspections::default(),
             listings: Listings::default(),
+            rates: CollectionRates::default(),
             stale_reads: StaleReads::default(),
             freshness: FreshnessChecks::default(),
             recovery: ForcedRecovery::default(),
@@ -306,24 +310,8 @@ impl DhtNode {
                     GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
                 );
             }
-            Request::Edit { collection, edit } => {
-                let invalid = limits::check_edit(&ctx.config, &collection, Some(&edit));
-                let partition = ctx.partition(&collection);
-                self.begin_operation(
-                    id,
-                    invalid,
-                    partition,
-                    GatewayOp::Execute(Action::Edit { collection, edit }),
-                );
-            }
-            Request::Query { collection, query } => {
-                let invalid = limits::check_edit(&ctx.config, &collection, None);
-                let partition = ctx.partition(&collection);
-                let is_follower_read =
-                    self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
-                let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
-                self.begin_operation(id, invalid, partition, operation(collection, query));
-            }
+            Request::Edit { collection, edit } => self.begin_edit(id, collection, edit),
+            Request::Query { collection, query } => self.begin_query(id, collection, query),
             Request::Keys(query) => self.begin_key_query(id, query),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
@@ -339,6 +327,10 @@ impl DhtNode {
                 self.ctx.reply(id, Reply::Stats(stats));
             }
             Request::ListCollections => self.list_collections(id),
+            Request::LocalCollections => {
+                let local = Box::new(self.local_collections());
+                self.ctx.reply(id, Reply::LocalCollections(local));
+            }
             Request::Inspect { key } => self.inspections.begin(ctx, &self.replicas, id, &key),
             Request::Members => {
                 let members = self.member_views();
@@ -486,7 +478,26 @@ impl DhtNode {
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
     }
 
+    fn begin_edit(&mut self, id: RequestId, collection: Key, edit: CollectionEdit) {
+        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit));
+        let partition = self.ctx.partition(&collection);
+        self.rates.count(&collection);
+        self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
+    }
+
+    fn begin_query(&mut self, id: RequestId, collection: Key, query: Query) {
+        let invalid = limits::check_query(&self.ctx, &collection, &query);
+        let partition = self.ctx.partition(&collection);
+        self.rates.count_query(&collection, &query);
+        let is_follower_read = self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
+        let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
+        self.begin_operation(id, invalid, partition, operation(collection, query));
+    }
+
     fn begin_stale_read(&mut self, id: RequestId, target: StaleTarget, staleness: Staleness) {
+        if let StaleTarget::Page(name, range, _) = &target {
+            self.rates.count_range(name, range);
+        }
         // A gateway that is full of operations which wait for a quorum can still serve this.
         let (ctx, name) = (&self.ctx, target.name());
         let partition = if let StaleTarget::Keys(query) = &target {

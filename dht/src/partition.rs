@@ -14,6 +14,7 @@ mod expiry;
 mod freshness;
 mod keys;
 mod query;
+mod quota;
 mod reads;
 mod results;
 mod undecided;
@@ -27,6 +28,7 @@ use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica};
 use query::ParkedWatch;
+pub(crate) use query::summary;
 use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -114,6 +116,8 @@ impl ProposalKey {
             | Command::Compact { .. }
             | Command::CheckpointKeyAges { .. }
             | Command::CheckpointLeases { .. }
+            | Command::ExpireRestore { .. }
+            | Command::KeepFirstRevision
             | Command::OverridePlacement { .. } => None,
         }
     }
@@ -333,9 +337,23 @@ impl Partition {
                     });
                     AttemptEffect::Nothing
                 }
-                None => self.propose(ctx, caller, Command::Execute { seq, action }),
+                None => {
+                    if ctx.peers.feature_level >= 2 && self.may_compact_first_revision(&action) {
+                        self.propose_internal(Command::KeepFirstRevision);
+                    }
+                    self.propose(ctx, caller, Command::Execute { seq, action })
+                }
             },
         }
+    }
+
+    /// Whether this action may create a collection whose revision 1 would count as compacted.
+    fn may_compact_first_revision(&self, action: &Action) -> bool {
+        let (Action::Edit { collection, .. } | Action::Administer { collection, .. }) = action else {
+            return false;
+        };
+        let dropped = self.records.collections().revision_if_missing(collection);
+        dropped == Some(1) || dropped == Some(0) && self.proposed_bytes > 0
     }
 
     fn propose(&mut self, ctx: &mut Context, caller: Caller, command: Command) -> AttemptEffect {

@@ -281,7 +281,7 @@ impl Replicas {
             return;
         }
         let rejection =
-            if let PartitionOp::Execute(_, action) = &op { self.admit(ctx, id, action) } else { None };
+            if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
             let leader = self.leader_hints.get(&id).copied().filter(|l| ctx.is_live(l.id));
             let hint = leader.or_else(|| ctx.target_members(id).first().copied());

@@ -186,6 +186,12 @@ catalogue! {
     LOCK_LOST = "KV-COL-006", Aborted, 409, Condition, Unknown;
     /// No instance of the service is healthy.
     SERVICE_NOT_FOUND = "KV-COL-007", NotFound, 404, NotFound, NotDone;
+    /// The collection has reached its quota.
+    QUOTA_EXCEEDED = "KV-COL-008", ResourceExhausted, 507, Timeout, NotDone;
+    /// The collection does not exist.
+    COLLECTION_NOT_FOUND = "KV-COL-009", NotFound, 404, NotFound, NotDone;
+    /// A restore would replace a collection that has keys or leases.
+    COLLECTION_NOT_EMPTY = "KV-COL-010", FailedPrecondition, 409, Condition, NotDone;
     /// No quorum responded. The operation was not applied.
     NO_QUORUM = "KV-OP-001", Unavailable, 503, Timeout, NotDone;
     /// The operation timed out and may have been applied.
@@ -314,11 +320,11 @@ catalogue! {
     RESTORE_UNFINISHED = "KV-BAK-009", FailedPrecondition, 409, Condition, NotDone;
     /// A restore needs a ring without keys and leases.
     RING_NOT_EMPTY = "KV-BAK-010", FailedPrecondition, 409, Condition, NotDone;
-    /// Another restore has taken over the ring.
+    /// Another restore has taken over, or the restore of a collection has expired.
     RESTORE_SUPERSEDED = "KV-BAK-011", FailedPrecondition, 409, Condition, NotDone;
     /// The requested version or revision exceeds the limit.
     VERSION_TOO_HIGH = "KV-BAK-012", InvalidArgument, 400, Usage, NotDone;
-    /// Backup, restore, patches and raising a revision need `kvnode upgrade finish` first.
+    /// The operation needs a newer feature level. Run `kvnode upgrade finish` first.
     UPGRADE_UNFINISHED = "KV-BAK-013", FailedPrecondition, 409, Condition, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;

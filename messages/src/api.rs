@@ -14,7 +14,7 @@ pub use status::{
     PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport, ZoneStatus,
 };
 
-use crate::collections::{CollectionListing, Query, QueryResult};
+use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
@@ -95,6 +95,8 @@ pub enum Request {
     },
     /// Lists the collections of the ring.
     ListCollections,
+    /// This node's part of that list. It asks no other node.
+    LocalCollections,
     /// The member table.
     Members,
     /// The members and leader of each partition, as this node sees them.
@@ -139,7 +141,7 @@ pub enum Request {
         /// Only report what stands in the way.
         is_dry_run: bool,
     },
-    /// A step of a backup or a restore.
+    /// A step of a backup or a restore, or another operation on a whole collection.
     Backup(Box<BackupRequest>),
 }
 
@@ -196,6 +198,8 @@ pub enum Reply {
     Inspected(Vec<InspectedReplica>),
     /// To `ListCollections`.
     Collections(Box<CollectionListing>),
+    /// To `LocalCollections`.
+    LocalCollections(Box<LocalCollections>),
     /// To `Members`.
     Members(Vec<MemberView>),
     /// To `Ring`: every partition.
@@ -319,6 +323,8 @@ pub enum Failure {
     Busy,
     /// Not applied: a member of the partition has reached its memory limit, or has a nearly full disk.
     Full,
+    /// Not applied: the collection has reached its quota.
+    QuotaExceeded,
     /// Not applied: the operation needs a feature level or a peer protocol that the ring does not have yet.
     UpgradeNotFinished,
     /// Not applied: the key is reserved for internal use.

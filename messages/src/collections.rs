@@ -3,6 +3,7 @@
 //! Source: `docs/design/protocol.md`, "Collections".
 
 use paxos::Index;
+use ring::NodeRef;
 use serde::{Deserialize, Serialize};
 use store::collection::{CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents};
 use store::{Key, LeaseId};
@@ -25,6 +26,8 @@ pub enum Query {
     Lease(LeaseId),
     /// Resets each of these leases to its full TTL.
     Renew(Vec<LeaseId>),
+    /// The collection's size and quota. Needs protocol 4.
+    Summary,
 }
 
 /// The data that a [`Query`] returns.
@@ -45,6 +48,8 @@ pub enum QueryData {
     Lease(Option<LeaseView>),
     /// To [`Query::Renew`]: the TTL of each lease in seconds, or `None` if it does not exist.
     Renewed(Vec<(LeaseId, Option<u64>)>),
+    /// To [`Query::Summary`], without the rate.
+    Summary(Box<CollectionSummary>),
 }
 
 impl QueryResult {
@@ -58,11 +63,12 @@ impl QueryResult {
                 lease.iter().flat_map(|l| &l.keys).map(|k| 8 + k.as_bytes().len()).sum()
             }
             QueryData::Renewed(leases) => 16 * leases.len(),
+            QueryData::Summary(summary) => summary.size_bytes(),
         }
     }
 }
 
-/// The name and size of a collection.
+/// The name, size and use of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionSummary {
     /// Its name.
@@ -75,6 +81,72 @@ pub struct CollectionSummary {
     pub leases: u64,
     /// Its approximate size in memory, including history.
     pub bytes: u64,
+    /// The part of that which counts towards the quota: its keys and leases. A node of protocol 3 reports all as such.
+    pub data_bytes: u64,
+    /// Its quota.
+    pub quota_bytes: Option<u64>,
+    /// The leader of its partition, if there is one.
+    pub leader: Option<NodeRef>,
+    /// Its clients' recent reads and writes, at all nodes together.
+    pub operations_per_second: u64,
+}
+
+impl CollectionSummary {
+    /// Whether writes that add data are refused.
+    pub fn is_at_quota(&self) -> bool {
+        self.quota_bytes.is_some_and(|quota| self.data_bytes >= quota)
+    }
+
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        120 + self.name.as_bytes().len()
+    }
+}
+
+/// One node's part of a listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalCollections {
+    /// The collections of the partitions that it leads, and of those without a leader. They have no rates.
+    pub listing: CollectionListing,
+    /// The operations per second of its own clients, for any collection, ordered by name.
+    pub rates: Vec<(Key, u64)>,
+}
+
+/// A node's part of a listing in protocols 2 and 3.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LegacyListing {
+    /// The name, revision, keys, leases and bytes of each collection.
+    pub collections: Vec<(Key, Index, u64, u64, u64)>,
+    /// Whether none was left out.
+    pub is_complete: bool,
+}
+
+impl LegacyListing {
+    /// The part of a listing that this form can carry.
+    pub fn of(listing: &CollectionListing) -> LegacyListing {
+        let all = listing.collections.iter().map(|c| (c.name.clone(), c.revision, c.keys, c.leases, c.bytes));
+        LegacyListing { collections: all.collect(), is_complete: listing.is_complete }
+    }
+
+    /// The present form of a reply from `sender`.
+    pub fn into_local(self, sender: NodeRef) -> LocalCollections {
+        let summary = |(name, revision, keys, leases, bytes)| CollectionSummary {
+            name,
+            revision,
+            keys,
+            leases,
+            bytes,
+            data_bytes: bytes,
+            quota_bytes: None,
+            leader: Some(sender),
+            operations_per_second: 0,
+        };
+        let collections = self.collections.into_iter().map(summary).collect();
+        LocalCollections {
+            listing: CollectionListing { collections, is_complete: self.is_complete },
+            rates: Vec::new(),
+        }
+    }
 }
 
 /// The collections of a ring, as reported by their leaders.

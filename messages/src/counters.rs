@@ -163,6 +163,7 @@ impl MessageKind {
             | Message::InspectReply { .. }
             | Message::ListCollections { .. }
             | Message::ListCollectionsReply { .. }
+            | Message::LocalCollections { .. }
             | Message::RecoverySurvey { .. }
             | Message::RecoverySurveyReply { .. }
             | Message::ForceRecovery { .. } => MessageKind::Inspect,

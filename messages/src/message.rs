@@ -9,14 +9,14 @@
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
-//! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply` |
+//! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply`, `LocalCollections` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
-use crate::collections::{CollectionListing, Query, QueryResult};
+use crate::collections::{LegacyListing, LocalCollections, Query, QueryData, QueryResult};
 use crate::greeting::Greeting;
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleData, StaleTarget};
@@ -112,6 +112,8 @@ pub enum Rejection {
     Locked,
     /// The partition has as much undecided data or work as it may. An older protocol gets `Busy` instead.
     Overloaded,
+    /// The collection has reached its quota. There are quotas only at feature level 2.
+    QuotaExceeded,
 }
 
 /// The result of one attempt of a [`PartitionOp`].
@@ -315,12 +317,12 @@ pub enum Message {
         /// Echoed in the reply.
         listing: u64,
     },
-    /// Replies to a `ListCollections`.
+    /// Replies to a `ListCollections` on a connection that cannot carry `LocalCollections`.
     ListCollectionsReply {
         /// The id of the request.
         listing: u64,
         /// The sender's part of the listing.
-        collections: CollectionListing,
+        collections: LegacyListing,
     },
     /// Asks for a summary of each of the receiver's replicas, to plan a forced recovery.
     RecoverySurvey {
@@ -401,6 +403,13 @@ pub enum Message {
         /// The partition.
         partition: PartitionId,
     },
+    /// Replies to a `ListCollections`. Needs protocol 4.
+    LocalCollections {
+        /// The id of the request.
+        listing: u64,
+        /// The sender's part of the listing.
+        local: Box<LocalCollections>,
+    },
 }
 
 impl Message {
@@ -427,7 +436,12 @@ impl Message {
             Message::Relay { .. }
                 | Message::NoRoom { .. }
                 | Message::LastCopy { .. }
-                | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::Overloaded), .. }
+                | Message::LocalCollections { .. }
+                | Message::AttemptReply {
+                    result: AttemptResult::Rejected(Rejection::Overloaded | Rejection::QuotaExceeded),
+                    ..
+                }
+                | Message::Attempt { op: PartitionOp::Query(_, Query::Summary), .. }
                 | Message::Attempt { op: PartitionOp::Keys(_), .. }
                 | Message::AttemptReply { result: AttemptResult::Keys(_), .. }
                 | Message::StaleReadReply { answer: StaleAnswer::Data(StaleData::Keys(_), _), .. }
@@ -435,7 +449,13 @@ impl Message {
         ) || matches!(self, Message::StaleRead { target, .. } if matches!(**target, StaleTarget::Keys(_)));
         let has_metadata_part =
             matches!(self, Message::SnapshotChunk { chunk, .. } if chunk.has_metadata_part());
-        if needs_version_4 || has_metadata_part || self.members().iter().any(|m| m.health.is_some()) {
+        let has_summary = matches!(self, Message::AttemptReply { result: AttemptResult::Queried(result), .. }
+            if matches!(**result, Ok(QueryResult { data: QueryData::Summary(_), .. })));
+        if needs_version_4
+            || has_metadata_part
+            || has_summary
+            || self.members().iter().any(|m| m.health.is_some())
+        {
             return 4;
         }
         let is_new = matches!(
@@ -490,6 +510,12 @@ impl Message {
             } = self
             {
                 *r = Rejection::Busy;
+            }
+            if let Message::LocalCollections { listing, local } = self {
+                *self = Message::ListCollectionsReply {
+                    listing: *listing,
+                    collections: LegacyListing::of(&local.listing),
+                };
             }
         }
         self.protocol_min() <= protocol

@@ -7,7 +7,7 @@ use crate::transaction::TxId;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
-/// A key or a lease in a backup.
+/// A key, a lease or a quota in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupEntry {
     /// A lease.
@@ -37,6 +37,13 @@ pub enum BackupEntry {
         /// The key, which has a value.
         item: CollectionItem,
     },
+    /// The quota of a collection. Needs feature level 2.
+    Quota {
+        /// The collection.
+        collection: Key,
+        /// The limit on its keys and leases.
+        quota_bytes: u64,
+    },
 }
 
 /// The place of an entry in the order of a partition's pages.
@@ -48,6 +55,8 @@ pub enum BackupPosition {
     Key(Key),
     /// A collection and one of its keys.
     Item(Key, Key),
+    /// The quota of a collection.
+    Quota(Key),
 }
 
 impl BackupEntry {
@@ -55,7 +64,9 @@ impl BackupEntry {
     pub fn routing_key(&self) -> &Key {
         match self {
             BackupEntry::Key { key, .. } => key,
-            BackupEntry::Lease { collection, .. } | BackupEntry::Item { collection, .. } => collection,
+            BackupEntry::Lease { collection, .. }
+            | BackupEntry::Item { collection, .. }
+            | BackupEntry::Quota { collection, .. } => collection,
         }
     }
 
@@ -63,7 +74,7 @@ impl BackupEntry {
     pub fn size_bytes(&self) -> usize {
         self.routing_key().as_bytes().len()
             + match self {
-                BackupEntry::Lease { .. } => 32,
+                BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => 32,
                 BackupEntry::Key { value, .. } => 32 + value.as_bytes().len(),
                 BackupEntry::Item { item, .. } => 16 + item.size_bytes(),
             }
@@ -72,7 +83,7 @@ impl BackupEntry {
     /// The highest version or revision in it.
     pub fn version(&self) -> Index {
         match self {
-            BackupEntry::Lease { .. } => 0,
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => 0,
             BackupEntry::Key { version, .. } => *version,
             BackupEntry::Item { item, .. } => item.mod_revision.max(item.create_revision),
         }
@@ -95,7 +106,7 @@ pub struct PinSummary {
     pub index: Index,
     /// No version or revision of the state is higher.
     pub version_max: Index,
-    /// The number of keys and leases, without the keys that a lock would create.
+    /// The number of keys, leases and quotas, without the keys that a lock would create.
     pub entries: u64,
     /// The transactions that have locked a key in order to write it.
     pub locked_by: Vec<TxId>,

@@ -171,6 +171,7 @@ pub struct Collection {
     /// Bytes of the live keys and their current versions.
     live_bytes: usize,
     bytes: usize,
+    pub(crate) quota_bytes: Option<u64>,
     /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
     released: Index,
     /// The first invariant that an edit or a snapshot has violated.
@@ -210,6 +211,16 @@ impl Collection {
         self.bytes
     }
 
+    /// Approximate memory of the live keys and the leases, without history. It is the same at every replica.
+    pub fn data_bytes(&self) -> usize {
+        self.live_bytes + KEY_BYTES * (self.live + self.leases.len())
+    }
+
+    /// The limit on [`Collection::data_bytes`]. The leader enforces it before it proposes a write.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.quota_bytes
+    }
+
     /// Looks up a lease.
     pub fn lease(&self, lease: LeaseId) -> Option<&Lease> {
         self.leases.get(&lease)
@@ -225,9 +236,9 @@ impl Collection {
         self.leases.len()
     }
 
-    /// Whether it has no keys, leases or events left, so that it can be dropped.
+    /// Whether it has no keys, leases, events or quota left, so that it can be dropped.
     pub fn is_droppable(&self) -> bool {
-        self.live == 0 && self.leases.is_empty() && self.changes.is_empty()
+        self.live == 0 && self.leases.is_empty() && self.changes.is_empty() && self.quota_bytes.is_none()
     }
 
     /// Applies the edit of the log entry at `index`.

@@ -2,15 +2,21 @@
 //!
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
+//! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
 
 use crate::collection::{
     Collection, CollectionEdit, CollectionMetadata, EditResult, KeyHistoryChunk, LeaseId, StoreError,
 };
-use crate::key::Key;
+use crate::key::{Key, RESERVED};
 use crate::record::Index;
 use crate::ttl::LeaseCheckpoint;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+
+/// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
+pub(crate) fn staged_name(name: &Key) -> Key {
+    Key::new(&[&[RESERVED], name.as_bytes()].concat())
+}
 
 /// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -22,16 +28,20 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, collection: &Collection) {
-        self.keys += collection.len();
-        self.leases += collection.lease_count();
+    fn add(&mut self, name: &Key, collection: &Collection) {
+        if !name.is_reserved() {
+            self.keys += collection.len();
+            self.leases += collection.lease_count();
+        }
         self.bytes += collection.bytes();
         self.history_bytes += collection.history_bytes();
     }
 
-    fn subtract(&mut self, collection: &Collection) {
-        self.keys -= collection.len();
-        self.leases -= collection.lease_count();
+    fn subtract(&mut self, name: &Key, collection: &Collection) {
+        if !name.is_reserved() {
+            self.keys -= collection.len();
+            self.leases -= collection.lease_count();
+        }
         self.bytes -= collection.bytes();
         self.history_bytes -= collection.history_bytes();
     }
@@ -51,12 +61,43 @@ pub struct Collections {
 impl Collections {
     /// The collection with this name, or an empty one if it does not exist.
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
-        self.all.get(name).map_or_else(|| Cow::Owned(Collection::new(self.dropped)), Cow::Borrowed)
+        // Revision 1 has no events that could be lost: see `Command::KeepFirstRevision`.
+        let revision = if self.dropped == 1 { 0 } else { self.dropped };
+        self.all.get(name).map_or_else(|| Cow::Owned(Collection::new(revision)), Cow::Borrowed)
+    }
+
+    /// The highest revision of any dropped collection, if there is no collection with this name.
+    pub fn revision_if_missing(&self, name: &Key) -> Option<Index> {
+        (!self.all.contains_key(name)).then_some(self.dropped)
+    }
+
+    pub(crate) fn keep_first_revision(&mut self) {
+        if self.dropped == 1 {
+            self.dropped = 0;
+        }
+    }
+
+    /// Whether this restore of a collection has a staged copy.
+    pub fn is_staged(&self, name: &Key, restore: Index) -> bool {
+        self.all.get(&staged_name(name)).is_some_and(|staged| staged.revision() == restore)
+    }
+
+    /// The name of each collection that is being restored, with the staged copy, whose revision identifies the restore.
+    pub fn staged(&self) -> impl Iterator<Item = (Key, &Collection)> {
+        let staged = self.all.range(Key::new(&[RESERVED])..);
+        staged.map(|(name, copy)| (Key::new(name.as_bytes().get(1..).unwrap_or_default()), copy))
+    }
+
+    /// Inserts or removes a whole collection, and returns the former one.
+    pub(crate) fn replace(&mut self, name: &Key, new: Option<Collection>) -> Option<Collection> {
+        let former = self.all.remove(name).inspect(|former| self.totals.subtract(name, former));
+        self.all.extend(new.inspect(|new| self.totals.add(name, new)).map(|new| (name.clone(), new)));
+        former
     }
 
     /// All collections, by name.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Collection)> {
-        self.all.iter()
+        self.all.iter().take_while(|(name, _)| !name.is_reserved())
     }
 
     /// Whether there is no collection.
@@ -77,10 +118,10 @@ impl Collections {
     /// See [`Collection::release`].
     pub(crate) fn release(&mut self, name: &Key) {
         if let Some(collection) = self.all.get_mut(name) {
-            self.totals.subtract(collection);
+            self.totals.subtract(name, collection);
             collection.release();
             self.violation = self.violation.or(collection.violation);
-            self.totals.add(collection);
+            self.totals.add(name, collection);
         }
     }
 
@@ -143,7 +184,7 @@ impl Collections {
     ) -> T {
         let dropped = self.dropped;
         let collection = self.all.entry(name.clone()).or_insert_with(|| Collection::new(dropped));
-        self.totals.subtract(collection);
+        self.totals.subtract(name, collection);
         let done = change(collection);
         if collection.revision() == index {
             collection.last_changed().iter().for_each(&mut on_changed);
@@ -152,11 +193,11 @@ impl Collections {
             collection.purge().iter().for_each(on_changed);
         }
         self.violation = self.violation.or(collection.violation);
-        if collection.is_droppable() {
+        if collection.is_droppable() && !name.is_reserved() {
             self.dropped = dropped.max(collection.revision());
             self.all.remove(name);
         } else {
-            self.totals.add(collection);
+            self.totals.add(name, collection);
         }
         done
     }
@@ -175,7 +216,7 @@ impl Collections {
             let mut collection = before.remove(&metadata.name).unwrap_or_default();
             collection.finish_snapshot(&metadata);
             self.violation = self.violation.or(collection.violation);
-            self.totals.add(&collection);
+            self.totals.add(&metadata.name, &collection);
             self.all.insert(metadata.name, collection);
         }
         self.dropped = dropped;

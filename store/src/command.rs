@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::admin::AdminStep;
 use crate::change::{Change, ChangeRefusal};
 use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError, TxnResult};
 use crate::key::Key;
@@ -108,6 +109,16 @@ pub enum Command {
         /// The leases.
         leases: Vec<LeaseCheckpoint>,
     },
+    /// Discards the staged copy of a restore whose client has gone. Needs feature level 2.
+    ExpireRestore {
+        /// The collection.
+        collection: Key,
+        /// The restore.
+        restore: Index,
+    },
+    /// Lets new collections start without a compacted revision, unless one with events was dropped. An edit that leaves
+    /// a new collection empty drops it at revision 1, and that effect is frozen. Needs feature level 2.
+    KeepFirstRevision,
 }
 
 /// An operation that runs in a client session.
@@ -174,6 +185,13 @@ pub enum Action {
         collection: Key,
         /// The revision that the new one exceeds.
         above: Index,
+    },
+    /// An operator's step on a whole collection. Needs feature level 2.
+    Administer {
+        /// The collection's name.
+        collection: Key,
+        /// The step.
+        step: AdminStep,
     },
 }
 
@@ -293,9 +311,9 @@ impl Command {
             + match self {
                 Command::Execute { action, .. } => action.size_bytes(),
                 Command::Expire { keys } => keys.iter().map(|(key, _)| expired_key_bytes(key)).sum(),
-                Command::ExpireLease { collection, .. } | Command::Compact { collection, .. } => {
-                    collection.as_bytes().len()
-                }
+                Command::ExpireLease { collection, .. }
+                | Command::Compact { collection, .. }
+                | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
                 Command::OverridePlacement { members } => 10 * members.len(),
                 Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
                 Command::CheckpointLeases { collection, leases } => {
@@ -305,7 +323,8 @@ impl Command {
                 | Command::CloseSession { .. }
                 | Command::FinishTxn { .. }
                 | Command::ForgetDecision { .. }
-                | Command::ForgetCommits { .. } => 0,
+                | Command::ForgetCommits { .. }
+                | Command::KeepFirstRevision => 0,
             }
     }
 }
@@ -330,6 +349,7 @@ impl Action {
             Action::Decide { participants, .. } => 8 * participants.len(),
             Action::Restore { step, .. } => step.size_bytes(),
             Action::RaiseRevision { collection, .. } => collection.as_bytes().len(),
+            Action::Administer { collection, step } => collection.as_bytes().len() + step.size_bytes(),
             Action::Abort { .. } | Action::Resolve { .. } => 0,
         }
     }
@@ -352,6 +372,9 @@ impl Action {
                 keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))
             }
             Action::Restore { step, .. } => !matches!(step, RestoreStep::Load(_)),
+            Action::Administer { step, .. } => {
+                !matches!(step, AdminStep::BeginRestore { .. } | AdminStep::Load { .. })
+            }
             Action::Decide { .. }
             | Action::Abort { .. }
             | Action::Resolve { .. }

@@ -1,4 +1,4 @@
-//! Expiry timers of a partition: for leases, keys with a TTL, and the history of collections.
+//! Expiry timers of a partition: for leases, keys with a TTL, abandoned restores, and the history of collections.
 //!
 //! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
 //! every timer from its last logged remaining time, or in full if there is none, so nothing expires early after a
@@ -31,13 +31,18 @@ const SAMPLES_PER_RETENTION: u32 = 8;
 /// The timers of overwritten keys and revoked leases are swept once they outnumber the others by this many.
 const STALE_TIMERS_MAX: usize = 64;
 
-/// A key or lease that expires. The index distinguishes it from later ones with the same name.
+/// The staged copy of a restore is discarded after this long without a step.
+pub const RESTORE_IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// A key, lease or restore that expires. The index distinguishes it from later ones with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Expiring {
     /// A plain key and the version that expires.
     Key(Key, Index),
     /// A collection's name, a lease, and the index of the entry that granted it.
     Lease(Key, LeaseId, Index),
+    /// A collection's name, and a restore of it.
+    Restore(Key, Index),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +116,9 @@ impl ExpiryTimers {
                 timers.schedule_purge(now, name, collection.compacted());
             }
         }
+        for (name, staged) in records.collections().staged() {
+            timers.run(now, Expiring::Restore(name, staged.revision()), RESTORE_IDLE_MAX, RESTORE_IDLE_MAX);
+        }
         timers
     }
 
@@ -119,7 +127,7 @@ impl ExpiryTimers {
         self.checks.is_empty() && self.revision_samples.is_empty() && self.purges.is_empty()
     }
 
-    /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease.
+    /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease or a restore.
     pub fn schedule(&mut self, now: Time, records: &Records, expiring: Expiring, ttl: Duration) {
         if let Expiring::Key(_, version) = expiring {
             self.key_starts.record(now, version);
@@ -226,17 +234,19 @@ impl ExpiryTimers {
         {
             (timer.is_proposed, timer.deadline) = (true, at + RETRY_INTERVAL);
             self.checks.insert((timer.deadline, expiring.clone()));
-            match expiring {
+            let command = match expiring {
                 Expiring::Key(key, version) => {
                     bytes += expired_key_bytes(&key);
                     keys.push((key, version));
+                    continue;
                 }
                 Expiring::Lease(collection, lease, granted) => {
-                    let command = Command::ExpireLease { collection, lease, granted };
-                    bytes += command.size_bytes();
-                    due.push(command);
+                    Command::ExpireLease { collection, lease, granted }
                 }
-            }
+                Expiring::Restore(collection, restore) => Command::ExpireRestore { collection, restore },
+            };
+            bytes += command.size_bytes();
+            due.push(command);
         }
         if !keys.is_empty() {
             due.push(Command::Expire { keys });
@@ -333,5 +343,6 @@ fn still_exists(records: &Records, expiring: &Expiring) -> bool {
         Expiring::Lease(name, id, granted) => {
             records.collections().get(name).lease(*id).is_some_and(|l| l.granted == *granted)
         }
+        Expiring::Restore(name, restore) => records.collections().is_staged(name, *restore),
     }
 }

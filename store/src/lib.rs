@@ -3,6 +3,7 @@
 //! [`Records`] applies commands in log order. It is deterministic: the same commands give the same state and
 //! the same results at every replica. This crate does no IO and knows nothing about consensus.
 
+pub mod admin;
 pub mod backup;
 pub mod change;
 pub mod collection;

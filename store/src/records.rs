@@ -13,6 +13,7 @@
 //!
 //! Source: `docs/design/protocol.md`, on client sessions and transactions.
 
+mod admin;
 mod backup;
 mod restore;
 #[cfg(test)]
@@ -295,6 +296,14 @@ impl Records {
                 self.collections.checkpoint_leases(collection, leases);
                 CommandResult::Done { version: index, value: None }
             }
+            Command::ExpireRestore { collection, restore } => {
+                self.cancel_restore(collection, *restore);
+                CommandResult::Done { version: index, value: None }
+            }
+            Command::KeepFirstRevision => {
+                self.collections.keep_first_revision();
+                CommandResult::Done { version: index, value: None }
+            }
             Command::OverridePlacement { members } => {
                 self.placement_override.clone_from(members);
                 CommandResult::Done { version: index, value: None }
@@ -331,6 +340,7 @@ impl Records {
             // It was proposed before the restore closed the partition. The gateway retries it in a new session.
             _ if self.is_restoring() => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(index, collection, *above),
+            Action::Administer { collection, step } => self.administer(index, collection, step),
             Action::Change { key, change, value_bytes_max } => {
                 if let Some(lock) = self.locks.get(key) {
                     return CommandResult::Locked(lock.tx);

@@ -56,6 +56,11 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
+    /// Whether this sequence number was applied, and its result is cached.
+    pub fn has_result(&self, seq: u64) -> bool {
+        self.results.binary_search_by_key(&seq, |(seq, _)| *seq).is_ok()
+    }
+
     /// Approximate bytes of keys and values in the cached responses.
     pub fn size_bytes(&self) -> usize {
         self.results.iter().map(|(_, answer)| answer.size_bytes()).sum()

@@ -135,7 +135,7 @@ impl Records {
                 whole.truncate_results(SMALL_RESULT_BYTES);
             }
             let fits = rounds == 0 && (!out.may_split || whole.size_bytes() <= last_bytes_max);
-            if fits && !whole.has_remaining_times() {
+            if fits && !whole.needs_parts() {
                 return Form::Whole(Box::new(whole));
             } else if rounds > ROUNDS_TO_LIMIT {
                 // The results change faster than they can be sent.

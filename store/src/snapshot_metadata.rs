@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
-//! 2. Parts are used only if the metadata is too large, or has logged remaining times, which need feature level 2.
+//! 2. Parts are used only if the metadata is too large, or has logged remaining times or quotas, which need feature level 2.
 
 use crate::collection::{CollectionMetadata, LeaseId};
 use crate::command::CommandResult;
@@ -77,7 +77,7 @@ pub(crate) struct Part {
 type ItemChange = (ItemName, Option<Item>);
 pub(crate) type Table = BTreeMap<ItemName, Item>;
 
-/// The name of an item. A session sorts before its results, and a collection before its leases.
+/// The name of an item. A session sorts before its results, and a collection before its leases and its quota.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ItemName {
     Partition,
@@ -90,6 +90,7 @@ pub(crate) enum ItemName {
     KeyAge(Index),
     Collection(Key),
     Lease(Key, LeaseId),
+    Quota(Key),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -104,6 +105,7 @@ pub(crate) enum Item {
     KeyAge { age_ms: u64 },
     Collection { revision: Index, compacted: Index },
     Lease { granted: Index, ttl_s: u64, remaining_ms: Option<u64> },
+    Quota { quota_bytes: u64 },
 }
 
 fn decision_bytes(decision: &Decision) -> usize {
@@ -112,9 +114,11 @@ fn decision_bytes(decision: &Decision) -> usize {
 
 fn change_bytes((name, item): &ItemChange) -> usize {
     let of_name = match name {
-        ItemName::Lock(key) | ItemName::Ttl(key) | ItemName::Collection(key) | ItemName::Lease(key, _) => {
-            key.as_bytes().len()
-        }
+        ItemName::Lock(key)
+        | ItemName::Ttl(key)
+        | ItemName::Collection(key)
+        | ItemName::Lease(key, _)
+        | ItemName::Quota(key) => key.as_bytes().len(),
         ItemName::Partition
         | ItemName::Session(_)
         | ItemName::Result(..)
@@ -132,7 +136,8 @@ fn change_bytes((name, item): &ItemChange) -> usize {
         | Item::Ttl { .. }
         | Item::KeyAge { .. }
         | Item::Collection { .. }
-        | Item::Lease { .. } => 0,
+        | Item::Lease { .. }
+        | Item::Quota { .. } => 0,
     });
     ITEM_BYTES + of_name + of_item
 }
@@ -151,8 +156,9 @@ impl Whole {
     }
 
     /// Whether it has state that only parts can carry.
-    pub(crate) fn has_remaining_times(&self) -> bool {
-        !self.key_ages.is_empty() || self.collections.iter().any(|c| !c.remaining_ms.is_empty())
+    pub(crate) fn needs_parts(&self) -> bool {
+        !self.key_ages.is_empty()
+            || self.collections.iter().any(|c| !c.remaining_ms.is_empty() || c.quota_bytes.is_some())
     }
 
     /// Truncates the cached results that are larger than `bytes_max`.
@@ -184,7 +190,12 @@ impl Whole {
         all.extend(
             self.key_ages.iter().map(|a| (ItemName::KeyAge(a.up_to), Item::KeyAge { age_ms: a.age_ms })),
         );
-        for CollectionMetadata { name, revision, compacted, leases, remaining_ms } in self.collections {
+        for CollectionMetadata { name, revision, compacted, leases, remaining_ms, quota_bytes } in
+            self.collections
+        {
+            all.extend(
+                quota_bytes.map(|quota_bytes| (ItemName::Quota(name.clone()), Item::Quota { quota_bytes })),
+            );
             for (id, granted, ttl_s) in leases {
                 let remaining_ms = remaining_ms.get(&id).copied();
                 all.push((ItemName::Lease(name.clone(), id), Item::Lease { granted, ttl_s, remaining_ms }));
@@ -236,18 +247,26 @@ impl Whole {
                         compacted,
                         leases,
                         remaining_ms,
+                        quota_bytes: None,
                     });
                 }
                 (ItemName::Lease(name, id), Item::Lease { granted, ttl_s, remaining_ms }) => {
-                    let i = whole.collections.binary_search_by(|c| c.name.cmp(&name)).ok()?;
-                    let collection = whole.collections.get_mut(i)?;
+                    let collection = whole.collection(&name)?;
                     collection.leases.push((id, granted, ttl_s));
                     collection.remaining_ms.extend(remaining_ms.map(|ms| (id, ms)));
+                }
+                (ItemName::Quota(name), Item::Quota { quota_bytes }) => {
+                    whole.collection(&name)?.quota_bytes = Some(quota_bytes);
                 }
                 _ => return None,
             }
         }
         Some(whole)
+    }
+
+    fn collection(&mut self, name: &Key) -> Option<&mut CollectionMetadata> {
+        let i = self.collections.binary_search_by(|c| c.name.cmp(name)).ok()?;
+        self.collections.get_mut(i)
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn line(name: &str, text: &str) -> String {
 
 /// What a backup holds, under a headline.
 pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
-    let Counts { keys, collection_keys, leases } = summary.counts;
+    let Counts { keys, collection_keys, leases, .. } = summary.counts;
     let header = summary.header.as_ref();
     let (time, ring) = (header.map(|h| time_text(h.time_ms)), header.map(|h| format!("r-{:016x}", h.ring)));
     let sha256: String = summary

@@ -5,15 +5,17 @@
 //! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
 //! 2. The number of members asked is bounded, as are the collections and name bytes in each reply.
 
+use super::rates::CollectionRates;
 use crate::context::Context;
-use crate::partition::Partition;
+use crate::partition::{Partition, summary};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Reply, RequestId};
-use messages::collections::{CollectionListing, CollectionSummary};
+use messages::collections::{CollectionListing, LocalCollections};
 use messages::message::Message;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use store::Key;
 
 /// How long members may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
@@ -31,6 +33,22 @@ struct PendingListing {
     deadline: Time,
     awaited: BTreeSet<NodeId>,
     listed: CollectionListing,
+    /// The sums of the members' rates.
+    rates: BTreeMap<Key, u64>,
+}
+
+impl PendingListing {
+    fn reply(self, ctx: &mut Context) {
+        let mut listed = self.listed;
+        listed.is_complete &= self.awaited.is_empty();
+        // During a change of leader, two members may report the same collection.
+        listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(b.revision.cmp(&a.revision)));
+        listed.collections.dedup_by(|a, b| a.name == b.name);
+        for collection in &mut listed.collections {
+            collection.operations_per_second = self.rates.get(&collection.name).copied().unwrap_or(0);
+        }
+        ctx.reply(self.id, Reply::Collections(Box::new(listed)));
+    }
 }
 
 /// The listings in progress.
@@ -40,7 +58,7 @@ pub(crate) struct Listings {
 }
 
 /// This node's part of a listing.
-pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionListing {
+pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &CollectionRates) -> LocalCollections {
     let mut listed = CollectionListing { collections: Vec::new(), is_complete: true };
     let mut name_bytes = 0;
     // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
@@ -48,9 +66,10 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionLis
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.is_live(leader.id));
     let here =
         replicas.iter().filter(|p| p.log.is_leader() || p.log.is_member(&ctx.process) && is_leaderless(p));
-    for (name, collection) in here.flat_map(|p| p.records.collections().iter()) {
-        let leases = collection.leases().count();
-        if collection.is_empty() && leases == 0 {
+    for (p, (name, collection)) in
+        here.flat_map(|p| p.records.collections().iter().map(move |named| (p, named)))
+    {
+        if collection.is_empty() && collection.lease_count() == 0 && collection.quota_bytes().is_none() {
             continue;
         }
         name_bytes += name.as_bytes().len();
@@ -58,39 +77,37 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas) -> CollectionLis
             listed.is_complete = false;
             break;
         }
-        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-        listed.collections.push(CollectionSummary {
-            name: name.clone(),
-            revision: collection.revision(),
-            keys: count(collection.len()),
-            leases: count(leases),
-            bytes: count(collection.bytes()),
-        });
+        listed.collections.push(summary(name, collection, p.log.is_leader().then_some(ctx.me)));
     }
-    listed
+    LocalCollections { listing: listed, rates: rates.rates() }
 }
 
 impl Listings {
     /// Starts a listing. Unless all partitions have a quorum, a collection may be known only to members that are down.
-    pub(crate) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, id: RequestId, has_quorums: bool) {
-        let mut listed = local_listing(ctx, replicas);
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        local: LocalCollections,
+        id: RequestId,
+        has_quorums: bool,
+    ) {
+        let LocalCollections { listing: mut listed, rates } = local;
         listed.is_complete &= has_quorums;
         let me = ctx.me.id;
         let mut others: Vec<NodeRef> =
             ctx.members.live_infos().map(|m| m.node).filter(|n| n.id != me).collect();
         listed.is_complete &= others.len() <= MEMBERS_MAX && ctx.uses_member_table();
         others.truncate(MEMBERS_MAX);
+        let (awaited, rates) = (others.iter().map(|n| n.id).collect(), rates.into_iter().collect());
+        let pending = PendingListing { id, deadline: ctx.now + REPLY_TIMEOUT, awaited, listed, rates };
         if others.is_empty() || self.open.len() >= OPEN_MAX {
-            listed.is_complete &= others.is_empty();
-            listed.collections.sort_by(|a, b| a.name.cmp(&b.name));
-            return ctx.reply(id, Reply::Collections(Box::new(listed)));
+            return pending.reply(ctx);
         }
         let listing = ctx.next_id();
         for to in &others {
             ctx.send(*to, Message::ListCollections { listing });
         }
-        let awaited = others.iter().map(|n| n.id).collect();
-        self.open.insert(listing, PendingListing { id, deadline: ctx.now + REPLY_TIMEOUT, awaited, listed });
+        self.open.insert(listing, pending);
     }
 
     /// Handles a member's reply.
@@ -99,26 +116,27 @@ impl Listings {
         ctx: &mut Context,
         from: NodeId,
         listing: u64,
-        reply: CollectionListing,
+        reply: LocalCollections,
     ) {
         let Some(l) = self.open.get_mut(&listing) else { return };
         if !l.awaited.remove(&from) {
             return;
         }
-        l.listed.is_complete &= reply.is_complete;
-        l.listed.collections.extend(reply.collections);
+        l.listed.is_complete &= reply.listing.is_complete;
+        l.listed.collections.extend(reply.listing.collections);
+        for (name, rate) in reply.rates {
+            let sum = l.rates.entry(name).or_default();
+            *sum = sum.saturating_add(rate);
+        }
         if !l.awaited.iter().any(|id| ctx.is_live(*id)) {
             self.finish(ctx, listing);
         }
     }
 
     fn finish(&mut self, ctx: &mut Context, listing: u64) {
-        let Some(PendingListing { id, awaited, mut listed, .. }) = self.open.remove(&listing) else { return };
-        listed.is_complete &= awaited.is_empty();
-        // During a change of leader, two members may report the same collection.
-        listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(b.revision.cmp(&a.revision)));
-        listed.collections.dedup_by(|a, b| a.name == b.name);
-        ctx.reply(id, Reply::Collections(Box::new(listed)));
+        if let Some(pending) = self.open.remove(&listing) {
+            pending.reply(ctx);
+        }
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {

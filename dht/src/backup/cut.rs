@@ -7,14 +7,15 @@
 //! committed transaction that still has a lock in it.
 
 use super::stream::Streams;
-use super::{Holders, Next, Phase, Results, backup_answer, on_all_leaders};
+use super::{Holders, Next, Operations, Phase, Results, backup_answer, on_all_leaders};
 use crate::context::Context;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, GatewayOp};
 use messages::api::backup::BackupError;
 use messages::backup::{BackupOp, BackupOpResult};
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
+use store::Key;
 use store::backup::{PinId, PinSummary};
 
 /// How long each round may hold back writes. The second read ends the hold, so the longer ones matter only where
@@ -24,15 +25,24 @@ const HOLDS_MS: [u32; 8] = [80, 80, 160, 320, 640, 1280, 2560, 2560];
 #[derive(Debug)]
 pub(super) struct Cut {
     pub(super) id: PinId,
+    /// The only collection to back up, if it is not the whole ring.
+    collection: Option<Key>,
     pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
     /// Of all rounds.
     pub(super) holders: Holders,
 }
 
 impl Cut {
-    pub(super) fn new(ctx: &mut Context) -> Cut {
+    pub(super) fn new(ctx: &mut Context, collection: Option<Key>) -> Cut {
         let id = PinId { backup: ctx.rng.next_u64(), round: 0 };
-        Cut { id, pins: BTreeMap::new(), holders: Holders::default() }
+        Cut { id, collection, pins: BTreeMap::new(), holders: Holders::default() }
+    }
+
+    fn on_leaders(&self, ctx: &Context, op: BackupOp) -> Operations {
+        match &self.collection {
+            Some(name) => vec![(ctx.partition(name), GatewayOp::Backup(None, Box::new(op)))],
+            None => on_all_leaders(ctx, &op),
+        }
     }
 
     fn hold_ms(&self) -> Option<u32> {
@@ -41,7 +51,8 @@ impl Cut {
 
     pub(super) fn pin(self, ctx: &Context) -> Next {
         let op = BackupOp::Pin { id: self.id, hold_ms: self.hold_ms().unwrap_or(0) };
-        Next::Run(Phase::Pin(self), on_all_leaders(ctx, &op))
+        let operations = self.on_leaders(ctx, op);
+        Next::Run(Phase::Pin(self), operations)
     }
 
     pub(super) fn on_pinned(mut self, ctx: &mut Context, gateway: &mut Gateway, results: Results) -> Next {
@@ -59,7 +70,7 @@ impl Cut {
         if let Some(error) = error {
             return self.fail(ctx, gateway, error);
         }
-        let operations = on_all_leaders(ctx, &BackupOp::Confirm(self.id));
+        let operations = self.on_leaders(ctx, BackupOp::Confirm(self.id));
         Next::Run(Phase::Confirm(self), operations)
     }
 
@@ -79,7 +90,7 @@ impl Cut {
             }
         }
         if is_unchanged {
-            return Next::Reply(Ok(streams.open(ctx, self.id, self.pins, self.holders)));
+            return Next::Reply(Ok(streams.open(ctx, self.id, self.collection, self.pins, self.holders)));
         }
         self.id.round += 1;
         if self.hold_ms().is_some() {

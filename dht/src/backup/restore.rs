@@ -37,13 +37,11 @@ pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
 }
 
 pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>) -> Next {
+    if let Err(error) = check_entries(ctx, &entries) {
+        return Next::Reply(Err(error));
+    }
     let mut by_partition: BTreeMap<PartitionId, Vec<BackupEntry>> = BTreeMap::new();
     for entry in entries {
-        if let Some(failure) = limits::check_backup_entry(&ctx.config, &entry) {
-            return Next::Reply(Err(BackupError::Failed(failure)));
-        } else if entry.version() >= RESTORED_VERSION_MAX {
-            return Next::Reply(Err(BackupError::VersionTooHigh));
-        }
         by_partition.entry(ctx.partition(entry.routing_key())).or_default().push(entry);
     }
     let loads = by_partition.into_iter().flat_map(|(id, entries)| {
@@ -53,8 +51,21 @@ pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>)
     run(RestorePhase::LoadOrFinish, loads.collect())
 }
 
+pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<(), BackupError> {
+    for entry in entries {
+        if let Some(failure) = limits::check_backup_entry(&ctx.config, entry) {
+            return Err(BackupError::Failed(failure));
+        } else if entry.version() >= RESTORED_VERSION_MAX {
+            return Err(BackupError::VersionTooHigh);
+        } else if matches!(entry, BackupEntry::Quota { .. }) && ctx.peers.feature_level < 2 {
+            return Err(BackupError::UpgradeNotFinished);
+        }
+    }
+    Ok(())
+}
+
 /// Splits entries into batches of at most `bytes_max`, or of one entry.
-fn split_by_size(entries: Vec<BackupEntry>, bytes_max: usize) -> Vec<Vec<BackupEntry>> {
+pub(super) fn split_by_size(entries: Vec<BackupEntry>, bytes_max: usize) -> Vec<Vec<BackupEntry>> {
     let (mut batches, mut bytes): (Vec<Vec<BackupEntry>>, usize) = (Vec::new(), 0);
     for entry in entries {
         bytes += entry.size_bytes();

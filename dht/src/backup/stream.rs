@@ -12,8 +12,8 @@ use messages::backup::{BackupOp, BackupOpResult};
 use paxos::Index;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
-use store::TxId;
-use store::backup::{BackupPosition, PinId, PinSummary};
+use store::backup::{BackupEntry, BackupPosition, PinId, PinSummary};
+use store::{Key, TxId};
 
 /// The most partitions that one request reads.
 const PAGES_PER_REQUEST: usize = 8;
@@ -33,6 +33,8 @@ struct Source {
 #[derive(Debug)]
 struct Stream {
     id: PinId,
+    /// The entries of other collections, and plain keys, are left out.
+    collection: Option<Key>,
     holders: Holders,
     unread: BTreeMap<PartitionId, Source>,
     is_reading: bool,
@@ -49,6 +51,7 @@ impl Streams {
         &mut self,
         ctx: &Context,
         id: PinId,
+        collection: Option<Key>,
         pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
         holders: Holders,
     ) -> BackupReply {
@@ -68,8 +71,15 @@ impl Streams {
                 );
             }
         }
-        let stream =
-            Stream { id, holders, unread, is_reading: false, read_at: ctx.now, kept_alive_at: ctx.now };
+        let stream = Stream {
+            id,
+            collection,
+            holders,
+            unread,
+            is_reading: false,
+            read_at: ctx.now,
+            kept_alive_at: ctx.now,
+        };
         self.0.insert(id.backup, stream);
         BackupReply::Begun { backup: id.backup, version_max, entries_estimate }
     }
@@ -107,7 +117,11 @@ impl Streams {
                 self.end(ctx, gateway, backup);
                 return Err(BackupError::Lost);
             };
-            entries.extend(page.entries);
+            let is_wanted = |entry: &BackupEntry| {
+                let is_plain = matches!(entry, BackupEntry::Key { .. });
+                stream.collection.as_ref().is_none_or(|name| !is_plain && entry.routing_key() == name)
+            };
+            entries.extend(page.entries.into_iter().filter(is_wanted));
             match page.next {
                 Some(next) => _ = stream.unread.entry(partition).and_modify(|s| s.after = Some(next)),
                 None => _ = stream.unread.remove(&partition),

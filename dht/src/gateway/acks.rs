@@ -104,6 +104,7 @@ fn may_return_data(action: &Action) -> bool {
         | Action::Abort { .. }
         | Action::Resolve { .. }
         | Action::Restore { .. }
+        | Action::Administer { .. }
         | Action::RaiseRevision { .. } => false,
     }
 }

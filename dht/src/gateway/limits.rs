@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::context::Context;
 use messages::api::Failure;
+use messages::collections::Query;
 use messages::keys::KeyQuery;
 use ring::PartitionId;
 use store::backup::BackupEntry;
@@ -30,10 +31,17 @@ pub(crate) fn check_edit(
         .or((!is_valid).then_some(Failure::KeyTwice))
 }
 
+/// The reason to reject a query of this collection, if there is one.
+pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
+    // The protocol that gossips health is the first that has summaries.
+    let is_too_new = matches!(query, Query::Summary) && ctx.has_member_without_health();
+    check(&ctx.config, collection, None).or(is_too_new.then_some(Failure::UpgradeNotFinished))
+}
+
 /// The reason not to restore this entry, if there is one.
 pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option<Failure> {
     let (key, value) = match entry {
-        BackupEntry::Lease { collection, .. } => (collection, None),
+        BackupEntry::Lease { collection, .. } | BackupEntry::Quota { collection, .. } => (collection, None),
         BackupEntry::Key { key, value, .. } => (key, Some(value)),
         BackupEntry::Item { item, .. } => (&item.key, item.value.as_ref()),
     };

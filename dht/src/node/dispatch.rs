@@ -3,7 +3,6 @@
 use super::DhtNode;
 use crate::admin::forced_recovery;
 use crate::admin::inspection;
-use crate::admin::listing;
 use crate::admin::removal;
 use crate::context::GONE_AFTER;
 use crate::context::overrides::Overrides;
@@ -143,11 +142,14 @@ impl DhtNode {
                 self.inspections.on_reply(ctx, from, inspection, state);
             }
             Message::ListCollections { listing } => {
-                let collections = listing::local_listing(ctx, &self.replicas);
-                ctx.send(from, Message::ListCollectionsReply { listing, collections });
+                let local = Box::new(self.local_collections());
+                self.ctx.send(from, Message::LocalCollections { listing, local });
             }
             Message::ListCollectionsReply { listing, collections } => {
-                self.listings.on_reply(ctx, from.id, listing, collections)
+                self.listings.on_reply(ctx, from.id, listing, collections.into_local(from))
+            }
+            Message::LocalCollections { listing, local } => {
+                self.listings.on_reply(ctx, from.id, listing, *local)
             }
             Message::RecoverySurvey { survey } => {
                 forced_recovery::answer_survey(ctx, &self.replicas, from, survey)
@@ -422,6 +424,7 @@ impl DhtNode {
         self.greetings.maintain(ctx);
         removal::maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx);
+        self.rates.maintain(ctx.now);
         self.replicas.request_repairs(ctx);
         let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
@@ -484,6 +487,7 @@ fn client_reply(result: OperationResult) -> Reply {
             Reply::Refused { refusal: store::ChangeRefusal::Locked, version: 0, value: None }
         }
         OperationResult::Rejected(Rejection::Full) => Reply::Failed(Failure::Full),
+        OperationResult::Rejected(Rejection::QuotaExceeded) => Reply::Failed(Failure::QuotaExceeded),
         OperationResult::Rejected(_) | OperationResult::Answered(_) => Reply::Failed(Failure::Busy),
         OperationResult::Unavailable(waited) => Reply::Failed(Failure::Unavailable { waited }),
         OperationResult::Unknown(waited) => Reply::Failed(Failure::Unknown { waited }),

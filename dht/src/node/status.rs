@@ -1,6 +1,6 @@
 //! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
 
-use crate::admin::removal;
+use crate::admin::{listing, removal};
 use crate::context::Context;
 use crate::node::{DhtNode, health};
 use crate::partition::{Partition, recovery_epoch};
@@ -9,6 +9,7 @@ use messages::api::{
     DurabilityStatus, KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts,
     RequestId, ScannedKey,
 };
+use messages::collections::LocalCollections;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
 use std::borrow::Cow;
@@ -107,7 +108,12 @@ impl DhtNode {
 
     pub(super) fn list_collections(&mut self, id: RequestId) {
         let has_quorums = fault_tolerance(&self.ctx, self.all_members()).without_quorum == 0;
-        self.listings.begin(&mut self.ctx, &self.replicas, id, has_quorums);
+        let local = self.local_collections();
+        self.listings.begin(&mut self.ctx, local, id, has_quorums);
+    }
+
+    pub(super) fn local_collections(&self) -> LocalCollections {
+        listing::local_listing(&self.ctx, &self.replicas, &self.rates)
     }
 
     pub(crate) fn status(&self) -> NodeStatus {

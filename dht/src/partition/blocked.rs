@@ -27,6 +27,7 @@ impl Partition {
             | Action::Abort { .. }
             | Action::Resolve { .. }
             | Action::Restore { .. }
+            | Action::Administer { .. }
             | Action::RaiseRevision { .. } => None,
         }
     }

@@ -15,8 +15,9 @@ use core::time::Duration;
 use messages::message::Rejection;
 use paxos::Index;
 use ring::{NodeRef, Time};
+use store::admin::AdminStep;
 use store::collection::HistoryLimits;
-use store::expiry::{Expiring, ExpiryTimers, lease_checkpoints};
+use store::expiry::{Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
 use store::ttl::LeaseCheckpoint;
 use store::{Action, Change, CollectionEdit, Command, Key, LeaseId};
 
@@ -170,6 +171,10 @@ impl Partition {
                 }
                 return;
             }
+            Command::Execute { action: Action::Administer { collection, step }, .. } => {
+                self.track_restore(ctx, index, collection, step);
+                collection
+            }
             Command::Execute { action: Action::RaiseRevision { collection, .. }, .. }
             | Command::Compact { collection, .. }
             | Command::ExpireLease { collection, .. } => collection,
@@ -182,9 +187,32 @@ impl Partition {
             | Command::OverridePlacement { .. }
             | Command::CheckpointKeyAges { .. }
             | Command::CheckpointLeases { .. }
+            | Command::ExpireRestore { .. }
+            | Command::KeepFirstRevision
             | Command::Expire { .. } => return,
         };
         self.track_history(ctx, index, collection);
+    }
+
+    /// Restarts the timer of a restore in progress, or starts those of the leases that it has restored.
+    fn track_restore(&mut self, ctx: &Context, index: Index, name: &Key, step: &AdminStep) {
+        let (records, timers) = (&self.records, self.expiry.timers(&ctx.config));
+        let restore = if let AdminStep::Load { restore, .. } = step { *restore } else { index };
+        if records.collections().is_staged(name, restore) {
+            timers.schedule(
+                ctx.running_time,
+                records,
+                Expiring::Restore(name.clone(), restore),
+                RESTORE_IDLE_MAX,
+            );
+        }
+        let collection = records.collections().get(name);
+        if matches!(step, AdminStep::FinishRestore { .. }) && collection.revision() == index {
+            for (id, lease) in collection.leases() {
+                let expiring = Expiring::Lease(name.clone(), id, lease.granted);
+                timers.schedule(ctx.running_time, records, expiring, Duration::from_secs(lease.ttl_s));
+            }
+        }
     }
 
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
@@ -200,7 +228,9 @@ impl Partition {
                 config.history_retention,
             );
         }
-        let max = HistoryLimits { revisions: config.history_revisions_max, bytes: config.history_bytes_max };
+        let quota_bytes = collection.quota_bytes().and_then(|bytes| usize::try_from(bytes).ok());
+        let bytes = config.history_bytes_max.min(quota_bytes.unwrap_or(usize::MAX));
+        let max = HistoryLimits { revisions: config.history_revisions_max, bytes };
         if collection.needs_purge() {
             // Compacted versions count as history until they have been freed.
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());

@@ -6,10 +6,10 @@ use super::{AttemptEffect, Caller, Partition, ReadTarget};
 use super::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use crate::config::Config;
 use crate::context::Context;
-use messages::collections::{LeaseView, Query, QueryData, QueryResult};
+use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
 use messages::message::AttemptResult;
 use paxos::Index;
-use ring::Time;
+use ring::{NodeRef, Time, to_u64};
 use store::collection::{PageBudget, RangeEnd};
 use store::{Key, StoreError};
 
@@ -64,7 +64,7 @@ impl Partition {
         let waits = match &query {
             Query::Lease(id) => is_expiring(*id),
             Query::Renew(ids) => ids.iter().copied().any(is_expiring),
-            Query::Page(..) | Query::Changes { .. } | Query::Leases => false,
+            Query::Page(..) | Query::Changes { .. } | Query::Leases | Query::Summary => false,
         };
         if waits {
             self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
@@ -89,6 +89,7 @@ impl Partition {
                 changes(&ctx.config, &collection, self.position(), *after, *include_previous)
             }
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
+            Query::Summary => Ok(QueryData::Summary(Box::new(summary(&name, &collection, Some(ctx.me))))),
             Query::Lease(id) => {
                 let lease = collection.lease(*id).zip(self.lease_remaining(ctx, &name, *id));
                 Ok(QueryData::Lease(lease.map(|(lease, left)| LeaseView {
@@ -164,6 +165,25 @@ impl Partition {
             let query = Query::Changes { after: f.after, include_previous: f.include_previous };
             self.queue_read(f.caller, ReadTarget::Query(f.collection, Box::new(query)));
         }
+    }
+}
+
+/// Describes a collection, without its rate.
+pub(crate) fn summary(
+    name: &Key,
+    collection: &store::Collection,
+    leader: Option<NodeRef>,
+) -> CollectionSummary {
+    CollectionSummary {
+        name: name.clone(),
+        revision: collection.revision(),
+        keys: to_u64(collection.len()),
+        leases: to_u64(collection.lease_count()),
+        bytes: to_u64(collection.bytes()),
+        data_bytes: to_u64(collection.data_bytes()),
+        quota_bytes: collection.quota_bytes(),
+        leader,
+        operations_per_second: 0,
     }
 }
 

@@ -11,7 +11,7 @@ use core::cmp::Reverse;
 use messages::message::Rejection;
 use ring::members::Impairment;
 use ring::{NodeRef, PartitionId};
-use store::{Action, CollectionEdit, Command, Key};
+use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
@@ -69,11 +69,19 @@ impl Replicas {
     }
 
     /// Admission control at the leader: why a write is not proposed now. Gateways retry [`Rejection::Busy`].
-    pub(super) fn admit(&mut self, ctx: &Context, id: PartitionId, action: &Action) -> Option<Rejection> {
+    pub(super) fn admit(
+        &mut self,
+        ctx: &Context,
+        id: PartitionId,
+        seq: &SessionSeq,
+        action: &Action,
+    ) -> Option<Rejection> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
         let (size, headroom) = (action.size_bytes() + action.amplification_bytes(), self.headroom_bytes(ctx));
         if ctx.is_disk_stalled() {
             return Some(Rejection::Busy);
+        } else if let Some(rejection) = p.check_quota(seq, action) {
+            return Some(rejection);
         }
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
         let is_member_full = lacks_disk_space(ctx, p)

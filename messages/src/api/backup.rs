@@ -3,6 +3,7 @@
 use super::Failure;
 use paxos::Index;
 use store::Key;
+use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::restore::RestoreId;
 
@@ -11,6 +12,11 @@ use store::restore::RestoreId;
 pub enum BackupRequest {
     /// Pins one consistent instant of the whole ring. The reply is [`BackupReply::Begun`].
     Begin,
+    /// Like `Begin`, for one collection. It needs a quorum only of that collection's partition.
+    BeginCollection {
+        /// The collection.
+        collection: Key,
+    },
     /// Reads the next entries, one request at a time. The reply is [`BackupReply::Entries`]. A backup ends after its
     /// last entries, after an error, or after a minute without this request.
     Next {
@@ -50,6 +56,15 @@ pub enum BackupRequest {
         /// The revision that the new one exceeds.
         above: Index,
     },
+    /// Sets the quota of one collection, deletes it, or takes a step of its restore, while the ring serves. The reply is
+    /// [`BackupReply::Revision`]. It needs feature level 2. The steps of a restore may be sent to any node. `Load` may be
+    /// repeated, and must come at least every [`store::expiry::RESTORE_IDLE_MAX`].
+    Administer {
+        /// The collection.
+        collection: Key,
+        /// The step.
+        step: AdminStep,
+    },
 }
 
 /// The result of a [`BackupRequest`].
@@ -61,7 +76,8 @@ pub enum BackupReply {
         backup: u64,
         /// No version or revision in the ring was higher.
         version_max: Index,
-        /// The number of entries, apart from the keys that transactions were creating or deleting.
+        /// The number of entries, apart from the keys that transactions were creating or deleting. For one collection, it is that of
+        /// the partition.
         entries_estimate: u64,
     },
     /// Some entries, in no particular order.
@@ -87,7 +103,7 @@ pub enum BackupReply {
 /// Why a [`BackupRequest`] failed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum BackupError {
-    /// The ring is at feature level 0.
+    /// The ring's feature level is too low.
     UpgradeNotFinished,
     /// No round found all partitions unchanged, because leaders changed or nodes were slow. It can be retried.
     NoConsistentCut,
@@ -99,6 +115,12 @@ pub enum BackupError {
     NotEmpty,
     /// Another restore has taken over.
     Superseded,
+    /// The collection has keys or leases, and the restore may not overwrite them. The restore has ended.
+    CollectionNotEmpty,
+    /// There is no collection to delete.
+    CollectionNotFound,
+    /// This restore of a collection has expired or ended, or another has taken over.
+    CollectionRestoreEnded,
     /// A version is above [`store::restore::FIRST_VERSION_MAX`], or in a restore above [`store::restore::RESTORED_VERSION_MAX`].
     VersionTooHigh,
     /// An ordinary failure, such as a missing quorum, full memory, or a value above this ring's limit.

@@ -2,7 +2,7 @@
 
 use messages::Message;
 use messages::balance::BalanceMessage;
-use messages::collections::QueryResult;
+use messages::collections::{CollectionSummary, QueryResult};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::stale::StaleAnswer;
 use paxos::{Entry, EntryPayload, PaxosBody};
@@ -99,7 +99,11 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::LeaderHint { partitions } => partitions.len() * 5,
             Message::Inspect { key, .. } => key.as_bytes().len(),
             Message::ListCollectionsReply { collections: listed, .. } => {
-                listed.collections.iter().map(|c| 40 + c.name.as_bytes().len()).sum()
+                listed.collections.iter().map(|(name, ..)| 40 + name.as_bytes().len()).sum()
+            }
+            Message::LocalCollections { local, .. } => {
+                let rates = local.rates.iter().map(|(name, _)| 16 + name.as_bytes().len());
+                local.listing.collections.iter().map(CollectionSummary::size_bytes).chain(rates).sum()
             }
             Message::Chord(_)
             | Message::Join { .. }

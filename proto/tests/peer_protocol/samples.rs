@@ -4,8 +4,8 @@
 
 use messages::Message;
 use messages::balance::{BalanceMessage, PlacementOverride};
-use messages::collections::CollectionListing;
-use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
+use messages::collections::LegacyListing;
+use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::greeting::{BootMark, Greeting};
 use messages::message::{
     AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaKeyState, ReplicaSummary, RingInfo,
@@ -300,7 +300,7 @@ fn replication_messages() -> Vec<Message> {
 
 fn admin_messages() -> Vec<Message> {
     let inspected = |state| Message::InspectReply { inspection: 2, state };
-    let summary = CollectionSummary { name: key("c"), revision: 6, keys: 7, leases: 8, bytes: 9 };
+    let summary = (key("c"), 6, 7, 8, 9);
     let holding =
         ReplicaSummary { partition: PARTITION, members: membership(), recency: (ballot(12), 13), keys: 14 };
     vec![
@@ -312,7 +312,7 @@ fn admin_messages() -> Vec<Message> {
         Message::ListCollections { listing: 5 },
         Message::ListCollectionsReply {
             listing: 5,
-            collections: CollectionListing { collections: vec![summary], is_complete: false },
+            collections: LegacyListing { collections: vec![summary], is_complete: false },
         },
         Message::RecoverySurvey { survey: 11 },
         Message::RecoverySurveyReply { survey: 11, summaries: vec![holding], is_last: false },

@@ -64,7 +64,7 @@ fn failure_status(failure: &Failure) -> Status {
             Status::unavailable(TIMED_OUT)
         }
         Failure::Busy => Status::resource_exhausted(BUSY),
-        Failure::Full => Status::resource_exhausted(FULL),
+        Failure::Full | Failure::QuotaExceeded => Status::resource_exhausted(FULL),
         Failure::KeyTwice => Status::invalid_argument(DUPLICATE_KEY),
         Failure::KeyTooLong { .. } | Failure::ValueTooLong { .. } => Status::invalid_argument(TOO_LARGE),
         Failure::KeyReserved

@@ -155,7 +155,10 @@ impl Service for GrpcApi {
             QueryData::Lease(None) => {
                 return Err(collection_error(&name, StoreError::LeaseNotFound.into()).into());
             }
-            QueryData::Page(_) | QueryData::Changes { .. } | QueryData::Renewed(_) => {
+            QueryData::Page(_)
+            | QueryData::Changes { .. }
+            | QueryData::Renewed(_)
+            | QueryData::Summary(_) => {
                 return Err(collection_error(&name, CollectionError::UnexpectedReply).into());
             }
         };

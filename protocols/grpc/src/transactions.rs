@@ -56,6 +56,7 @@ impl GrpcApi {
             | CoreRequest::Stats
             | CoreRequest::Inspect { .. }
             | CoreRequest::ListCollections
+            | CoreRequest::LocalCollections
             | CoreRequest::Members
             | CoreRequest::Ring
             | CoreRequest::Locate { .. }

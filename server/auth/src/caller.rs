@@ -18,6 +18,7 @@ use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::stale::StaleTarget;
 use std::sync::Arc;
+use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, Txn};
 use store::{CollectionEdit, Key, LeaseId};
 
@@ -161,7 +162,9 @@ impl Caller {
             },
             Request::Keys(query) => Permission::Read(query.prefix().as_bytes()),
             Request::Backup(step) => return self.authorize_backup(step),
-            Request::Scan { .. } | Request::ListCollections => Permission::Read(&[]),
+            Request::Scan { .. } | Request::ListCollections | Request::LocalCollections => {
+                Permission::Read(&[])
+            }
             Request::Status
             | Request::Stats
             | Request::Members
@@ -258,6 +261,20 @@ impl Caller {
             }
             BackupRequest::RaiseRevision { collection, .. } => {
                 (Permission::WriteIn(collection, Scope::All), "raise-revision", true)
+            }
+            BackupRequest::BeginCollection { collection } => {
+                (Permission::ReadIn(collection, Scope::All), "backup", true)
+            }
+            BackupRequest::Administer { collection, step } => {
+                let (what, is_first) = match step {
+                    AdminStep::SetQuota { .. } => ("collection quota", true),
+                    AdminStep::Delete => ("collection delete", true),
+                    AdminStep::BeginRestore { .. } => ("restore", true),
+                    AdminStep::Load { .. }
+                    | AdminStep::FinishRestore { .. }
+                    | AdminStep::CancelRestore { .. } => ("restore", false),
+                };
+                (Permission::WriteIn(collection, Scope::All), what, is_first)
             }
         };
         self.authorize(keys)?;

@@ -37,12 +37,15 @@ pub struct Counts {
     /// Leases.
     #[prost(uint64, tag = "3")]
     pub leases: u64,
+    /// Quotas of collections.
+    #[prost(uint64, tag = "4")]
+    pub quotas: u64,
 }
 
 impl Counts {
     /// The number of all entries.
     pub fn total(&self) -> u64 {
-        self.keys.saturating_add(self.collection_keys).saturating_add(self.leases)
+        self.keys.saturating_add(self.collection_keys).saturating_add(self.leases).saturating_add(self.quotas)
     }
 
     pub(crate) fn add(&mut self, entry: &BackupEntry) {
@@ -50,13 +53,14 @@ impl Counts {
             BackupEntry::Key { .. } => self.keys += 1,
             BackupEntry::Item { .. } => self.collection_keys += 1,
             BackupEntry::Lease { .. } => self.leases += 1,
+            BackupEntry::Quota { .. } => self.quotas += 1,
         }
     }
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Entry {
-    #[prost(oneof = "Kind", tags = "1, 2, 3")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4")]
     kind: Option<Kind>,
 }
 
@@ -68,6 +72,8 @@ enum Kind {
     Item(Item),
     #[prost(message, tag = "3")]
     Lease(Lease),
+    #[prost(message, tag = "4")]
+    Quota(Quota),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -110,6 +116,14 @@ struct Lease {
     ttl_s: u64,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct Quota {
+    #[prost(bytes = "bytes", tag = "1")]
+    collection: Bytes,
+    #[prost(uint64, tag = "2")]
+    bytes: u64,
+}
+
 impl Entry {
     pub(crate) fn new(entry: &BackupEntry) -> Entry {
         let of_key = |key: &Key| Bytes::copy_from_slice(key.as_bytes());
@@ -132,6 +146,9 @@ impl Entry {
             }),
             BackupEntry::Lease { collection, lease, ttl_s } => {
                 Kind::Lease(Lease { collection: of_key(collection), id: lease.0, ttl_s: *ttl_s })
+            }
+            BackupEntry::Quota { collection, quota_bytes } => {
+                Kind::Quota(Quota { collection: of_key(collection), bytes: *quota_bytes })
             }
         };
         Entry { kind: Some(kind) }
@@ -165,6 +182,9 @@ impl Entry {
                 lease: LeaseId(l.id),
                 ttl_s: l.ttl_s,
             },
+            Kind::Quota(q) => {
+                BackupEntry::Quota { collection: Key::new(&q.collection), quota_bytes: q.bytes }
+            }
         })
     }
 }

@@ -45,7 +45,9 @@ impl Summary {
         let (collection, key, value) = match entry {
             BackupEntry::Key { key, value, .. } => (None, key, Some(value)),
             BackupEntry::Item { collection, item } => (Some(collection), &item.key, item.value.as_ref()),
-            BackupEntry::Lease { collection, .. } => (Some(collection), collection, None),
+            BackupEntry::Lease { collection, .. } | BackupEntry::Quota { collection, .. } => {
+                (Some(collection), collection, None)
+            }
         };
         self.key_bytes_max =
             self.key_bytes_max.max(key.as_bytes().len()).max(entry.routing_key().as_bytes().len());

@@ -109,8 +109,11 @@ fn the_golden_file_is_read_and_written() {
     assert_eq!(blocks(FORMAT_1).concat(), samples());
     let summary = check(FORMAT_1).unwrap();
     assert_eq!(summary.header, Some(header()));
-    assert_eq!(summary.counts, Counts { keys: 5, collection_keys: 2, leases: 1 });
-    assert_eq!(summary.collections[&Key::new(b"etcd")], Counts { keys: 0, collection_keys: 1, leases: 1 });
+    assert_eq!(summary.counts, Counts { keys: 5, collection_keys: 2, leases: 1, quotas: 0 });
+    assert_eq!(
+        summary.collections[&Key::new(b"etcd")],
+        Counts { keys: 0, collection_keys: 1, leases: 1, quotas: 0 }
+    );
     assert_eq!((summary.version_max, summary.key_bytes_max, summary.value_bytes_max), (905, 7, 81));
     assert_eq!(summary.sha256[..], Sha256::digest(FORMAT_1)[..]);
     assert_eq!(summary.fingerprint().to_be_bytes(), summary.sha256[..8]);

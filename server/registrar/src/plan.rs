@@ -175,9 +175,10 @@ impl<'a> Plan<'a> {
         let unused = match result {
             Ok(true) => self.obsolete_leases,
             Ok(false)
-            | Err(CollectionError::Store(_) | CollectionError::Failure(Failure::Full | Failure::Busy)) => {
-                granted
-            }
+            | Err(
+                CollectionError::Store(_)
+                | CollectionError::Failure(Failure::Full | Failure::QuotaExceeded | Failure::Busy),
+            ) => granted,
             // The leases may be in use, or there is no quorum to revoke them.
             Err(_) => Vec::new(),
         };

@@ -129,6 +129,7 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
         | Reply::Stats(_)
         | Reply::Inspected(_)
         | Reply::Collections(_)
+        | Reply::LocalCollections(_)
         | Reply::Members(_)
         | Reply::Ring(_)
         | Reply::Located(_)

@@ -26,7 +26,7 @@ fn backup_error(error: &BackupError) -> ApiError {
         BackupError::UpgradeNotFinished => (
             errors::UPGRADE_UNFINISHED,
             "the ring does not support this yet; nothing was changed",
-            "it is at feature level 0, so that it can be rolled back".to_owned(),
+            "it is at the feature level of an earlier release, so that it can be rolled back".to_owned(),
             "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'; until then, use 'kvnode copy' or 'etcdctl snapshot save'",
         ),
         BackupError::NoConsistentCut => (
@@ -59,6 +59,25 @@ fn backup_error(error: &BackupError) -> ApiError {
             "this restore was abandoned",
             "another restore has taken over the ring".to_owned(),
             "let the other one finish, or stop it and run this one again",
+        ),
+        BackupError::CollectionNotEmpty => (
+            errors::COLLECTION_NOT_EMPTY,
+            "the collection is not empty; nothing was changed",
+            "it has keys or leases".to_owned(),
+            "restore under another name, or pass --overwrite to replace them",
+        ),
+        BackupError::CollectionNotFound => (
+            errors::COLLECTION_NOT_FOUND,
+            "the collection does not exist",
+            "it has no keys, leases, history or quota".to_owned(),
+            "check its name with 'kvnode collection list'",
+        ),
+        BackupError::CollectionRestoreEnded => (
+            errors::RESTORE_SUPERSEDED,
+            "this restore was abandoned",
+            "another restore of the collection has taken over, or this one sent nothing for a minute"
+                .to_owned(),
+            "let the other one finish, or run this one again",
         ),
         BackupError::VersionTooHigh => (
             errors::VERSION_TOO_HIGH,

@@ -76,6 +76,12 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
              the node"
                 .into(),
         ),
+        Failure::QuotaExceeded => r(
+            errors::QUOTA_EXCEEDED,
+            "the collection is full; nothing was applied".into(),
+            "its keys and leases have reached its quota".into(),
+            "delete keys, or raise the quota; 'kvnode collection list' shows it".into(),
+        ),
         Failure::KeyTooLong { size_bytes, limit_bytes } => r(
             errors::KEY_TOO_LONG,
             "the key is too long".into(),
@@ -85,7 +91,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::UpgradeNotFinished => r(
             errors::UPGRADE_UNFINISHED,
             "the ring does not support this yet; nothing was applied".into(),
-            "it is at feature level 0, so that it can be rolled back".into(),
+            "it is at the feature level of an earlier release, so that it can be rolled back".into(),
             "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'".into(),
         ),
         Failure::KeyReserved => r(

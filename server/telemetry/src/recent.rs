@@ -96,6 +96,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             Failure::Unavailable { .. } | Failure::TooStale { .. } => not_done("no quorum responded"),
             Failure::Busy => not_done("a queue is full"),
             Failure::Full => not_done("memory or disk is full"),
+            Failure::QuotaExceeded => not_done("the collection has reached its quota"),
             Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
                 not_done("invalid keys")
             }

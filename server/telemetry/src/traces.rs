@@ -234,6 +234,7 @@ impl Tracer {
             AttemptResult::Rejected(Rejection::Locked) => ("locked", false),
             AttemptResult::Rejected(Rejection::Busy | Rejection::Overloaded) => ("busy", true),
             AttemptResult::Rejected(Rejection::Full) => ("full", true),
+            AttemptResult::Rejected(Rejection::QuotaExceeded) => ("quota", true),
             AttemptResult::LeadershipLost => ("unknown", true),
         };
         self.end(open, outcome, is_error, now);

@@ -1,6 +1,6 @@
 //! Reading a collection for a backup, and loading one from it.
 
-use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId};
+use super::{Collection, CollectionItem, KEY_BYTES, KeyHistory, KeyVersion, Lease, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -34,6 +34,14 @@ impl Collection {
     /// Moves to a later revision without an event, and compacts the history before it.
     pub(crate) fn restart_at(&mut self, revision: Index) {
         (self.revision, self.compacted) = (revision, revision);
+    }
+
+    /// Makes all loaded keys count as modified at `revision`.
+    pub(crate) fn set_mod_revisions(&mut self, revision: Index) {
+        for version in self.histories.values_mut().filter_map(KeyHistory::last_mut) {
+            (version.create_revision, version.mod_revision) =
+                (version.create_revision.min(revision), revision);
+        }
     }
 
     pub(crate) fn load_lease(&mut self, lease: LeaseId, ttl_s: u64) {

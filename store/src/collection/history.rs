@@ -54,6 +54,10 @@ impl KeyHistory {
         self.last.as_ref()
     }
 
+    pub(super) fn last_mut(&mut self) -> Option<&mut KeyVersion> {
+        self.last.as_mut()
+    }
+
     /// The current version, unless it is a tombstone.
     pub(super) fn live(&self) -> Option<&KeyVersion> {
         self.last().filter(|v| v.value.is_some())

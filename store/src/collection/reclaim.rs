@@ -15,7 +15,7 @@ impl Collection {
         if self.released == self.revision {
             return 0;
         }
-        self.bytes.saturating_sub(self.live_bytes + KEY_BYTES * (self.live + self.leases.len()))
+        self.bytes.saturating_sub(self.data_bytes())
     }
 
     /// The revision to compact at in order to free about `bytes`. None if it is compacted up to its latest revision.

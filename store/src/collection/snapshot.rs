@@ -37,6 +37,9 @@ pub struct CollectionMetadata {
     /// The logged remaining times of leases, which only metadata in parts can carry.
     #[serde(skip)]
     pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
+    /// The same holds for the quota.
+    #[serde(skip)]
+    pub(crate) quota_bytes: Option<u64>,
 }
 
 impl Collection {
@@ -89,12 +92,14 @@ impl Collection {
             compacted: self.compacted,
             leases,
             remaining_ms,
+            quota_bytes: self.quota_bytes,
         }
     }
 
     /// Rebuilds the change log, the leases' key sets and the counters once all histories have arrived.
     pub(crate) fn finish_snapshot(&mut self, metadata: &CollectionMetadata) {
         (self.revision, self.compacted) = (metadata.revision, metadata.compacted);
+        self.quota_bytes = metadata.quota_bytes;
         let lease = |&(id, granted, ttl_s): &(LeaseId, Index, u64)| {
             (
                 id,

@@ -103,6 +103,11 @@ impl Collection {
         Estimate { collection: self, added, countable: COUNTED_KEYS_MAX }.txn(txn)
     }
 
+    /// About how many versions of keys it holds.
+    pub(crate) fn version_count(&self) -> usize {
+        self.histories.len() + self.changes.len()
+    }
+
     /// The work of ending a lease.
     pub(crate) fn revoke_work_bytes(&self, lease: LeaseId) -> usize {
         self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.keys.len())

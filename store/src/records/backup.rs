@@ -1,6 +1,6 @@
 //! Backups: a copy-on-write view of a partition at one log index.
 //!
-//! Pinning copies only the locks and leases. From then on, the first write to a key saves its former state, so the
+//! Pinning copies only the locks, leases and quotas. From then on, the first write to a key saves its former state, so the
 //! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
 //!
 //! Invariants:
@@ -11,7 +11,7 @@
 
 use super::Records;
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
-use crate::collection::CollectionItem;
+use crate::collection::{Collection, CollectionItem};
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::transaction::{Decision, Intent, Lock, TxId};
@@ -67,10 +67,11 @@ impl Records {
         let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
         let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
         let commits = self.decisions.iter().filter(|(_, d)| matches!(d, Decision::Committed(_)));
+        let quotas = self.collections.iter().filter(|(_, c)| c.quota_bytes().is_some()).count();
         let summary = PinSummary {
             index,
             version_max: self.version_at(index),
-            entries: u64::try_from(self.len() + self.collections.lease_count()).unwrap_or(u64::MAX),
+            entries: u64::try_from(self.len() + self.collections.lease_count() + quotas).unwrap_or(u64::MAX),
             locked_by: locks.values().map(|lock| lock.tx).collect::<BTreeSet<_>>().into_iter().collect(),
             commits: commits.map(|(name, _)| *name).collect(),
         };
@@ -88,6 +89,10 @@ impl Records {
             for (lease, granted) in collection.leases() {
                 let entry = BackupEntry::Lease { collection: name.clone(), lease, ttl_s: granted.ttl_s };
                 pin.save(BackupPosition::Lease(name.clone(), lease), Some(entry));
+            }
+            if let Some(quota_bytes) = collection.quota_bytes() {
+                let entry = BackupEntry::Quota { collection: name.clone(), quota_bytes };
+                pin.save(BackupPosition::Quota(name.clone()), Some(entry));
             }
         }
         self.pins.push(Pin { locks, ..pin });
@@ -145,12 +150,15 @@ impl Records {
             None | Some(BackupPosition::Lease(..)) => (Some(Bound::Unbounded), None),
             Some(BackupPosition::Key(key)) => (Some(Bound::Excluded(key)), None),
             Some(BackupPosition::Item(name, key)) => (None, Some((name, key))),
+            Some(BackupPosition::Quota(_)) => (None, None),
         };
         let records =
             keys_from.into_iter().flat_map(|from| self.records.range::<Key, _>((from, Bound::Unbounded)));
         let keys = records.map(|(key, record)| (BackupPosition::Key(key.clone()), self.entry(key, record)));
         let from = items_after.map_or(Bound::Unbounded, |(name, _)| Bound::Included(name));
+        let has_items = !matches!(after, Some(BackupPosition::Quota(_)));
         let collections = self.collections.all.range::<Key, _>((from, Bound::Unbounded));
+        let collections = collections.take_while(move |(name, _)| has_items && !name.is_reserved());
         keys.chain(collections.flat_map(move |(name, collection)| {
             let after = items_after.filter(|(first, _)| *first == name).map(|(_, key)| key);
             collection.items_after(after).map(|(key, item)| item_entry(name, key, item))
@@ -184,6 +192,22 @@ impl Records {
         for pin in &mut self.pins {
             let Some(collection) = self.collections.all.get(name) else { return };
             for (key, item) in collection.replaced_by(revision) {
+                let (position, entry) = item_entry(name, key, item);
+                pin.save(position, entry);
+            }
+        }
+    }
+
+    /// Saves the keys of a collection that is replaced as a whole, and the absence of those that only the new one has.
+    pub(super) fn save_replaced_collection(
+        &mut self,
+        name: &Key,
+        former: Option<&Collection>,
+        new: Option<&Collection>,
+    ) {
+        for pin in &mut self.pins {
+            let added = new.into_iter().flat_map(|c| c.history_keys(None)).map(|key| (key, None));
+            for (key, item) in former.into_iter().flat_map(|c| c.items_after(None)).chain(added) {
                 let (position, entry) = item_entry(name, key, item);
                 pin.save(position, entry);
             }

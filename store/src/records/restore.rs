@@ -47,7 +47,7 @@ impl Records {
     }
 
     /// Raises the offset so that the entry with this version gets at least `first`. Returns its new version.
-    fn raise_version(&mut self, version: Index, first: Index) -> Index {
+    pub(super) fn raise_version(&mut self, version: Index, first: Index) -> Index {
         let raise = first.saturating_sub(version);
         self.versioning.version_offset += raise;
         version + raise
@@ -74,7 +74,7 @@ impl Records {
                 self.versioning.restore = RestoreState::Loading(id);
             }
             RestoreStep::Load(entries) if is_own => {
-                entries.iter().for_each(|entry| self.load(version, entry))
+                entries.iter().for_each(|entry| self.load(version, entry.routing_key(), entry))
             }
             RestoreStep::Finish if is_own || self.versioning.restore == RestoreState::Finished(id) => {
                 self.versioning.restore = RestoreState::Finished(id);
@@ -107,24 +107,28 @@ impl Records {
         }
     }
 
-    fn load(&mut self, version: Index, entry: &BackupEntry) {
+    /// Loads an entry under the name of this key or collection.
+    pub(super) fn load(&mut self, version: Index, name: &Key, entry: &BackupEntry) {
         match entry {
-            BackupEntry::Key { key, value, version, ttl_ms } => {
-                self.write(*version, key, Some(value.clone()));
-                self.expiring.extend(ttl_ms.map(|ttl_ms| (key.clone(), (*version, ttl_ms))));
+            BackupEntry::Key { value, version, ttl_ms, .. } => {
+                self.write(*version, name, Some(value.clone()));
+                self.expiring.extend(ttl_ms.map(|ttl_ms| (name.clone(), (*version, ttl_ms))));
             }
-            BackupEntry::Lease { collection, lease, ttl_s } => {
-                self.collections.change(version, collection, |_| (), |c| c.load_lease(*lease, *ttl_s));
+            BackupEntry::Lease { lease, ttl_s, .. } => {
+                self.collections.change(version, name, |_| (), |c| c.load_lease(*lease, *ttl_s));
             }
-            BackupEntry::Item { collection, item } => {
-                self.collections.change(version, collection, |_| (), |c| c.load_item(item));
-                self.resend_history(collection, &item.key);
+            BackupEntry::Item { item, .. } => {
+                self.collections.change(version, name, |_| (), |c| c.load_item(item));
+                self.resend_history(name, &item.key);
+            }
+            BackupEntry::Quota { quota_bytes, .. } => {
+                self.collections.change(version, name, |_| (), |c| c.quota_bytes = Some(*quota_bytes));
             }
         }
     }
 
     /// Makes outgoing snapshots send all of a key's history again.
-    fn resend_history(&mut self, name: &Key, key: &Key) {
+    pub(super) fn resend_history(&mut self, name: &Key, key: &Key) {
         for snapshot in &mut self.outgoing {
             snapshot.mark_changed(SnapshotCursor::CollectionKey(name.clone(), key.clone()), 0);
         }

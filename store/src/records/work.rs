@@ -4,8 +4,10 @@
 //! bytes. An estimate takes far less time than the command, and is 0 for one that costs no more than its own size.
 
 use super::Records;
+use crate::admin::AdminStep;
 use crate::change::Change;
 use crate::collection::CollectionEdit;
+use crate::collections::staged_name;
 use crate::command::{Action, Command};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
@@ -32,12 +34,14 @@ impl Records {
             Command::Compact { collection, first } => {
                 self.collections.get(collection).purge_work_bytes(*first)
             }
+            Command::ExpireRestore { collection, .. } => self.removal_work_bytes(&staged_name(collection)),
             Command::FinishTxn { .. } => VISIT_BYTES * self.locks.len(),
             Command::ForgetCommits { .. } => VISIT_BYTES * self.commits.len(),
             Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
             Command::OpenSession { .. }
             | Command::ForgetDecision { .. }
             | Command::OverridePlacement { .. }
+            | Command::KeepFirstRevision
             | Command::CheckpointKeyAges { .. }
             | Command::CheckpointLeases { .. } => 0,
         };
@@ -64,7 +68,11 @@ impl Records {
             Action::RaiseRevision { collection, .. } => {
                 self.collections.get(collection).purge_work_bytes(u64::MAX)
             }
-            Action::Restore { step: RestoreStep::Load(_), .. } => 0,
+            Action::Restore { step: RestoreStep::Load(_), .. }
+            | Action::Administer { step: AdminStep::Load { .. } | AdminStep::SetQuota { .. }, .. } => 0,
+            Action::Administer { collection, .. } => {
+                self.removal_work_bytes(collection) + self.removal_work_bytes(&staged_name(collection))
+            }
             // The keys are discarded, or a leader starts their timers.
             Action::Restore { .. } => REMOVAL_BYTES * self.len(),
             Action::Commit { .. }
@@ -73,6 +81,10 @@ impl Records {
             | Action::Abort { .. }
             | Action::Resolve { .. } => 0,
         })
+    }
+
+    fn removal_work_bytes(&self, collection: &Key) -> usize {
+        REMOVAL_BYTES * self.collections.get(collection).version_count()
     }
 
     fn change_work_bytes(&self, key: &Key, change: &Change, pending_bytes: usize) -> usize {

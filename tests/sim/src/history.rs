@@ -72,6 +72,7 @@ impl ClientOutcome {
                 | Reply::Stats(_)
                 | Reply::Inspected(_)
                 | Reply::Collections(_)
+                | Reply::LocalCollections(_)
                 | Reply::Members(_)
                 | Reply::Ring(_)
                 | Reply::Transacted(_)

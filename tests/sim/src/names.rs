@@ -79,7 +79,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::Inspect { .. } => 17,
         Message::InspectReply { .. } => 18,
         Message::ListCollections { .. } => 19,
-        Message::ListCollectionsReply { .. } => 20,
+        Message::ListCollectionsReply { .. } | Message::LocalCollections { .. } => 20,
         Message::RecoverySurvey { .. } => 21,
         Message::RecoverySurveyReply { .. } => 22,
         Message::ForceRecovery { .. } => 23,

@@ -265,7 +265,11 @@ async fn write_plain(
             Ok(()) => counts.count_written(task.replaces.unwrap_or(0)),
             // The conflict may be with an earlier attempt whose outcome was unknown.
             Err(Error::Conflict { .. } | Error::NotFound(_) | Error::Unknown(_)) => again.push(task),
-            Err(Error::Unavailable(d)) if d.code != errors::MEMORY_FULL.code => again.push(task),
+            Err(Error::Unavailable(d))
+                if ![errors::MEMORY_FULL.code, errors::QUOTA_EXCEEDED.code].contains(&d.code.as_str()) =>
+            {
+                again.push(task)
+            }
             Err(e) => failure = failure.or_else(|| Some(task.failed(diagnose(e)))),
         }
     }

@@ -47,6 +47,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Query { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
             Some(OperationKind::Probe)
         }
+        Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
         // A listing reads every partition, and would look like a burst of reads.
         Request::Keys(query) if matches!(**query, KeyQuery::Page { .. }) => None,
         Request::ReadStale { target, .. } if matches!(**target, StaleTarget::Keys(KeyQuery::Page { .. })) => {
@@ -59,6 +60,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Stats
         | Request::Inspect { .. }
         | Request::ListCollections
+        | Request::LocalCollections
         | Request::Members
         | Request::Ring
         | Request::Locate { .. }

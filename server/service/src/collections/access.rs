@@ -87,7 +87,7 @@ impl Collections {
         match query {
             Query::Lease(_) => !self.handle.caller().may(Permission::ReadIn(collection, Scope::All)),
             Query::Renew(_) => !self.handle.caller().may(Permission::WriteIn(collection, Scope::All)),
-            Query::Page(..) | Query::Changes { .. } | Query::Leases => false,
+            Query::Page(..) | Query::Changes { .. } | Query::Leases | Query::Summary => false,
         }
     }
 

@@ -105,6 +105,7 @@ fn failure_reason(f: &Failure) -> &'static str {
         Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",
         Failure::Busy => "busy",
         Failure::Full => "full",
+        Failure::QuotaExceeded => "quota",
         Failure::KeyTooLong { .. }
         | Failure::ValueTooLong { .. }
         | Failure::TooMuchEdited { .. }

@@ -1,0 +1,54 @@
+//! An operator's steps on one collection. All state is in its partition's log, so any node can coordinate any step.
+
+use super::restore::{check_entries, split_by_size};
+use super::{Next, Phase, Results, answer};
+use crate::context::Context;
+use crate::gateway::{GatewayOp, limits};
+use messages::api::backup::{BackupError, BackupReply};
+use messages::message::AttemptResult;
+use store::admin::AdminStep;
+use store::restore::RESTORED_VERSION_MAX;
+use store::{Action, CommandResult, Key};
+
+pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<Next, BackupError> {
+    if ctx.peers.feature_level < 2 {
+        return Err(BackupError::UpgradeNotFinished);
+    } else if let Some(failure) = limits::check_edit(&ctx.config, collection, None) {
+        return Err(BackupError::Failed(failure));
+    } else if matches!(step, AdminStep::BeginRestore { first_version } if first_version > RESTORED_VERSION_MAX)
+    {
+        return Err(BackupError::VersionTooHigh);
+    }
+    let if_aborted = if step == AdminStep::Delete {
+        BackupError::CollectionNotFound
+    } else {
+        BackupError::CollectionRestoreEnded
+    };
+    let steps = if let AdminStep::Load { restore, entries } = step {
+        check_entries(ctx, &entries)?;
+        let mut batches = split_by_size(entries, ctx.config.batch_bytes_max);
+        // An empty step keeps the restore alive.
+        batches.resize_with(batches.len().max(1), Vec::new);
+        batches.into_iter().map(|entries| AdminStep::Load { restore, entries }).collect()
+    } else {
+        vec![step]
+    };
+    let execute = |step| GatewayOp::Execute(Action::Administer { collection: collection.clone(), step });
+    let operations = steps.into_iter().map(|step| (ctx.partition(collection), execute(step)));
+    Ok(Next::Run(Phase::Collection { if_aborted }, operations.collect()))
+}
+
+pub(super) fn end(if_aborted: &BackupError, results: Results) -> Result<BackupReply, BackupError> {
+    let mut revision = 0;
+    for (_, result) in results {
+        let AttemptResult::Applied(result) = answer(result)? else { return Err(BackupError::Lost) };
+        if let CommandResult::Done { version, .. } = result {
+            revision = revision.max(version);
+        } else if matches!(result, CommandResult::Conflict(_)) {
+            return Err(BackupError::CollectionNotEmpty);
+        } else {
+            return Err(if_aborted.clone());
+        }
+    }
+    Ok(BackupReply::Revision(revision))
+}

@@ -1,0 +1,52 @@
+//! What an operator does to a whole collection. `records::admin` applies these steps.
+
+use crate::backup::BackupEntry;
+use crate::record::Index;
+use serde::{Deserialize, Serialize};
+
+/// A step on one collection. Its result is `Done` with a revision, unless it says otherwise.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminStep {
+    /// Sets or removes the quota.
+    SetQuota {
+        /// The limit on the collection's keys and leases.
+        quota_bytes: Option<u64>,
+    },
+    /// Removes the collection with its keys, leases, history and quota. The result is `Aborted` if there is none.
+    Delete,
+    /// Creates an empty staged copy, in place of any earlier one. The resulting revision identifies the restore.
+    BeginRestore {
+        /// All later revisions are at least this.
+        first_version: Index,
+    },
+    /// Adds entries to the staged copy, in any order and whichever collection they name. Loading an entry again changes
+    /// nothing. The result is `Aborted` if the copy is gone.
+    Load {
+        /// The restore.
+        restore: Index,
+        /// Items, leases and a quota. Plain keys are ignored.
+        entries: Vec<BackupEntry>,
+    },
+    /// Replaces the collection with the staged copy. The result is `Aborted` if the copy is gone.
+    FinishRestore {
+        /// The restore.
+        restore: Index,
+        /// Without this, the result is `Conflict` and the copy is discarded if the collection has keys or leases.
+        may_overwrite: bool,
+    },
+    /// Discards the staged copy, if it still exists.
+    CancelRestore {
+        /// The restore.
+        restore: Index,
+    },
+}
+
+impl AdminStep {
+    pub(crate) fn size_bytes(&self) -> usize {
+        if let AdminStep::Load { entries, .. } = self {
+            entries.iter().map(BackupEntry::size_bytes).sum()
+        } else {
+            0
+        }
+    }
+}

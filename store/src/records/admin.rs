@@ -1,0 +1,101 @@
+//! Quotas, and the deletion and restore of one collection while the partition serves.
+//!
+//! A restore loads a staged copy, which is a collection under a reserved name. Snapshots carry it like any other, and
+//! clients cannot address it. One entry then puts it in the collection's place.
+//!
+//! Invariants:
+//! 1. Clients see either the former collection or the whole restored one.
+//! 2. After a restore or a deletion, every earlier revision is compacted.
+//! 3. The modification revision of a restored key is above every earlier revision, so no condition on one holds.
+//!
+//! Source: `docs/design/protocol.md`, "Operations on one collection".
+
+#[cfg(test)]
+mod tests;
+
+use super::{Records, change_tracker};
+use crate::admin::AdminStep;
+use crate::backup::BackupEntry;
+use crate::collection::Collection;
+use crate::collections::staged_name;
+use crate::command::CommandResult;
+use crate::key::Key;
+use crate::record::Index;
+use crate::restore::RESTORED_VERSION_MAX;
+
+impl Records {
+    pub(super) fn administer(&mut self, mut version: Index, name: &Key, step: &AdminStep) -> CommandResult {
+        match step {
+            AdminStep::SetQuota { quota_bytes } => {
+                let on_changed = change_tracker(&mut self.outgoing, name, version);
+                self.collections.change(version, name, on_changed, |c| c.quota_bytes = *quota_bytes);
+            }
+            AdminStep::Delete => {
+                if self.replace_collection(name, None).is_none() {
+                    return CommandResult::Aborted;
+                }
+                self.collections.dropped = version;
+            }
+            AdminStep::BeginRestore { first_version } => {
+                version = self.raise_version(version, RESTORED_VERSION_MAX.min(*first_version));
+                self.replace_collection(&staged_name(name), Some(Collection::new(version)));
+            }
+            AdminStep::Load { restore, .. } | AdminStep::FinishRestore { restore, .. }
+                if !self.collections.is_staged(name, *restore) =>
+            {
+                return CommandResult::Aborted;
+            }
+            AdminStep::Load { entries, .. } => {
+                let staged = staged_name(name);
+                for entry in entries.iter().filter(|entry| !matches!(entry, BackupEntry::Key { .. })) {
+                    self.load(version, &staged, entry);
+                }
+            }
+            AdminStep::FinishRestore { may_overwrite, .. } => {
+                return self.finish_restore(version, name, *may_overwrite);
+            }
+            AdminStep::CancelRestore { restore } => self.cancel_restore(name, *restore),
+        }
+        CommandResult::Done { version, value: None }
+    }
+
+    pub(super) fn cancel_restore(&mut self, name: &Key, restore: Index) {
+        if self.collections.is_staged(name, restore) {
+            self.replace_collection(&staged_name(name), None);
+        }
+    }
+
+    fn finish_restore(&mut self, version: Index, name: &Key, may_overwrite: bool) -> CommandResult {
+        let mut restored = self.replace_collection(&staged_name(name), None).unwrap_or_default();
+        let former = self.collections.get(name);
+        if !may_overwrite && (!former.is_empty() || former.lease_count() > 0) {
+            return CommandResult::Conflict(vec![name.clone()]);
+        }
+        restored.quota_bytes = former.quota_bytes.or(restored.quota_bytes);
+        // The keys take this entry's version. They have no events, so the first readable revision must be a later one.
+        let revision = self.raise_version(version, version.saturating_add(1));
+        restored.set_mod_revisions(version);
+        restored.restart_at(revision);
+        if restored.is_droppable() {
+            self.replace_collection(name, None);
+            self.collections.dropped = revision;
+        } else {
+            self.replace_collection(name, Some(restored));
+        }
+        CommandResult::Done { version: revision, value: None }
+    }
+
+    /// Inserts or removes a whole collection, and returns the former one.
+    fn replace_collection(&mut self, name: &Key, new: Option<Collection>) -> Option<Collection> {
+        let former = self.collections.replace(name, None);
+        if !self.outgoing.is_empty() {
+            let keys = former.iter().chain(&new).flat_map(|collection| collection.history_keys(None));
+            keys.for_each(|key| self.resend_history(name, key));
+        }
+        if !name.is_reserved() {
+            self.save_replaced_collection(name, former.as_ref(), new.as_ref());
+        }
+        self.collections.replace(name, new);
+        former
+    }
+}
