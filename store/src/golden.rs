@@ -1,6 +1,8 @@
 //! Pins the commands of feature level 2, their effect, and snapshot metadata in parts. Peers exchange these bytes, and
 //! data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
 
+use crate::admin::AdminStep;
+use crate::backup::BackupEntry;
 use crate::restore::{RestoreId, RestoreStep};
 use crate::testing::{TestLog, change, edit, key};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
@@ -58,9 +60,34 @@ fn samples() -> (String, TestLog) {
     (text, log)
 }
 
+/// The lines of each step on a collection with its result, and of a snapshot with a quota and a staged copy.
+fn admin_samples() -> String {
+    let (mut log, mut text) = (TestLog::new(), String::new());
+    let entries = vec![
+        BackupEntry::Lease { collection: key("d"), lease: LeaseId(3), ttl_s: 4 },
+        BackupEntry::Quota { collection: key("d"), quota_bytes: 5 },
+    ];
+    for (label, step) in [
+        ("begin-restore", AdminStep::BeginRestore { first_version: 100 }),
+        ("load", AdminStep::Load { restore: 100, entries }),
+        ("finish-restore", AdminStep::FinishRestore { restore: 100, may_overwrite: true }),
+        ("delete", AdminStep::Delete),
+        ("cancel-restore", AdminStep::CancelRestore { restore: 6 }),
+        ("set-quota", AdminStep::SetQuota { quota_bytes: Some(7) }),
+        ("begin-again", AdminStep::BeginRestore { first_version: 0 }),
+    ] {
+        let command = log.command(Action::Administer { collection: key("c"), step });
+        text += &line(label, &(&command, log.apply(&command)));
+    }
+    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    text + &line("quota-and-staged", &log.records.next_chunk(1, usize::MAX).unwrap())
+        + &line("expire-restore", &Command::ExpireRestore { collection: key("c"), restore: 8 })
+        + &line("keep-first-revision", &Command::KeepFirstRevision)
+}
+
 #[test]
 fn the_commands_and_snapshots_of_level_2_keep_their_bytes() {
-    let (text, _) = samples();
+    let text = samples().0 + &admin_samples();
     assert!(text == GOLDEN, "these differ from their golden bytes:\n{text}");
 }
 
