@@ -15,15 +15,18 @@ impl Partition {
     pub(crate) fn check_quota(&self, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let Action::Edit { collection: name, edit } = action else { return None };
         let collection = self.records.collections().get(name);
+        if !self.log.is_serving() {
+            // A new leader has yet to apply the last writes, and perhaps a new quota.
+            let may_have_quota =
+                collection.quota_bytes().is_some() || self.undecided_actions().any(is_admin_step);
+            return (may_have_quota && !edit.is_allowed_when_full()).then_some(Rejection::Busy);
+        }
         let quota_bytes = usize::try_from(collection.quota_bytes()?).unwrap_or(usize::MAX);
         let free_bytes = quota_bytes.saturating_sub(collection.data_bytes());
         // The retry of the write that crossed the quota must get its result.
         let is_retry = || self.records.sessions().get(seq.session).is_some_and(|s| s.has_result(seq.seq));
         if self.proposed_bytes < free_bytes || edit.is_allowed_when_full() || is_retry() {
             None
-        } else if !self.log.is_serving() {
-            // A new leader has yet to apply the last deletes or change of the quota.
-            Some(Rejection::Busy)
         } else if free_bytes == 0 {
             Some(Rejection::QuotaExceeded)
         } else {
@@ -33,13 +36,22 @@ impl Partition {
     }
 
     fn undecided_edit_bytes(&self, name: &Key) -> usize {
-        let sizes = self.log.undecided().filter_map(|(_, entry)| {
-            let EntryPayload::Apply(command @ Command::Execute { action, .. }) = &entry.command else {
-                return None;
-            };
-            matches!(action, Action::Edit { collection, .. } if collection == name)
-                .then(|| command.size_bytes())
-        });
-        sizes.sum()
+        let is_own =
+            |action: &&Action| matches!(action, Action::Edit { collection, .. } if collection == name);
+        self.undecided_actions().filter(is_own).map(Action::size_bytes).sum()
     }
+
+    fn undecided_actions(&self) -> impl Iterator<Item = &Action> {
+        self.log.undecided().filter_map(|(_, entry)| {
+            if let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command {
+                Some(action)
+            } else {
+                None
+            }
+        })
+    }
+}
+
+fn is_admin_step(action: &Action) -> bool {
+    matches!(action, Action::Administer { .. })
 }
