@@ -37,6 +37,8 @@ pub struct Config {
     /// A node sheds partitions above this share of its memory for data. It is well below the limit, because the data
     /// keeps growing during a move.
     pub shed_above_per_mille: u64,
+    /// Collections of this size in one partition spread over the nodes by size, however much memory is free.
+    pub spread_bytes_min: usize,
     /// The collections of a partition are busy at this rate. Leaders of busy collections spread over the nodes.
     pub busy_operations_per_second: u64,
     /// How long a partition keeps a placement override that it no longer needs.
@@ -186,6 +188,7 @@ impl Default for Config {
             zone: None,
             process: None,
             shed_above_per_mille: 600,
+            spread_bytes_min: 256 << 10,
             busy_operations_per_second: 100,
             override_hold: Duration::from_secs(60),
             log_bytes_max: 64 << 20,

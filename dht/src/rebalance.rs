@@ -15,6 +15,7 @@
 
 pub(crate) mod load;
 mod overrides;
+mod rules;
 pub(crate) mod snapshot_transfer;
 
 use crate::context::Context;

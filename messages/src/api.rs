@@ -539,7 +539,7 @@ pub enum Event {
 /// Why a partition's placement override changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverrideReason {
-    /// A replica moves away from a node that is short of memory.
+    /// A replica moves away from a node that is short of memory, or holds more than its share of the data.
     Memory {
         /// That node.
         from: NodeId,
@@ -548,7 +548,7 @@ pub enum OverrideReason {
     },
     /// The leadership of a busy collection moves.
     Leadership {
-        /// The member that leads fewer of them.
+        /// The member that has less load as a leader.
         to: NodeId,
     },
     /// The partition returns to its computed placement.
@@ -559,7 +559,7 @@ impl core::fmt::Display for OverrideReason {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             OverrideReason::Memory { from, to } => {
-                write!(f, "moves from {from}, which is short of memory, to {to}")
+                write!(f, "moves from {from} to {to}, which uses less of its memory")
             }
             OverrideReason::Leadership { to } => write!(f, "is busy, and its leadership moves to {to}"),
             OverrideReason::Removed => write!(f, "returns to its computed placement"),

@@ -1,8 +1,8 @@
 //! The messages with which nodes even out their memory use and the leadership of busy collections. They are sent
-//! only at feature level 1.
+//! only from feature level 1 on.
 
 use paxos::Index;
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{Load, NodeId, NodeRef, PartitionId};
 use serde::{Deserialize, Serialize};
 
 /// A partition's deviation from its computed placement, as its leader announces it.
@@ -43,8 +43,8 @@ pub enum BalanceMessage {
         partition: PartitionId,
         /// Its collections' operations per second.
         rate: u64,
-        /// The number of busy partitions that the sender leads.
-        busy_leaders: u32,
+        /// The sender's [`Load::leader_load`].
+        leader_load: u32,
     },
     /// Accepts an `OfferLeadership`.
     MoveLeadership {
@@ -53,4 +53,15 @@ pub enum BalanceMessage {
     },
     /// The overrides of the partitions that the sender leads.
     Overrides(Vec<PlacementOverride>),
+    /// The sender holds more data than the receiver, and offers a replica with large collections. Needs feature level 2.
+    OfferCollections {
+        /// The partition.
+        partition: PartitionId,
+        /// Its leader, to which the receiver sends `MoveReplica`.
+        leader: NodeRef,
+        /// Its live data.
+        bytes: u64,
+        /// The sender's load.
+        load: Load,
+    },
 }

@@ -449,11 +449,13 @@ impl Message {
         ) || matches!(self, Message::StaleRead { target, .. } if matches!(**target, StaleTarget::Keys(_)));
         let has_metadata_part =
             matches!(self, Message::SnapshotChunk { chunk, .. } if chunk.has_metadata_part());
+        let is_new_offer = matches!(self, Message::Balance(offer) if matches!(**offer, BalanceMessage::OfferCollections { .. }));
         let has_summary = matches!(self, Message::AttemptReply { result: AttemptResult::Queried(result), .. }
             if matches!(**result, Ok(QueryResult { data: QueryData::Summary(_), .. })));
         if needs_version_4
             || has_metadata_part
             || has_summary
+            || is_new_offer
             || self.members().iter().any(|m| m.health.is_some())
         {
             return 4;

@@ -1,4 +1,5 @@
-//! Load balancing: a node that is short of memory sheds partitions, and the leaders of busy collections spread out.
+//! Load balancing: a node that is short of memory sheds partitions, and large collections and the leaders of busy ones
+//! spread out.
 //!
 //! The computed placement balances the number of partitions, but collections make partitions unequal. The loaded
 //! node picks a receiver by its gossiped load and makes an offer. The receiver checks the offer against its exact
@@ -6,15 +7,18 @@
 //!
 //! Invariants:
 //! 1. A node sheds and accepts one partition at a time, and at most one per round.
-//! 2. After a move the receiver is less loaded than the sender was before it. Under a constant load, moves
-//!    therefore end.
-//! 3. An override is removed only if the computed members would stay well below the load at which they shed.
+//! 2. Each move makes the load more even, as [`super::rules`] defines.
+//! 3. An override is removed only if the computed members would stay well below the load at which they shed, and large
+//!    collections would be spread no less evenly.
 //!
 //! Source: `docs/design/protocol.md`, "Placement".
 
+use super::rules::{
+    busy_rate, evens_data, evens_leaders, has_capacity, is_placed_by_size, leader_load, share_with,
+};
 use super::{Rebalancer, overrides};
 use crate::context::Context;
-use crate::context::fitness::{LeaderRank, REPLICA_ROOM_PER_MILLE};
+use crate::context::fitness::LeaderRank;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -62,18 +66,22 @@ fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
     ctx.send(to, Message::Balance(Box::new(message)));
 }
 
-/// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below
-/// that share by a margin, which is 5 % by default, and must not refuse the snapshot.
-fn has_capacity(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
-    let after = load.per_mille_with(bytes);
-    after <= REPLICA_ROOM_PER_MILLE
-        && after + ctx.config.shed_above_per_mille.div_ceil(12) <= sender_per_mille
-}
-
 /// Whether this node has exactly the replicas that it should have, so that its memory use is not about to change.
 fn is_settled(ctx: &Context, replicas: &Replicas) -> bool {
     let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
     ctx.partitions.all().all(|id| replicas.get(id).is_some() == is_target(id))
+}
+
+/// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
+fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
+    let (computed, present) = (ctx.placement.members(p.id), p.log.members());
+    let share =
+        |n: &NodeRef, bytes| share_with(ctx.member_info(n.id).map(|m| m.load).unwrap_or_default(), bytes);
+    let leaving = present.nodes.iter().filter(|n| !computed.contains(n)).map(|n| share(n, 0)).min();
+    let returning = computed.iter().filter(|n| !present.contains(n.id));
+    let returning = returning.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
+    // The factor keeps a collection whose size is near the threshold from moving back and forth.
+    !is_placed_by_size(ctx, p, 2) || returning <= leaving
 }
 
 fn may_move(ctx: &Context) -> bool {
@@ -86,7 +94,10 @@ impl LoadBalancer {
         Load {
             data_bytes: to_u64(replicas.live_bytes()),
             data_bytes_max: to_u64(ctx.data_bytes_max()),
-            busy_leaders: u32::try_from(self.busy(ctx, replicas).count()).unwrap_or(u32::MAX),
+            leader_load: self
+                .busy(ctx, replicas)
+                .map(|(_, rate)| leader_load(ctx, rate))
+                .fold(0, u32::saturating_add),
         }
     }
 
@@ -96,7 +107,7 @@ impl LoadBalancer {
         ctx: &'a Context,
         replicas: &'a Replicas,
     ) -> impl Iterator<Item = (&'a Partition, u64)> {
-        let busy = self.activity.iter().filter(|(_, a)| a.rate >= ctx.config.busy_operations_per_second);
+        let busy = self.activity.iter().filter(|(_, a)| a.rate >= busy_rate(ctx));
         busy.filter_map(|(id, a)| Some((replicas.get(*id).filter(|p| p.log.is_leader())?, a.rate)))
     }
 
@@ -144,48 +155,54 @@ impl LoadBalancer {
         self.activity.retain(|id, activity| {
             let Some(p) = replicas.get_mut(*id) else { return false };
             let rate = core::mem::take(&mut p.collection_operations).saturating_mul(1000) / elapsed_ms;
-            activity.rate = activity.rate.saturating_mul(3).saturating_add(rate) / 4;
-            if !p.log.is_leader() || activity.rate > ctx.config.busy_operations_per_second / 4 {
+            let sum = activity.rate.saturating_mul(3).saturating_add(rate);
+            // Rounding towards the new rate lets the average reach it.
+            activity.rate = if rate > activity.rate { sum.div_ceil(4) } else { sum / 4 };
+            if !p.log.is_leader() || activity.rate > busy_rate(ctx) / 4 {
                 activity.quiet_since = ctx.now;
             }
             activity.rate > 0 || is_tracked(&&*p)
         });
     }
 
-    /// Offers the replica whose move leaves the fuller of the two nodes with the most room.
+    /// Offers the replica whose move leaves the fuller of the two nodes with the most room. A node that is short of memory
+    /// offers any partition, and another only large collections.
     fn offer_replica(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
         let used_per_mille = own.per_mille_with(0);
-        if used_per_mille <= ctx.config.shed_above_per_mille {
-            return;
-        }
+        let is_short = used_per_mille > ctx.config.shed_above_per_mille;
+        let can_take = |load: Load, bytes| match is_short {
+            true => has_capacity(ctx, load, bytes, used_per_mille),
+            false => evens_data(ctx, own, load, bytes),
+        };
+        let is_worth_moving = |p: &&Partition| match is_short {
+            true => to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN,
+            false => is_placed_by_size(ctx, p, 1),
+        };
         let is_receiver = |m: &&MemberInfo| {
             let id = m.node.id;
             let is_holder = id != ctx.me.id && ctx.placement.holder(id).is_some() && ctx.is_responsive(id);
-            is_holder
-                && !m.is_full
-                && m.impairment().is_none()
-                && has_capacity(ctx, m.load, 0, used_per_mille)
+            is_holder && !m.is_full && m.impairment().is_none() && can_take(m.load, 0)
         };
+        let candidates: Vec<&Partition> = replicas.iter().filter(is_worth_moving).collect();
+        if candidates.is_empty() {
+            return;
+        }
         let receivers: Vec<&MemberInfo> = ctx.members.live_infos().filter(is_receiver).collect();
         if receivers.is_empty() || !is_settled(ctx, replicas) {
             return;
         }
         let mut offers = Vec::new();
-        for p in replicas
-            .iter()
-            .filter(|p| to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN)
-        {
+        for p in candidates {
             let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
                 continue;
             };
             let bytes = to_u64(p.counted.live_bytes());
-            let own_after =
-                Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }.per_mille_with(0);
-            for to in receivers.iter().filter(|m| has_capacity(ctx, m.load, bytes, used_per_mille)) {
+            let own_after = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
+            for to in receivers.iter().filter(|m| can_take(m.load, bytes)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
-                    let after = to.load.per_mille_with(bytes);
+                    let after = share_with(to.load, bytes);
                     let rank = (self.last_receiver == Some(to.node.id), own_after.max(after), after);
                     offers.push((rank, to.node, p.id, leader, bytes));
                 }
@@ -193,13 +210,17 @@ impl LoadBalancer {
         }
         if let Some((_, to, partition, leader, bytes)) = offers.into_iter().min() {
             self.last_receiver = Some(to.id);
-            send(ctx, to, BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille });
+            let offer = match is_short {
+                true => BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille },
+                false => BalanceMessage::OfferCollections { partition, leader, bytes, load: own },
+            };
+            send(ctx, to, offer);
         }
     }
 
-    /// Offers a busy partition to the member that leads the fewest, if that is at least two fewer.
+    /// Offers the leadership whose move leaves the busier of the two nodes with the least load.
     fn offer_leadership(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
-        if own.busy_leaders < 2 || self.next_leadership_move > ctx.now {
+        if self.next_leadership_move > ctx.now {
             return;
         }
         let mut offers = Vec::new();
@@ -208,18 +229,35 @@ impl LoadBalancer {
             let others = members
                 .iter()
                 .filter(|n| ctx.leader_rank(n.id) == LeaderRank::Fit)
-                .filter_map(|n| ctx.members.get(n.id));
-            offers.extend(others.map(|m| (m.info.load.busy_leaders, rate, p.id, m.info.node)));
+                .filter_map(|n| ctx.members.get(n.id))
+                .filter(|m| evens_leaders(ctx, own.leader_load, m.info.load.leader_load, rate));
+            let moved = leader_load(ctx, rate);
+            offers.extend(others.map(|m| {
+                let after = m.info.load.leader_load.saturating_add(moved);
+                (after.max(own.leader_load.saturating_sub(moved)), after, rate, p.id, m.info.node)
+            }));
         }
-        let best =
-            offers.into_iter().min().filter(|(busy_leaders, ..)| *busy_leaders <= own.busy_leaders - 2);
-        if let Some((_, rate, partition, to)) = best {
+        if let Some((.., rate, partition, to)) = offers.into_iter().min() {
             self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
-            send(
-                ctx,
-                to,
-                BalanceMessage::OfferLeadership { partition, rate, busy_leaders: own.busy_leaders },
-            );
+            send(ctx, to, BalanceMessage::OfferLeadership { partition, rate, leader_load: own.leader_load });
+        }
+    }
+
+    /// Accepts an offered replica that fits, unless this node is about to get or lose another.
+    fn accept_replica(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        leader: NodeRef,
+        request: BalanceMessage,
+    ) {
+        if !ctx.is_disk_full
+            && may_move(ctx)
+            && self.next_replica_accept <= ctx.now
+            && is_settled(ctx, replicas)
+        {
+            self.next_replica_accept = ctx.now + ROUND;
+            send(ctx, leader, request);
         }
     }
 
@@ -236,6 +274,7 @@ impl LoadBalancer {
             p.log.is_serving()
                 && !p.records.placement_override().is_empty()
                 && ctx.placement.members(p.id).iter().all(can_take)
+                && returns_evenly(ctx, p)
         };
         let quiet =
             self.activity.iter().filter(|(_, a)| ctx.now.since(a.quiet_since) >= ctx.config.override_hold);
@@ -277,11 +316,23 @@ impl LoadBalancer {
             }
             _ if !ctx.is_balanced() => {}
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
-                let fits =
-                    !ctx.is_disk_full && has_capacity(ctx, self.load(ctx, replicas), bytes, used_per_mille);
-                if fits && may_move(ctx) && self.next_replica_accept <= ctx.now && is_settled(ctx, replicas) {
-                    self.next_replica_accept = ctx.now + ROUND;
-                    send(ctx, leader, BalanceMessage::MoveReplica { partition, from: from.id });
+                if has_capacity(ctx, self.load(ctx, replicas), bytes, used_per_mille) {
+                    self.accept_replica(
+                        ctx,
+                        replicas,
+                        leader,
+                        BalanceMessage::MoveReplica { partition, from: from.id },
+                    );
+                }
+            }
+            BalanceMessage::OfferCollections { partition, leader, bytes, load } => {
+                if evens_data(ctx, load, self.load(ctx, replicas), bytes) {
+                    self.accept_replica(
+                        ctx,
+                        replicas,
+                        leader,
+                        BalanceMessage::MoveReplica { partition, from: from.id },
+                    );
                 }
             }
             BalanceMessage::MoveReplica { partition, from: sender } => {
@@ -297,8 +348,8 @@ impl LoadBalancer {
                     );
                 }
             }
-            BalanceMessage::OfferLeadership { partition, rate, busy_leaders } => {
-                let is_better = self.load(ctx, replicas).busy_leaders + 2 <= busy_leaders;
+            BalanceMessage::OfferLeadership { partition, rate, leader_load } => {
+                let is_better = evens_leaders(ctx, leader_load, self.load(ctx, replicas).leader_load, rate);
                 if is_better && self.next_leadership_move <= ctx.now && replicas.get(partition).is_some() {
                     self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
                     self.activity.insert(partition, Activity { rate, quiet_since: ctx.now });

@@ -319,7 +319,7 @@ impl SnapshotTransfers {
             return !(needs_room && is_lagging) || replicas.drop_records(ctx, id);
         }
         let load =
-            Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), busy_leaders: 0 };
+            Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
         if has_room(load, bytes) && !ctx.is_disk_full {
             return true;
         }

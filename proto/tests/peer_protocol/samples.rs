@@ -145,7 +145,7 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
     };
     let zone = Zone::try_from("rack-1".to_owned()).ok();
     let profile = Profile { zone, process: NodeId(21), memory_bytes_max: 22 };
-    let load = Load { data_bytes: 23, data_bytes_max: 24, busy_leaders: 25 };
+    let load = Load { data_bytes: 23, data_bytes_max: 24, leader_load: 25 };
     let info = MemberInfo { profile: Some(profile.clone().into()), load, ..member(MemberState::Alive) };
     let (partition, balance) = (PARTITION, |message| Message::Balance(Box::new(message)));
     let overrides = vec![PlacementOverride { partition, index: 26, members: vec![NodeId(27), NodeId(28)] }];
@@ -161,10 +161,7 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
             balance(BalanceMessage::OfferReplica { partition, leader: node(1), bytes: 2, used_per_mille: 3 }),
         ),
         ("move-replica", balance(BalanceMessage::MoveReplica { partition, from: NodeId(4) })),
-        (
-            "offer-leadership",
-            balance(BalanceMessage::OfferLeadership { partition, rate: 5, busy_leaders: 6 }),
-        ),
+        ("offer-leadership", balance(BalanceMessage::OfferLeadership { partition, rate: 5, leader_load: 6 })),
         ("move-leadership", balance(BalanceMessage::MoveLeadership { partition })),
         ("overrides", balance(BalanceMessage::Overrides(overrides))),
         ("upgrade-not-finished", Message::JoinDenied(JoinRefusal::UpgradeNotFinished)),

@@ -34,6 +34,7 @@ impl Layout {
         if config.memory_bytes_max == usize::MAX {
             (config.memory_bytes_max, config.shed_above_per_mille) = (AMPLE_BYTES, d.between(1, 12));
         }
+        config.spread_bytes_min = 1 << 10;
         (config.busy_operations_per_second, config.override_hold) = (d.between(1, 4), d.millis(1000, 20_000));
         Layout { zones, sizes: (0..5).map(|_| d.index(3) + 1).collect() }
     }

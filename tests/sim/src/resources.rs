@@ -73,6 +73,7 @@ impl Settings {
             snapshot_chunk_bytes_max: own.snapshot_chunk_bytes_max.min(4096),
             snapshot_in_flight_bytes_max: base.snapshot_in_flight_bytes_max / SCALE,
             shed_above_per_mille: base.shed_above_per_mille,
+            spread_bytes_min: base.spread_bytes_min,
             busy_operations_per_second: base.busy_operations_per_second,
             replace_after: own.replace_after.min(Duration::from_secs(5)),
             // CPU time does not shrink with the timeouts.

@@ -4,6 +4,7 @@ use crate::memory::{delete_below, put_in, write};
 use crate::placement::{settle, spans_three_zones, three_zones};
 use dht::Config;
 use messages::api::OverrideReason;
+use messages::collections::Query;
 use messages::{Event, Reply, Request};
 use ring::PartitionId;
 use sim::hosts::Hosts;
@@ -136,4 +137,49 @@ fn the_leaders_of_busy_collections_spread_out() {
     }
     assert_eq!((led(&h), moves(&h).len()), ([1, 1, 1], 2));
     h.until("the leaders return when the collections are idle", |h| led(h) == [3, 0, 0]);
+}
+
+#[test]
+fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
+    let config = Config {
+        partitions: 256,
+        spread_bytes_min: 4 << 10,
+        busy_operations_per_second: 10,
+        ..Config::default()
+    };
+    let mut h = Hosts::with(1, config).formed(3);
+    let names: Vec<String> = (0..100).map(|n| format!("tenant-{n}")).collect();
+    names.iter().for_each(|name| _ = write(&mut h, put_in(name, "data", 20 << 10)));
+    // Reads each key space four times a second. Returns the most that any node then holds, and leads.
+    let load = |h: &mut Hosts, seconds| {
+        let read =
+            |name: &String| Request::Query { collection: Key::new(name.as_bytes()), query: Query::Leases };
+        for _ in 0..seconds * 4 {
+            let reads: Vec<_> = names.iter().map(|name| h.submit(1, read(name))).collect();
+            h.advance_ms(250);
+            reads.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Queried(_)))));
+        }
+        let most = |only_led: bool| {
+            let counts = h.cluster.processes().map(|node| {
+                let replicas = node.machine.partitions().filter(|p| !only_led || p.log.is_serving());
+                replicas.map(|p| p.records.collections().iter().count()).sum::<usize>()
+            });
+            counts.max().unwrap_or(0)
+        };
+        (most(false), most(true))
+    };
+    let before = load(&mut h, 20);
+    (4..=9).for_each(|host| _ = h.start(host, &[1], false));
+    let after = load(&mut h, 60);
+    println!("most key spaces held and led: {before:?} on 3 nodes, {after:?} on 9");
+    assert!(before.0 * 2 >= after.0 * 5 && before.1 * 2 >= after.1 * 5, "{before:?} {after:?}");
+
+    // Nothing moves back and forth, under load or when idle.
+    let settled = moves(&h).len();
+    assert_eq!((load(&mut h, 15), moves(&h).len()), (after, settled));
+    h.advance_ms(120_000);
+    let idle = moves(&h).len();
+    h.advance_ms(130_000);
+    assert_eq!(moves(&h).len(), idle);
+    assert!(load(&mut h, 0).0 <= after.0);
 }

@@ -1,0 +1,66 @@
+//! When a move of a replica or a leadership makes the load more even.
+//!
+//! Invariant: after a move the receiver is less loaded than the sender was before it, by a margin. Under a constant load,
+//! moves therefore end.
+
+use crate::context::Context;
+use crate::context::fitness::REPLICA_ROOM_PER_MILLE;
+use crate::partition::Partition;
+use ring::Load;
+
+/// From this feature level on, collections spread by size, and leaders by rate instead of by number.
+const SPREAD_LEVEL: u32 = 2;
+/// The receiver of such a move stays at or below this share of the sender's load.
+const RECEIVER_PERCENT_MAX: u128 = 90;
+/// Leaders that spread by rate count from this fraction of the busy rate on.
+const COUNTED_RATE_DIVISOR: u64 = 5;
+
+/// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below
+/// that share by a margin, which is 5 % by default, and must not refuse the snapshot.
+pub(super) fn has_capacity(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
+    let after = load.per_mille_with(bytes);
+    after <= REPLICA_ROOM_PER_MILLE
+        && after + ctx.config.shed_above_per_mille.div_ceil(12) <= sender_per_mille
+}
+
+/// The used share of a node's memory for data after adding `more_bytes`, finely enough for a nearly empty node.
+pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
+    let used = (u128::from(load.data_bytes) + u128::from(more_bytes)) << 48;
+    // A node without a limit has the highest one that keeps every byte visible.
+    used / u128::from(load.data_bytes_max.clamp(1, 1 << 48))
+}
+
+/// Whether a partition's collections, times `factor`, are large enough to be placed by size.
+pub(super) fn is_placed_by_size(ctx: &Context, p: &Partition, factor: usize) -> bool {
+    let data_bytes = p.records.collections().iter().map(|(_, c)| c.data_bytes()).sum::<usize>();
+    ctx.peers.feature_level >= SPREAD_LEVEL
+        && data_bytes.saturating_mul(factor) >= ctx.config.spread_bytes_min
+}
+
+/// Whether moving `bytes` evens out the data of two nodes, of which the receiver does not become short of memory.
+pub(super) fn evens_data(ctx: &Context, sender: Load, receiver: Load, bytes: u64) -> bool {
+    ctx.peers.feature_level >= SPREAD_LEVEL
+        && share_with(receiver, bytes) * 100 <= share_with(sender, 0) * RECEIVER_PERCENT_MAX
+        && receiver.per_mille_with(bytes) <= ctx.config.shed_above_per_mille.min(REPLICA_ROOM_PER_MILLE)
+}
+
+/// The rate from which a partition counts towards its leader's load.
+pub(super) fn busy_rate(ctx: &Context) -> u64 {
+    let divisor = if ctx.peers.feature_level >= SPREAD_LEVEL { COUNTED_RATE_DIVISOR } else { 1 };
+    ctx.config.busy_operations_per_second.div_ceil(divisor)
+}
+
+/// What a busy partition adds to [`Load::leader_load`].
+pub(super) fn leader_load(ctx: &Context, rate: u64) -> u32 {
+    if ctx.peers.feature_level >= SPREAD_LEVEL { u32::try_from(rate).unwrap_or(u32::MAX) } else { 1 }
+}
+
+/// Whether moving the leadership of a partition with this rate evens out the leader loads of two nodes.
+pub(super) fn evens_leaders(ctx: &Context, sender: u32, receiver: u32, rate: u64) -> bool {
+    let (sender, after) = (u128::from(sender), u128::from(receiver) + u128::from(leader_load(ctx, rate)));
+    if ctx.peers.feature_level >= SPREAD_LEVEL {
+        after * 100 <= sender * RECEIVER_PERCENT_MAX
+    } else {
+        after < sender
+    }
+}
