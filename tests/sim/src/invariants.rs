@@ -182,8 +182,12 @@ fn state_hash(p: &Partition) -> u64 {
     for member in p.records.placement_override() {
         add(&member.0.to_be_bytes());
     }
-    for (name, collection) in p.records.collections().iter() {
+    let collections = p.records.collections();
+    for (name, collection) in
+        collections.iter().map(|(name, c)| (name.clone(), c)).chain(collections.staged())
+    {
         add(name.as_bytes());
+        add(&collection.quota_bytes().unwrap_or(0).to_be_bytes());
         add(&collection.revision().to_be_bytes());
         add(&collection.compacted().to_be_bytes());
         let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };

@@ -17,6 +17,7 @@ pub mod health;
 pub mod history;
 pub mod hosts;
 pub mod invariants;
+mod key_spaces;
 pub mod layout;
 pub mod linearizability;
 pub mod liveness;

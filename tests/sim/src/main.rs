@@ -23,7 +23,7 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
   --nodes N          initial nodes, 1 to 20 (5; grow-shrink grows to 9; random in a swarm or with disks)
   --ops N            client operations per run (400)
-  --scenario NAME    load, hot, grow-shrink, transactions, collections, consul-locks or salvage (load)
+  --scenario NAME    load, hot, grow-shrink, transactions, collections, consul-locks, key-spaces or salvage (load)
   --storage NAME     memory, durable or upgrade (memory); not with grow-shrink and salvage
   --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
   --rounds N         rounds of lasting faults; implies --liveness (4)
@@ -124,6 +124,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "transactions" => Scenario::Transactions,
                     "collections" => Scenario::Collections,
                     "consul-locks" => Scenario::ConsulLocks,
+                    "key-spaces" => Scenario::KeySpaces,
                     other => return Err(format!("no scenario {other}")),
                 }
             }

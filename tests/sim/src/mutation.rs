@@ -37,6 +37,9 @@ pub enum Rule {
     LeaseTtlKept,
     LocksCompared,
     LockDelayKept,
+    QuotaEnforced,
+    RestoreWhole,
+    WatchersListAgain,
     AgesTrue,
     FreshnessByQuorum,
     BatchSynced,
@@ -134,6 +137,10 @@ const fn lock_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mut
     in_scenario(Scenario::ConsulLocks, mutation(rule, name, how, Profile::Steady))
 }
 
+const fn tenant_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    in_scenario(Scenario::KeySpaces, mutation(rule, name, how, Profile::Steady))
+}
+
 const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
     Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
 }
@@ -148,7 +155,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 61] = [
+pub const RULES: [Mutation; 64] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -311,6 +318,13 @@ pub const RULES: [Mutation; 61] = [
     collection_mutation(Rule::LeaseTtlKept, "lease-ttl-kept", "every lease expires after one second"),
     lock_mutation(Rule::LocksCompared, "locks-compared", "a lock is written without its comparisons"),
     lock_mutation(Rule::LockDelayKept, "lock-delay-kept", "the lease of a lock delay is reported as ended"),
+    tenant_mutation(
+        Rule::QuotaEnforced,
+        "quota-enforced",
+        "the quota that is enforced is above the one that is reported",
+    ),
+    tenant_mutation(Rule::RestoreWhole, "restore-whole", "each step of a restore omits a key"),
+    tenant_mutation(Rule::WatchersListAgain, "watchers-list-again", "a watch skips what was compacted"),
     mutation(Rule::AgesTrue, "ages-true", "a replica reports half of its age", Profile::Messages),
     mutation(
         Rule::FreshnessByQuorum,

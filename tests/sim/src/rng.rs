@@ -41,6 +41,8 @@ pub enum RngStream {
     Resources,
     /// The clients of Consul's locks.
     ConsulLocks,
+    /// The tenant and its operator.
+    KeySpaces,
 }
 
 /// A seeded random number generator.
@@ -67,6 +69,7 @@ impl SimRng {
             RngStream::Liveness => 13,
             RngStream::Resources => 14,
             RngStream::ConsulLocks => 15,
+            RngStream::KeySpaces => 16,
         });
         SimRng(rng)
     }

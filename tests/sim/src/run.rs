@@ -21,6 +21,7 @@ use crate::consul_locks::LockClients;
 use crate::coverage::Coverage;
 use crate::history::{self, ClientAction, History};
 use crate::invariants::{Violation, violated};
+use crate::key_spaces::TenantClients;
 use crate::machine::Machine;
 use crate::mutant::MutantNode;
 use crate::nemesis::Nemesis;
@@ -65,6 +66,8 @@ pub struct SimOutcome {
     pub transactions: [u64; 3],
     /// What the clients of Consul's locks have achieved, and how often.
     pub lock_events: BTreeMap<&'static str, u64>,
+    /// What the tenant and its operator have achieved, and how often.
+    pub tenant_events: BTreeMap<&'static str, u64>,
     /// The stale answers that were checked.
     pub stale_reads: StaleCounts,
     /// Operations outside outage windows: (total, answered).
@@ -127,6 +130,9 @@ struct Run<M> {
     locks: LockClients,
     /// The client of each open request for Consul's locks.
     open_lock_calls: BTreeMap<RequestId, usize>,
+    tenant: TenantClients,
+    /// The client of each open request of the tenant or its operator.
+    open_tenant_calls: BTreeMap<RequestId, usize>,
     stale_reader: StaleReader,
     /// The requests of a script, each with its completion once there is one.
     awaited: BTreeMap<RequestId, Option<Option<Reply>>>,
@@ -165,6 +171,8 @@ impl<M: Machine> Run<M> {
             open_collection_calls: BTreeMap::new(),
             locks: LockClients::new(settings),
             open_lock_calls: BTreeMap::new(),
+            tenant: TenantClients::new(settings),
+            open_tenant_calls: BTreeMap::new(),
             stale_reader: StaleReader::new(seed),
             awaited: BTreeMap::new(),
             issued: 0,
@@ -184,6 +192,7 @@ impl<M: Machine> Run<M> {
             | Scenario::Hot
             | Scenario::Transactions
             | Scenario::Collections
+            | Scenario::KeySpaces
             | Scenario::ConsulLocks => {
                 self.form(self.settings.nodes)?;
                 self.start_load();
@@ -215,6 +224,7 @@ impl<M: Machine> Run<M> {
         self.require_success(&keys, |w, k| ClientAction::Change(w.plain(k)))?;
         self.require_success(&keys, |_, _| ClientAction::Get)?;
         self.final_transaction_reads()?;
+        self.tenant.check().or_else(|text| violated("key spaces", text))?;
         self.check_collections()?;
         self.locks.check().or_else(|text| violated("locks", text))?;
         self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
@@ -440,6 +450,7 @@ impl<M: Machine> Run<M> {
             ops,
             transactions: self.clients.outcome_counts,
             lock_events: self.locks.events(),
+            tenant_events: self.tenant.events(),
             stale_reads: self.cluster.stale_checker().counts,
             undisturbed: self.fault_free_operations(),
             faults,

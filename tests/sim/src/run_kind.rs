@@ -51,6 +51,15 @@ pub enum Scenario {
     Collections,
     /// A ring of a given size whose clients compete for locks with Consul's sessions.
     ConsulLocks,
+    /// Like `Collections`, beside a collection that gets quotas, and is restored and deleted.
+    KeySpaces,
+}
+
+impl Scenario {
+    /// Whether clients run the collections workload.
+    pub fn uses_collections(self) -> bool {
+        matches!(self, Scenario::Collections | Scenario::KeySpaces)
+    }
 }
 
 /// Where the nodes of a run keep their data.

@@ -6,6 +6,7 @@
 pub mod plan;
 pub mod swarm;
 
+use crate::key_spaces::TenantClients;
 use crate::layout::Layout;
 use crate::mutation;
 use crate::network::NetworkConditions;
@@ -126,13 +127,20 @@ impl Settings {
         if profile == Profile::Swarm {
             swarm::apply(&mut s);
         }
-        if scenario == Scenario::Collections && d.chance(500) {
+        if scenario == Scenario::KeySpaces {
+            s.clients += TenantClients::COUNT;
+        }
+        if scenario.uses_collections() && d.chance(500) {
             // Compact history while clients read and watch it.
             s.config.history_retention = d.millis(500, 20_000);
             s.config.history_revisions_max = d.index(200) + 3;
-        } else if scenario == Scenario::Collections && d.chance(500) {
+        } else if scenario.uses_collections() && d.chance(500) {
             // Memory pressure forces constant compaction and log truncation.
             s.config.memory_bytes_max = d.index(9000) + 3000;
+            if scenario == Scenario::KeySpaces {
+                // A node cannot leave unless the live data fits on the others.
+                s.config.memory_bytes_max += TenantClients::DATA_BYTES_MAX;
+            }
         }
         s.layout = Layout::draw(seed, &mut s.config);
         s
@@ -223,6 +231,7 @@ impl Settings {
             Scenario::Transactions => " --scenario transactions",
             Scenario::Collections => " --scenario collections",
             Scenario::ConsulLocks => " --scenario consul-locks",
+            Scenario::KeySpaces => " --scenario key-spaces",
         };
         let replicas = self.requested_replicas.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();

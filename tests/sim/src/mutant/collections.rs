@@ -2,12 +2,13 @@
 
 use crate::mutation::Rule;
 use messages::Message;
-use messages::collections::{Query, QueryData};
+use messages::collections::{Query, QueryData, QueryResult};
 use messages::message::{AttemptResult, PartitionOp};
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeMap;
+use store::admin::AdminStep;
 use store::collection::{CollectionItem, RangePage, RevisionEvents};
-use store::{Action, CollectionEdit, Key};
+use store::{Action, CollectionEdit, Key, StoreError};
 
 /// Per-node state of the collection mutations.
 #[derive(Debug, Default)]
@@ -33,14 +34,29 @@ impl CollectionMutator {
                 (Rule::LocksCompared, CollectionEdit::Txn(txn)) => txn.compares.clear(),
                 _ => {}
             }
+        } else if let Message::Attempt {
+            op: PartitionOp::Execute(_, Action::Administer { step, .. }), ..
+        } = message
+        {
+            if let (Rule::RestoreWhole, AdminStep::Load { entries, .. }) = (rule, step) {
+                entries.pop();
+            }
         } else if let Message::AttemptReply { operation, result: AttemptResult::Queried(queried), .. } =
             message
-            && let Ok(result) = &mut **queried
         {
+            if let (Rule::WatchersListAgain, &Err(StoreError::Compacted(revision))) = (rule, &**queried) {
+                **queried = Ok(QueryResult {
+                    revision,
+                    data: QueryData::Changes { revisions: Vec::new(), up_to: revision },
+                });
+            }
+            let Ok(result) = &mut **queried else { return };
             if let QueryData::Changes { revisions, .. } = &mut result.data {
                 misorder(rule, revisions);
             } else if let (Rule::LockDelayKept, QueryData::Lease(view)) = (rule, &mut result.data) {
                 *view = None;
+            } else if let (Rule::QuotaEnforced, QueryData::Summary(summary)) = (rule, &mut result.data) {
+                summary.quota_bytes = summary.quota_bytes.map(|bytes| bytes / 2);
             } else if let QueryData::Page(page) = &mut result.data
                 && let Some(name) = self.pending_ranges.remove(&(to.id, *operation))
                 && rule == Rule::RangesAtomic

@@ -4,6 +4,7 @@ use super::Run;
 use crate::cluster::SimTimer;
 use crate::history::{self, ClientAction};
 use crate::invariants::Violation;
+use crate::key_spaces::TenantClients;
 use crate::machine::Machine;
 use crate::operator::Operator;
 use crate::run_kind::Scenario;
@@ -42,7 +43,12 @@ impl<M: Machine> Run<M> {
             let (open, request) = self.clients.begin(client, at);
             return self.issue_txn(open, request, node.id);
         }
-        if self.settings.scenario == Scenario::Collections {
+        if self.settings.scenario == Scenario::KeySpaces && client < TenantClients::COUNT {
+            let request = self.tenant.begin(client, self.cluster.timestamp().0);
+            self.open_tenant_calls.insert(self.cluster.request(node.id, request)?, client);
+            return Ok(());
+        }
+        if self.settings.scenario.uses_collections() {
             let (open, request) = self.collections.begin(client, self.cluster.timestamp());
             let id = self.cluster.request(node.id, request)?;
             self.open_collection_calls.insert(id, open);
@@ -106,6 +112,7 @@ impl<M: Machine> Run<M> {
             && has_no_txns
             && self.open_collection_calls.is_empty()
             && self.open_lock_calls.is_empty()
+            && self.open_tenant_calls.is_empty()
     }
 
     pub(super) fn issue_txn(
@@ -182,6 +189,11 @@ impl<M: Machine> Run<M> {
                 if open.client() < self.settings.clients && self.is_loading {
                     self.schedule_client(open.client());
                 }
+                continue;
+            }
+            if let Some(client) = self.open_tenant_calls.remove(&done.id) {
+                self.tenant.on_reply(client, done.reply, at);
+                self.schedule_client(client);
                 continue;
             }
             if let Some(client) = self.open_lock_calls.remove(&done.id) {

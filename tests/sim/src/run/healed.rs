@@ -37,7 +37,7 @@ impl<M: Machine> Run<M> {
 
     /// After healing, waits for all leases to expire, then reads and checks each collection's history.
     pub(super) fn check_collections(&mut self) -> Result<(), Violation> {
-        if self.settings.scenario != Scenario::Collections {
+        if !self.settings.scenario.uses_collections() {
             return Ok(());
         }
         for _ in 0..TRIES_MAX {

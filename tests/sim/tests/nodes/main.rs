@@ -14,6 +14,7 @@ mod growing;
 mod hot;
 mod identity;
 mod key_queries;
+mod key_spaces;
 mod leases;
 mod links;
 mod memory;

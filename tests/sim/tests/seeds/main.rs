@@ -4,6 +4,7 @@ mod availability;
 mod collections;
 mod consul_locks;
 mod durable;
+mod key_spaces;
 mod leaving;
 mod load;
 mod mutation;

@@ -88,6 +88,14 @@ fn wrong_ages_of_stale_reads_are_detected() {
 }
 
 #[test]
+fn broken_quotas_and_restores_are_detected_by_the_tenant() {
+    for name in ["quota-enforced", "restore-whole", "watchers-list-again"] {
+        let seen = first_seen(find(name).expect("the mutation exists"));
+        assert_eq!(seen.map(|s| s.1).as_deref(), Some("key spaces"), "{name}");
+    }
+}
+
+#[test]
 #[ignore = "takes minutes: cargo test --release -p kvnode-sim --test seeds mutation -- --ignored --nocapture"]
 fn all_but_the_rare_mutations_are_detected() {
     assert_detected(|name| !RARE.contains(&name));
