@@ -41,6 +41,16 @@ impl Client {
         Ok(Backup { chunks: response.into_inner(), node })
     }
 
+    /// Starts a backup of one collection. Fails with [`Error::NotFound`] if it does not exist.
+    pub async fn backup_collection(&self, collection: &str) -> Result<Backup, Error> {
+        let call = |c| async move {
+            let request = v1::TakeCollectionRequest { collection: collection.to_owned() };
+            BackupsClient::new(c).take_collection(request).await
+        };
+        let (response, node) = self.run(None, true, call).await?;
+        Ok(Backup { chunks: response.into_inner(), node })
+    }
+
     /// Tells a node that a backup is verified and stored, for its metric of the last successful backup.
     pub async fn acknowledge_backup(&self) -> Result<(), Error> {
         let request = v1::AcknowledgeBackupRequest {};
@@ -63,6 +73,43 @@ impl Client {
     /// Opens the ring, once every block is loaded.
     pub async fn finish_restore(&self, request: v1::FinishRestoreRequest) -> Result<(), Error> {
         self.repeatable(request, |mut c, r| async move { c.finish_restore(r).await }).await.map(drop)
+    }
+
+    /// Creates the staged copy for the restore of one collection, and returns the restore's id.
+    pub async fn begin_collection_restore(
+        &self,
+        request: v1::BeginCollectionRestoreRequest,
+    ) -> Result<u64, Error> {
+        Ok(self
+            .repeatable(request, |mut c, r| async move { c.begin_collection_restore(r).await })
+            .await?
+            .restore)
+    }
+
+    /// Loads one block of a backup file into the staged copy, which is discarded after a minute without this call.
+    pub async fn load_collection_block(&self, request: v1::LoadCollectionBlockRequest) -> Result<(), Error> {
+        self.repeatable(request, |mut c, r| async move { c.load_collection_block(r).await }).await.map(drop)
+    }
+
+    /// Replaces the collection with the staged copy, and returns its new revision.
+    pub async fn finish_collection_restore(
+        &self,
+        request: v1::FinishCollectionRestoreRequest,
+    ) -> Result<u64, Error> {
+        let request = &request;
+        let call = |c| async move { BackupsClient::new(c).finish_collection_restore(request.clone()).await };
+        // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned.
+        Ok(self.run_as(None, Effect::Write, call).await?.0.into_inner().revision)
+    }
+
+    /// Discards the staged copy, if it still exists.
+    pub async fn cancel_collection_restore(
+        &self,
+        request: v1::CancelCollectionRestoreRequest,
+    ) -> Result<(), Error> {
+        self.repeatable(request, |mut c, r| async move { c.cancel_collection_restore(r).await })
+            .await
+            .map(drop)
     }
 
     /// Moves a collection to a revision above `above`, which it returns, and compacts it there.

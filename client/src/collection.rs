@@ -82,15 +82,9 @@ impl Client {
 
     /// Lists the non-empty collections. The flag says whether the list is complete.
     pub async fn collections(&self) -> Result<(Vec<Summary>, bool), Error> {
-        let call = |channel| async move {
-            CollectionsClient::new(channel)
-                .max_decoding_message_size(usize::MAX)
-                .list(v1::ListRequest {})
-                .await
-        };
-        let answer = self.run(None, true, call).await?.0.into_inner();
+        let answer = self.list_collections().await?;
         let summary = |c: v1::CollectionSummary| {
-            let v1::CollectionSummary { name, revision, keys, leases, bytes } = c;
+            let v1::CollectionSummary { name, revision, keys, leases, bytes, .. } = c;
             Summary { name, revision, keys, leases, bytes }
         };
         Ok((answer.collections.into_iter().map(summary).collect(), answer.is_whole))

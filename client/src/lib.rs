@@ -26,6 +26,7 @@ mod batch;
 mod calls;
 mod channel;
 mod collection;
+mod collection_admin;
 mod error;
 mod hedge;
 mod plain_keys;

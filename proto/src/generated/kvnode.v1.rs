@@ -100,6 +100,96 @@ pub struct RaiseRevisionResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
+/// The request of TakeCollection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeCollectionRequest {
+    /// The collection's name.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+}
+/// The request of BeginCollectionRestore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginCollectionRestoreRequest {
+    /// The collection to restore into.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// Its new revisions are at least this, and above all that it has had. Set it
+    /// above all that the source has issued.
+    #[prost(uint64, tag = "2")]
+    pub first_version: u64,
+    /// The longest key to load. If it exceeds the node's limit, the restore is
+    /// refused at once.
+    #[prost(uint64, tag = "3")]
+    pub key_bytes_max: u64,
+    /// The same for the largest value.
+    #[prost(uint64, tag = "4")]
+    pub value_bytes_max: u64,
+    /// Without this, the call fails with FAILED_PRECONDITION if the collection has
+    /// keys or leases.
+    #[prost(bool, tag = "5")]
+    pub overwrite: bool,
+}
+/// The response of BeginCollectionRestore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginCollectionRestoreResponse {
+    /// Identifies the restore in the other calls.
+    #[prost(uint64, tag = "1")]
+    pub restore: u64,
+}
+/// The request of LoadCollectionBlock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadCollectionBlockRequest {
+    /// The collection to restore into.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// From BeginCollectionRestore.
+    #[prost(uint64, tag = "2")]
+    pub restore: u64,
+    /// A block of entries with its head, as it is in the file. If it is empty, the
+    /// call only keeps the staged copy for another minute.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub block: ::prost::bytes::Bytes,
+    /// The collection's name in the file, if it differs. Other entries are skipped.
+    #[prost(string, tag = "4")]
+    pub source: ::prost::alloc::string::String,
+}
+/// The response of LoadCollectionBlock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadCollectionBlockResponse {}
+/// The request of FinishCollectionRestore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishCollectionRestoreRequest {
+    /// The collection to restore into.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// From BeginCollectionRestore.
+    #[prost(uint64, tag = "2")]
+    pub restore: u64,
+    /// Without this, the call fails with FAILED_PRECONDITION and discards the
+    /// staged copy if the collection has keys or leases.
+    #[prost(bool, tag = "3")]
+    pub overwrite: bool,
+}
+/// The response of FinishCollectionRestore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishCollectionRestoreResponse {
+    /// The collection's new revision. All earlier ones are compacted.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+/// The request of CancelCollectionRestore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelCollectionRestoreRequest {
+    /// The collection that was to be restored into.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// From BeginCollectionRestore.
+    #[prost(uint64, tag = "2")]
+    pub restore: u64,
+}
+/// The response of CancelCollectionRestore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelCollectionRestoreResponse {}
 /// Generated client implementations.
 pub mod backups_client {
     #![allow(
@@ -112,9 +202,9 @@ pub mod backups_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Backup and restore of a whole ring. Every call needs the administer
-    /// permission. Take, Acknowledge and the restore calls also need access to all
-    /// keys. The file format is described in docs/design/backup-format.md.
+    /// Backup and restore of a whole ring, or of one collection. Every call needs
+    /// the administer permission, and access to all keys of the ring or of that
+    /// collection. The file format is described in docs/design/backup-format.md.
     #[derive(Debug, Clone)]
     pub struct BackupsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -336,6 +426,135 @@ pub mod backups_client {
                 .insert(GrpcMethod::new("kvnode.v1.Backups", "RaiseRevision"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Like Take, for one collection. NOT_FOUND if it does not exist.
+        pub async fn take_collection(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TakeCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::BackupChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Backups/TakeCollection",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Backups", "TakeCollection"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Starts to restore one collection while the ring serves. It creates a staged
+        /// copy, which clients cannot see, in place of any earlier one. The copy is
+        /// discarded after a minute without LoadCollectionBlock.
+        pub async fn begin_collection_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BeginCollectionRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeginCollectionRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Backups/BeginCollectionRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Backups", "BeginCollectionRestore"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Loads one block into the staged copy, at any node and in any order.
+        /// Idempotent. FAILED_PRECONDITION if the copy is gone.
+        pub async fn load_collection_block(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LoadCollectionBlockRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LoadCollectionBlockResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Backups/LoadCollectionBlock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Backups", "LoadCollectionBlock"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Replaces the collection with the staged copy, atomically. Not idempotent:
+        /// FAILED_PRECONDITION if the copy is gone, also because of an earlier call.
+        pub async fn finish_collection_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinishCollectionRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishCollectionRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Backups/FinishCollectionRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Backups", "FinishCollectionRestore"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Discards the staged copy, if it still exists. Idempotent.
+        pub async fn cancel_collection_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelCollectionRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelCollectionRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Backups/CancelCollectionRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Backups", "CancelCollectionRestore"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -408,10 +627,60 @@ pub mod backups_server {
             tonic::Response<super::RaiseRevisionResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the TakeCollection method.
+        type TakeCollectionStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::BackupChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Like Take, for one collection. NOT_FOUND if it does not exist.
+        async fn take_collection(
+            &self,
+            request: tonic::Request<super::TakeCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::TakeCollectionStream>,
+            tonic::Status,
+        >;
+        /// Starts to restore one collection while the ring serves. It creates a staged
+        /// copy, which clients cannot see, in place of any earlier one. The copy is
+        /// discarded after a minute without LoadCollectionBlock.
+        async fn begin_collection_restore(
+            &self,
+            request: tonic::Request<super::BeginCollectionRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeginCollectionRestoreResponse>,
+            tonic::Status,
+        >;
+        /// Loads one block into the staged copy, at any node and in any order.
+        /// Idempotent. FAILED_PRECONDITION if the copy is gone.
+        async fn load_collection_block(
+            &self,
+            request: tonic::Request<super::LoadCollectionBlockRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LoadCollectionBlockResponse>,
+            tonic::Status,
+        >;
+        /// Replaces the collection with the staged copy, atomically. Not idempotent:
+        /// FAILED_PRECONDITION if the copy is gone, also because of an earlier call.
+        async fn finish_collection_restore(
+            &self,
+            request: tonic::Request<super::FinishCollectionRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishCollectionRestoreResponse>,
+            tonic::Status,
+        >;
+        /// Discards the staged copy, if it still exists. Idempotent.
+        async fn cancel_collection_restore(
+            &self,
+            request: tonic::Request<super::CancelCollectionRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelCollectionRestoreResponse>,
+            tonic::Status,
+        >;
     }
-    /// Backup and restore of a whole ring. Every call needs the administer
-    /// permission. Take, Acknowledge and the restore calls also need access to all
-    /// keys. The file format is described in docs/design/backup-format.md.
+    /// Backup and restore of a whole ring, or of one collection. Every call needs
+    /// the administer permission, and access to all keys of the ring or of that
+    /// collection. The file format is described in docs/design/backup-format.md.
     #[derive(Debug)]
     pub struct BackupsServer<T> {
         inner: Arc<T>,
@@ -742,6 +1011,239 @@ pub mod backups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RaiseRevisionSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/TakeCollection" => {
+                    #[allow(non_camel_case_types)]
+                    struct TakeCollectionSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::ServerStreamingService<super::TakeCollectionRequest>
+                    for TakeCollectionSvc<T> {
+                        type Response = super::BackupChunk;
+                        type ResponseStream = T::TakeCollectionStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TakeCollectionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::take_collection(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TakeCollectionSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/BeginCollectionRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct BeginCollectionRestoreSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::BeginCollectionRestoreRequest>
+                    for BeginCollectionRestoreSvc<T> {
+                        type Response = super::BeginCollectionRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BeginCollectionRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::begin_collection_restore(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BeginCollectionRestoreSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/LoadCollectionBlock" => {
+                    #[allow(non_camel_case_types)]
+                    struct LoadCollectionBlockSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::LoadCollectionBlockRequest>
+                    for LoadCollectionBlockSvc<T> {
+                        type Response = super::LoadCollectionBlockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LoadCollectionBlockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::load_collection_block(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LoadCollectionBlockSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/FinishCollectionRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinishCollectionRestoreSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::FinishCollectionRestoreRequest>
+                    for FinishCollectionRestoreSvc<T> {
+                        type Response = super::FinishCollectionRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::FinishCollectionRestoreRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::finish_collection_restore(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinishCollectionRestoreSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/CancelCollectionRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelCollectionRestoreSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::CancelCollectionRestoreRequest>
+                    for CancelCollectionRestoreSvc<T> {
+                        type Response = super::CancelCollectionRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::CancelCollectionRestoreRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::cancel_collection_restore(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelCollectionRestoreSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4395,6 +4897,77 @@ pub struct CollectionSummary {
     /// Approximate memory use, including history.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
+    /// The part of that which counts towards the quota: its keys and leases.
+    #[prost(uint64, tag = "6")]
+    pub data_bytes: u64,
+    /// Its quota, if it has one.
+    #[prost(uint64, optional, tag = "7")]
+    pub quota_bytes: ::core::option::Option<u64>,
+    /// The ID of the node that leads its partition; empty if none does.
+    #[prost(string, tag = "8")]
+    pub leader_id: ::prost::alloc::string::String,
+    /// That node's peer address.
+    #[prost(string, tag = "9")]
+    pub leader_address: ::prost::alloc::string::String,
+    /// Its clients' recent reads and writes, at all nodes together. Only List
+    /// reports it.
+    #[prost(uint64, tag = "10")]
+    pub operations_per_second: u64,
+}
+/// The request for DescribeCollection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeCollectionRequest {
+    /// The collection's name.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+}
+/// The response of DescribeCollection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeCollectionResponse {
+    /// The collection.
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<CollectionSummary>,
+}
+/// The request for SetQuota.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaRequest {
+    /// The collection's name. It is created if it does not exist.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// One of these is required.
+    #[prost(oneof = "set_quota_request::Quota", tags = "2, 3")]
+    pub quota: ::core::option::Option<set_quota_request::Quota>,
+}
+/// Nested message and enum types in `SetQuotaRequest`.
+pub mod set_quota_request {
+    /// One of these is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Quota {
+        /// The new quota, above 0. The write that crosses it is applied. Later ones
+        /// are refused, except for deletes.
+        #[prost(uint64, tag = "2")]
+        QuotaBytes(u64),
+        /// Must be true. Removes the quota.
+        #[prost(bool, tag = "3")]
+        None(bool),
+    }
+}
+/// The response of SetQuota.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaResponse {}
+/// The request for DeleteCollection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCollectionRequest {
+    /// The collection's name.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+}
+/// The response of DeleteCollection.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCollectionResponse {
+    /// The revision of the deletion. A new collection of this name continues above it.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
 }
 /// A contiguous range of keys in byte order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4972,7 +5545,8 @@ pub mod collections_client {
     /// NOT_FOUND            the lease does not exist, or a put keeps the value or
     /// lease of a key that does not exist
     /// ABORTED              a lease with that ID already exists
-    /// RESOURCE_EXHAUSTED   an edit scans too many keys or returns too many bytes
+    /// RESOURCE_EXHAUSTED   an edit scans too many keys or returns too many bytes,
+    /// or the collection has reached its quota
     #[derive(Debug, Clone)]
     pub struct CollectionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5322,6 +5896,84 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "PutFor"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Describes one collection. NOT_FOUND if it does not exist.
+        pub async fn describe_collection(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/DescribeCollection",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "DescribeCollection"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Sets or removes the limit on a collection's keys and leases. It needs the
+        /// administer permission, and write permission on the whole collection.
+        pub async fn set_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetQuotaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetQuotaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/SetQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "SetQuota"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Deletes a collection with its keys, leases, history and quota. Its watches
+        /// end with OUT_OF_RANGE. It needs the same permissions as SetQuota. NOT_FOUND
+        /// if the collection does not exist.
+        pub async fn delete_collection(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/DeleteCollection",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "DeleteCollection"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5414,6 +6066,33 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::PutForRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
+        /// Describes one collection. NOT_FOUND if it does not exist.
+        async fn describe_collection(
+            &self,
+            request: tonic::Request<super::DescribeCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeCollectionResponse>,
+            tonic::Status,
+        >;
+        /// Sets or removes the limit on a collection's keys and leases. It needs the
+        /// administer permission, and write permission on the whole collection.
+        async fn set_quota(
+            &self,
+            request: tonic::Request<super::SetQuotaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetQuotaResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a collection with its keys, leases, history and quota. Its watches
+        /// end with OUT_OF_RANGE. It needs the same permissions as SetQuota. NOT_FOUND
+        /// if the collection does not exist.
+        async fn delete_collection(
+            &self,
+            request: tonic::Request<super::DeleteCollectionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteCollectionResponse>,
+            tonic::Status,
+        >;
     }
     /// Collections: ordered MVCC key spaces with leases and watches, as in etcd.
     ///
@@ -5428,7 +6107,8 @@ pub mod collections_server {
     /// NOT_FOUND            the lease does not exist, or a put keeps the value or
     /// lease of a key that does not exist
     /// ABORTED              a lease with that ID already exists
-    /// RESOURCE_EXHAUSTED   an edit scans too many keys or returns too many bytes
+    /// RESOURCE_EXHAUSTED   an edit scans too many keys or returns too many bytes,
+    /// or the collection has reached its quota
     #[derive(Debug)]
     pub struct CollectionsServer<T> {
         inner: Arc<T>,
@@ -6019,6 +6699,142 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PutForSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/DescribeCollection" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeCollectionSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::DescribeCollectionRequest>
+                    for DescribeCollectionSvc<T> {
+                        type Response = super::DescribeCollectionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeCollectionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::describe_collection(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeCollectionSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/SetQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetQuotaSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::SetQuotaRequest>
+                    for SetQuotaSvc<T> {
+                        type Response = super::SetQuotaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetQuotaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::set_quota(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetQuotaSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/DeleteCollection" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteCollectionSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::DeleteCollectionRequest>
+                    for DeleteCollectionSvc<T> {
+                        type Response = super::DeleteCollectionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteCollectionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::delete_collection(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteCollectionSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

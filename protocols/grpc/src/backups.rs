@@ -68,4 +68,51 @@ impl Backups for GrpcApi {
         let revision = self.0.raise_revision(collection_key(&r.collection)?, r.above).await?;
         Ok(Response::new(v1::RaiseRevisionResponse { revision }))
     }
+
+    type TakeCollectionStream = Chunks;
+
+    async fn take_collection(
+        &self,
+        r: Request<v1::TakeCollectionRequest>,
+    ) -> Result<Response<Chunks>, Status> {
+        let collection = collection_key(&r.get_ref().collection)?;
+        Ok(Response::new(Chunks(self.0.take_collection_backup(collection).await?)))
+    }
+
+    async fn begin_collection_restore(
+        &self,
+        r: Request<v1::BeginCollectionRestoreRequest>,
+    ) -> Result<Response<v1::BeginCollectionRestoreResponse>, Status> {
+        let r = r.into_inner();
+        let restore = self.0.begin_collection_restore(collection_key(&r.collection)?, &r).await?;
+        Ok(Response::new(v1::BeginCollectionRestoreResponse { restore }))
+    }
+
+    async fn load_collection_block(
+        &self,
+        r: Request<v1::LoadCollectionBlockRequest>,
+    ) -> Result<Response<v1::LoadCollectionBlockResponse>, Status> {
+        let r = r.into_inner();
+        self.0.load_collection_block(collection_key(&r.collection)?, r).await?;
+        Ok(Response::new(v1::LoadCollectionBlockResponse {}))
+    }
+
+    async fn finish_collection_restore(
+        &self,
+        r: Request<v1::FinishCollectionRestoreRequest>,
+    ) -> Result<Response<v1::FinishCollectionRestoreResponse>, Status> {
+        let r = r.into_inner();
+        let revision =
+            self.0.finish_collection_restore(collection_key(&r.collection)?, r.restore, r.overwrite).await?;
+        Ok(Response::new(v1::FinishCollectionRestoreResponse { revision }))
+    }
+
+    async fn cancel_collection_restore(
+        &self,
+        r: Request<v1::CancelCollectionRestoreRequest>,
+    ) -> Result<Response<v1::CancelCollectionRestoreResponse>, Status> {
+        let r = r.into_inner();
+        self.0.cancel_collection_restore(collection_key(&r.collection)?, r.restore).await?;
+        Ok(Response::new(v1::CancelCollectionRestoreResponse {}))
+    }
 }

@@ -7,16 +7,18 @@ use super::kv::malformed;
 use crate::GrpcApi;
 use core::time::Duration;
 use errors::Diagnostic;
-use messages::collections::{CollectionSummary, LeaseView, Query, QueryData};
+use messages::collections::{LeaseView, Query, QueryData};
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
 };
 use proto::error::ApiError;
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
+use proto::v1::set_quota_request::Quota;
 use ring::RingId;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget, task};
+use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
 use service::error::{closed, collection_error};
 use store::collection::Txn;
@@ -64,14 +66,7 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
 impl Service for GrpcApi {
     async fn list(&self, _: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
         let listed = self.collections().summaries().await.map_err(|e| collection_error(&Key::new(b""), e))?;
-        let summary = |c: &CollectionSummary| v1::CollectionSummary {
-            name: String::from_utf8_lossy(c.name.as_bytes()).into_owned(),
-            revision: c.revision,
-            keys: c.keys,
-            leases: c.leases,
-            bytes: c.bytes,
-        };
-        let collections = listed.collections.iter().map(summary).collect();
+        let collections = listed.collections.iter().map(summary_to_wire).collect();
         Ok(Response::new(v1::ListResponse { collections, is_whole: listed.is_complete }))
     }
 
@@ -211,6 +206,41 @@ impl Service for GrpcApi {
 
     async fn put_for(&self, r: Request<v1::PutForRequest>) -> Result<Response<v1::PutResponse>, Status> {
         self.put_with_ttl(r).await
+    }
+
+    async fn describe_collection(
+        &self,
+        r: Request<v1::DescribeCollectionRequest>,
+    ) -> Result<Response<v1::DescribeCollectionResponse>, Status> {
+        let summary = self.0.describe_collection(&collection_key(&r.get_ref().collection)?).await?;
+        Ok(Response::new(v1::DescribeCollectionResponse { collection: Some(summary_to_wire(&summary)) }))
+    }
+
+    async fn set_quota(
+        &self,
+        r: Request<v1::SetQuotaRequest>,
+    ) -> Result<Response<v1::SetQuotaResponse>, Status> {
+        let r = r.into_inner();
+        let quota_bytes = match r.quota {
+            Some(Quota::QuotaBytes(bytes)) => Some(bytes),
+            Some(Quota::None(true)) => None,
+            Some(Quota::None(false)) | None => {
+                let cause = "neither 'quota_bytes' nor 'none' is set";
+                let fix = "set 'quota_bytes', or set 'none' to true to remove the quota";
+                let report = Diagnostic::new(errors::REQUEST_MALFORMED, "no quota was given", cause, fix);
+                return Err(ApiError::from(report).into());
+            }
+        };
+        self.0.set_quota(collection_key(&r.collection)?, quota_bytes).await?;
+        Ok(Response::new(v1::SetQuotaResponse {}))
+    }
+
+    async fn delete_collection(
+        &self,
+        r: Request<v1::DeleteCollectionRequest>,
+    ) -> Result<Response<v1::DeleteCollectionResponse>, Status> {
+        let revision = self.0.delete_collection(collection_key(&r.get_ref().collection)?).await?;
+        Ok(Response::new(v1::DeleteCollectionResponse { revision }))
     }
 }
 

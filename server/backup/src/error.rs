@@ -35,6 +35,9 @@ pub enum FileError {
     /// An entry of this size does not fit into a block.
     #[error("an entry has {0} bytes, which is more than a block holds")]
     EntryTooLarge(usize),
+    /// A quota was to be written in this format, which has none.
+    #[error("the ring got its first quota while it was saved in format {0}")]
+    QuotaUnsupported(u32),
 }
 
 impl FileError {
@@ -65,6 +68,9 @@ impl FileError {
                 "if something was appended, cut it off with 'head -c LENGTH'; otherwise use another copy",
             ),
             FileError::Damaged { .. } => (errors::BACKUP_DAMAGED, "is damaged", other_copy),
+            FileError::QuotaUnsupported(_) => {
+                (errors::BACKUP_INTERRUPTED, "was interrupted", "start it again")
+            }
             FileError::EntryTooLarge(_) => {
                 (errors::VALUE_TOO_LONG, "has an entry that is too large", "shorten that key or its value")
             }

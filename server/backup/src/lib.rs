@@ -21,12 +21,19 @@ pub use block::{Block, CONTENT_BYTES_MAX, ENTRIES_MAX, fuzz_block};
 pub use error::FileError;
 pub use reader::Reader;
 pub use schema::{Counts, Header};
-pub use summary::{Summary, verify};
+pub use summary::{Summary, is_of_collection, verify, verify_collection};
 pub use versions::first_version;
 pub use writer::Writer;
 
-/// The format that this release writes, and the newest that it reads.
-pub const FORMAT: u32 = 1;
+/// The newest format that this release writes and reads.
+pub const FORMAT: u32 = 2;
+/// The first format that can hold quotas.
+const QUOTAS_FORMAT: u32 = 2;
+
+/// The format for a ring at this feature level, which every release that the ring can be rolled back to reads.
+pub fn format_for(feature_level: u32) -> u32 {
+    if feature_level < 2 { 1 } else { 2 }
+}
 
 /// The first bytes of a file. A transfer in text mode changes the first or the last.
 const MAGIC: [u8; 8] = *b"\x89KVBACK\n";

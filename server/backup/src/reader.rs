@@ -23,7 +23,7 @@ pub struct Reader<'a> {
 }
 
 enum Layout {
-    Backup(Header),
+    Backup(Header, u32),
     EtcdSnapshot(EtcdSnapshot),
 }
 
@@ -34,8 +34,8 @@ impl<'a> Reader<'a> {
         Read::take(&mut *source, START_BYTES).read_to_end(&mut start)?;
         let mut input = Input::new(Box::new(Read::chain(Cursor::new(start.clone()), source)));
         let layout = if start.starts_with(&MAGIC) || MAGIC.starts_with(&start) {
-            read_preamble(&mut input)?;
-            Layout::Backup(Block::read(&mut input)?.record(HEADER)?)
+            let format = read_preamble(&mut input)?;
+            Layout::Backup(Block::read(&mut input)?.record(HEADER)?, format)
         } else if etcd_snapshot::is_start(&start) {
             Layout::EtcdSnapshot(EtcdSnapshot::new(Key::new(etcd_collection.as_bytes())))
         } else if start.get(16..) == Some(&BBOLT_MAGIC) {
@@ -48,7 +48,12 @@ impl<'a> Reader<'a> {
 
     /// The header, which an etcd snapshot does not have.
     pub fn header(&self) -> Option<&Header> {
-        if let Layout::Backup(header) = &self.layout { Some(header) } else { None }
+        if let Layout::Backup(header, _) = &self.layout { Some(header) } else { None }
+    }
+
+    /// The number of the format, which an etcd snapshot does not have.
+    pub fn format(&self) -> Option<u32> {
+        if let Layout::Backup(_, format) = self.layout { Some(format) } else { None }
     }
 
     /// The next block of entries, or `None` at the end of a file whose checksum is right.
@@ -57,7 +62,7 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         match &mut self.layout {
-            Layout::Backup(_) => {
+            Layout::Backup(..) => {
                 let block = Block::read(&mut self.input)?;
                 if block.kind == ENTRIES {
                     return Ok(Some(block));
@@ -85,11 +90,11 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn read_preamble(input: &mut Input<'_>) -> Result<(), FileError> {
+fn read_preamble(input: &mut Input<'_>) -> Result<u32, FileError> {
     let found = input.take(preamble(FORMAT).len())?;
     let format = (&found[MAGIC.len()..]).get_u32_le();
     if found != preamble(format) || format == 0 {
         return Err(FileError::Damaged { offset: 0, what: "the format number is not valid" });
     }
-    if format > FORMAT { Err(FileError::Newer(format)) } else { Ok(()) }
+    if format > FORMAT { Err(FileError::Newer(format)) } else { Ok(format) }
 }

@@ -1,4 +1,4 @@
-//! The protobuf records of format 1, which are independent of the core's types.
+//! The protobuf records of formats 1 and 2, which are independent of the core's types.
 //!
 //! No record has a repeated or recursive field, so decoding one allocates no more than its length.
 
@@ -17,12 +17,15 @@ pub struct Header {
     /// The id of the ring.
     #[prost(fixed64, tag = "2")]
     pub ring: u64,
-    /// No version or revision in the ring was higher.
+    /// No version or revision in the ring, or in the one collection, was higher.
     #[prost(uint64, tag = "3")]
     pub version_max: u64,
     /// The release of the node that took it.
     #[prost(string, tag = "4")]
     pub release: String,
+    /// The only collection in the file, unless it holds the whole ring.
+    #[prost(string, optional, tag = "5")]
+    pub collection: Option<String>,
 }
 
 /// The number of entries of each kind. It is a file's trailer.
@@ -37,7 +40,7 @@ pub struct Counts {
     /// Leases.
     #[prost(uint64, tag = "3")]
     pub leases: u64,
-    /// Quotas of collections.
+    /// Quotas of collections, from format 2 on.
     #[prost(uint64, tag = "4")]
     pub quotas: u64,
 }

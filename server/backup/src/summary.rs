@@ -1,6 +1,6 @@
 //! Verifies a whole file, and says what it holds.
 
-use crate::{Counts, FileError, Header, Reader};
+use crate::{Counts, FileError, Header, QUOTAS_FORMAT, Reader};
 use std::collections::BTreeMap;
 use store::Key;
 use store::backup::BackupEntry;
@@ -14,14 +14,20 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 pub struct Summary {
     /// The header, which an etcd snapshot does not have.
     pub header: Option<Header>,
+    /// The number of its format, which an etcd snapshot does not have.
+    pub format: Option<u32>,
     /// All entries.
     pub counts: Counts,
     /// The entries of each collection.
     pub collections: BTreeMap<Key, Counts>,
+    /// The quotas of those collections, in bytes.
+    pub quotas: BTreeMap<Key, u64>,
     /// Whether `collections` omits some.
     pub has_more_collections: bool,
     /// The highest version or revision in the header or any entry.
     pub version_max: u64,
+    /// The highest in any entry.
+    pub entry_version_max: u64,
     /// The longest key or collection name.
     pub key_bytes_max: usize,
     /// The largest value.
@@ -42,6 +48,7 @@ impl Summary {
     fn add(&mut self, entry: &BackupEntry) {
         self.counts.add(entry);
         self.version_max = self.version_max.max(entry.version());
+        self.entry_version_max = self.entry_version_max.max(entry.version());
         let (collection, key, value) = match entry {
             BackupEntry::Key { key, value, .. } => (None, key, Some(value)),
             BackupEntry::Item { collection, item } => (Some(collection), &item.key, item.value.as_ref()),
@@ -59,21 +66,47 @@ impl Summary {
             self.collections.entry(name.clone()).or_default().add(entry);
         } else {
             self.has_more_collections = true;
+            return;
+        }
+        if let BackupEntry::Quota { quota_bytes, .. } = entry {
+            self.quotas.insert(name.clone(), *quota_bytes);
         }
     }
 }
 
+/// Whether an entry is a key, a lease or the quota of this collection.
+pub fn is_of_collection(entry: &BackupEntry, collection: &Key) -> bool {
+    !matches!(entry, BackupEntry::Key { .. }) && entry.routing_key() == collection
+}
+
 /// Reads a file that was just opened to its end, and validates every entry.
-pub fn verify(mut reader: Reader<'_>) -> Result<Summary, FileError> {
+pub fn verify(reader: Reader<'_>) -> Result<Summary, FileError> {
+    summarize(reader, None)
+}
+
+/// Like [`verify`], but the summary has only the entries of one collection.
+pub fn verify_collection(reader: Reader<'_>, collection: &str) -> Result<Summary, FileError> {
+    summarize(reader, Some(&Key::new(collection.as_bytes())))
+}
+
+fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, FileError> {
     let header = reader.header().cloned();
     let version_max = header.as_ref().map_or(0, |h| h.version_max);
-    let mut summary = Summary { header, version_max, ..Summary::default() };
-    let mut offset = reader.offset();
+    let mut summary = Summary { header, format: reader.format(), version_max, ..Summary::default() };
+    let (mut offset, mut all) = (reader.offset(), Counts::default());
     while let Some(block) = reader.next_block()? {
-        block.for_each(&mut |entry| summary.add(&entry))?;
+        block.for_each(&mut |entry| {
+            all.add(&entry);
+            if only.is_none_or(|collection| is_of_collection(&entry, collection)) {
+                summary.add(&entry);
+            }
+        })?;
+        if all.quotas > 0 && reader.format() < Some(QUOTAS_FORMAT) {
+            return Err(block.damaged("an entry is of an unknown kind"));
+        }
         offset = reader.offset();
     }
-    if reader.trailer.is_some_and(|counts| counts != summary.counts) {
+    if reader.trailer.is_some_and(|counts| counts != all) {
         return Err(FileError::Damaged { offset, what: "the trailer's counts differ from the entries" });
     }
     Ok(Summary { file_bytes: reader.offset(), sha256: reader.sha256().unwrap_or_default(), ..summary })

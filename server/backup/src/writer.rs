@@ -1,7 +1,7 @@
 //! Turns entries into the bytes of a file.
 
 use crate::block::{Block, BlockBuilder, HEADER, TRAILER};
-use crate::{Counts, FORMAT, FileError, Header, preamble};
+use crate::{Counts, FORMAT, FileError, Header, QUOTAS_FORMAT, preamble};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -10,6 +10,7 @@ use store::backup::BackupEntry;
 /// Encodes a backup, without IO. The file is all that [`Writer::take`] and then [`Writer::finish`] return.
 #[derive(Debug)]
 pub struct Writer {
+    format: u32,
     builder: BlockBuilder,
     counts: Counts,
     sum: Sha256,
@@ -17,15 +18,17 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a file.
-    pub fn new(header: &Header) -> Writer {
+    /// Starts a file in a format from [`crate::format_for`].
+    pub fn new(header: &Header, format: u32) -> Writer {
+        assert!((1..=FORMAT).contains(&format), "format {format} does not exist");
         let mut writer = Writer {
+            format,
             builder: BlockBuilder::default(),
             counts: Counts::default(),
             sum: Sha256::new(),
             ready: Vec::new(),
         };
-        writer.emit(&preamble(FORMAT).into());
+        writer.emit(&preamble(format).into());
         writer.emit(Block::new(HEADER, &header.encode_to_vec()).bytes());
         writer
     }
@@ -33,6 +36,9 @@ impl Writer {
     /// Adds entries.
     pub fn write(&mut self, entries: &[BackupEntry]) -> Result<(), FileError> {
         for entry in entries {
+            if matches!(entry, BackupEntry::Quota { .. }) && self.format < QUOTAS_FORMAT {
+                return Err(FileError::QuotaUnsupported(self.format));
+            }
             if let Some(block) = self.builder.push(entry)? {
                 self.emit(block.bytes());
             }

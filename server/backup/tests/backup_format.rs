@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use backup::{Block, CONTENT_BYTES_MAX, Counts, ENTRIES_MAX, FileError, Header, Reader, Summary, Writer};
-use backup::{first_version, verify};
+use backup::{first_version, format_for, verify, verify_collection};
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use std::io::Read;
@@ -12,6 +12,7 @@ use store::{Data, Key, LeaseId, Value};
 
 /// Never rewrite this. A new format gets a new file.
 const FORMAT_1: &[u8] = include_bytes!("data/format-1.backup");
+const FORMAT_2: &[u8] = include_bytes!("data/format-2.backup");
 /// What `etcdctl snapshot save` wrote from a node of that release.
 const ETCDCTL: &[u8] = include_bytes!("data/etcdctl-3b00043.snapshot");
 /// The length of a file's magic, format and CRC.
@@ -23,6 +24,7 @@ fn header() -> Header {
         ring: 0x0123_4567_89ab_cdef,
         version_max: 900,
         release: "0.1.0".into(),
+        collection: None,
     }
 }
 
@@ -54,8 +56,16 @@ fn samples() -> Vec<BackupEntry> {
     ]
 }
 
+fn quota(collection: &[u8], quota_bytes: u64) -> BackupEntry {
+    BackupEntry::Quota { collection: Key::new(collection), quota_bytes }
+}
+
 fn write(entries: &[BackupEntry]) -> Vec<u8> {
-    let (mut writer, mut parts) = (Writer::new(&header()), Vec::new());
+    write_as(&header(), 1, entries)
+}
+
+fn write_as(header: &Header, format: u32, entries: &[BackupEntry]) -> Vec<u8> {
+    let (mut writer, mut parts) = (Writer::new(header, format), Vec::new());
     for page in entries.chunks(1000) {
         writer.write(page).unwrap();
         parts.extend(writer.take());
@@ -121,6 +131,44 @@ fn the_golden_file_is_read_and_written() {
 }
 
 #[test]
+fn the_golden_file_of_format_2_is_read_and_written() {
+    let header = Header { collection: Some("etcd".into()), ..header() };
+    let entries = [
+        item(b"etcd", b"\xff\0", Value::string(""), (5, 8, 3), -7),
+        BackupEntry::Lease { collection: Key::new(b"etcd"), lease: LeaseId(-7), ttl_s: 15 },
+        quota(b"etcd", 64 << 20),
+    ];
+    assert_eq!(blocks(FORMAT_2).concat(), entries);
+    let summary = check(FORMAT_2).unwrap();
+    assert_eq!((summary.header.as_ref(), summary.format), (Some(&header), Some(2)));
+    assert_eq!(summary.counts, Counts { keys: 0, collection_keys: 1, leases: 1, quotas: 1 });
+    assert_eq!(summary.quotas, [(Key::new(b"etcd"), 64 << 20)].into());
+    assert_eq!(write_as(&header, 2, &entries), FORMAT_2);
+}
+
+#[test]
+fn a_ring_that_can_be_rolled_back_gets_format_1_which_has_no_quotas() {
+    assert_eq!([0, 1, 2].map(format_for), [1, 1, 2]);
+    assert_eq!(check(FORMAT_1).unwrap().format, Some(1));
+    let written = Writer::new(&header(), 1).write(&[quota(b"etcd", 1)]);
+    assert!(matches!(written, Err(FileError::QuotaUnsupported(1))));
+    let with_quota = file_of(&block(b'E', &delimited(&field(4, &field(1, b"etcd")))));
+    assert!(check(&with_quota).unwrap_err().to_string().contains("unknown kind"));
+}
+
+#[test]
+fn one_collection_is_summarized_however_many_precede_it() {
+    let others = (0..1500u32).map(|n| item(&n.to_be_bytes(), b"long key", Value::int(1), (9, 9, 1), 0));
+    let same_name = key(b"jobs", Value::int(1), 7, None);
+    let entries: Vec<_> = others.chain(samples()).chain([same_name, quota(b"jobs", 99)]).collect();
+    let file = write_as(&header(), 2, &entries);
+    assert!(!check(&file).unwrap().collections.contains_key(&Key::new(b"jobs")));
+    let jobs = verify_collection(Reader::open(&mut &file[..], "").unwrap(), "jobs").unwrap();
+    assert_eq!(jobs.counts, Counts { keys: 0, collection_keys: 1, leases: 0, quotas: 1 });
+    assert_eq!((jobs.entry_version_max, jobs.version_max, jobs.key_bytes_max), (6, 900, 5));
+}
+
+#[test]
 fn a_snapshot_that_etcdctl_saved_from_3b00043_is_read() {
     let entries = blocks(ETCDCTL).concat();
     assert_eq!(
@@ -154,7 +202,7 @@ fn every_truncation_and_appendix_is_named() {
 
 #[test]
 fn every_flipped_bit_is_found() {
-    for (file, magic_bytes) in [(FORMAT_1, 8), (ETCDCTL, 20)] {
+    for (file, magic_bytes) in [(FORMAT_1, 8), (FORMAT_2, 8), (ETCDCTL, 20)] {
         for bit in 0..8 * file.len() {
             let mut altered = file.to_vec();
             altered[bit / 8] ^= 1 << (bit % 8);
@@ -179,9 +227,9 @@ fn swapped_blocks_are_found_by_the_sha256() {
 
 #[test]
 fn other_files_and_newer_formats_are_named() {
-    let start = [&FORMAT_1[..8], &2u32.to_le_bytes()].concat();
+    let start = [&FORMAT_1[..8], &3u32.to_le_bytes()].concat();
     let newer = [&start[..], &crc32fast::hash(&start).to_le_bytes(), b"anything"].concat();
-    assert!(matches!(check(&newer), Err(FileError::Newer(2))));
+    assert!(matches!(check(&newer), Err(FileError::Newer(3))));
     assert!(matches!(check(br#"{"key":"an export","value":1}"#), Err(FileError::Foreign)));
     let bbolt = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed, 2, 0, 0, 0]].concat();
     assert!(matches!(check(&bbolt), Err(FileError::EtcdDatabase)));
@@ -227,7 +275,7 @@ fn blocks_and_the_memory_to_read_them_are_bounded() {
     assert!(peak < 2 << 20, "{peak} bytes");
 
     let too_large = key(b"k", Value::bytes(&vec![0; CONTENT_BYTES_MAX]), 1, None);
-    assert!(matches!(Writer::new(&header()).write(&[too_large]), Err(FileError::EntryTooLarge(_))));
+    assert!(matches!(Writer::new(&header(), 1).write(&[too_large]), Err(FileError::EntryTooLarge(_))));
 }
 
 #[test]

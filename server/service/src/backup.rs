@@ -1,13 +1,16 @@
 //! Backup and restore: the calls that the protocols offer, and their errors.
 
+mod collection;
 mod stream;
 
+pub use collection::summary_to_wire;
 pub use stream::BackupStream;
 
 use crate::Api;
 use crate::error::{failure, unexpected, value_too_long};
 use auth::Permission;
 use backup::{Block, ENTRIES_MAX};
+use bytes::Bytes;
 use errors::Diagnostic;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::{Failure, Reply, Request};
@@ -22,6 +25,13 @@ use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId};
 const CONTENT_COPIES: usize = 3;
 
 fn backup_error(error: &BackupError) -> ApiError {
+    backup_error_of("the collection", error)
+}
+
+/// `collection` is how the errors that concern one collection refer to it.
+fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
+    let not_empty = format!("{collection} is not empty; nothing was changed");
+    let not_found = format!("{collection} does not exist");
     let (code, message, cause, fix) = match error {
         BackupError::UpgradeNotFinished => (
             errors::UPGRADE_UNFINISHED,
@@ -62,13 +72,13 @@ fn backup_error(error: &BackupError) -> ApiError {
         ),
         BackupError::CollectionNotEmpty => (
             errors::COLLECTION_NOT_EMPTY,
-            "the collection is not empty; nothing was changed",
+            not_empty.as_str(),
             "it has keys or leases".to_owned(),
             "restore under another name, or pass --overwrite to replace them",
         ),
         BackupError::CollectionNotFound => (
             errors::COLLECTION_NOT_FOUND,
-            "the collection does not exist",
+            not_found.as_str(),
             "it has no keys, leases, history or quota".to_owned(),
             "check its name with 'kvnode collection list'",
         ),
@@ -125,9 +135,38 @@ fn restore_id(run: Option<v1::RestoreRun>) -> Result<RestoreId, Diagnostic> {
     })
 }
 
+/// The entries of a block, whose memory is reserved in the current call's budget.
+async fn decode_block(bytes: Bytes) -> Result<Vec<BackupEntry>, Diagnostic> {
+    let block = Block::from_bytes(bytes).map_err(|e| e.diagnose("the block"))?;
+    let content_bytes = block.content_bytes();
+    request_budget::reserve(CONTENT_COPIES * content_bytes + ENTRIES_MAX * size_of::<BackupEntry>())?;
+    let entries = offload::run_blocking_if_large(content_bytes, move || block.entries()).await;
+    entries.map_err(|e| e.diagnose("the block"))
+}
+
 impl Api {
     async fn backup_step(&self, step: BackupRequest) -> Result<BackupReply, ApiError> {
         backup_result(self.call_core(Request::Backup(Box::new(step))).await?)
+    }
+
+    /// Checks the caller's permissions for a step, without taking it.
+    fn authorize_step(&self, step: BackupRequest) -> Result<(), Diagnostic> {
+        self.handle.caller().authorize_request(&Request::Backup(Box::new(step)))
+    }
+
+    /// Checks a backup's longest key and largest value against this node's limits.
+    fn check_sizes(&self, key_bytes: u64, value_bytes: u64) -> Result<(), ApiError> {
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let (key_bytes, value_bytes) = (size(key_bytes), size(value_bytes));
+        if key_bytes > self.info.key_bytes_max {
+            let too_long =
+                Failure::KeyTooLong { size_bytes: key_bytes, limit_bytes: self.info.key_bytes_max };
+            return Err(failure(&too_long, ""));
+        }
+        if value_bytes > self.info.value_bytes_max {
+            return Err(value_too_long(value_bytes, self.info.value_bytes_max).into());
+        }
+        Ok(())
     }
 
     /// Records that the caller has stored a backup.
@@ -143,16 +182,7 @@ impl Api {
         &self,
         r: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, ApiError> {
-        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-        let (key_bytes, value_bytes) = (size(r.key_bytes_max), size(r.value_bytes_max));
-        if key_bytes > self.info.key_bytes_max {
-            let too_long =
-                Failure::KeyTooLong { size_bytes: key_bytes, limit_bytes: self.info.key_bytes_max };
-            return Err(failure(&too_long, ""));
-        }
-        if value_bytes > self.info.value_bytes_max {
-            return Err(value_too_long(value_bytes, self.info.value_bytes_max).into());
-        }
+        self.check_sizes(r.key_bytes_max, r.value_bytes_max)?;
         let begin = BackupRequest::BeginRestore { backup: r.fingerprint, first_version: r.first_version };
         let reply = self.backup_step(begin).await?;
         let BackupReply::RestoreBegun { restore, is_loaded } = reply else { return Err(mismatch(reply)) };
@@ -165,12 +195,8 @@ impl Api {
         let restore = restore_id(r.restore)?;
         let load = |entries| BackupRequest::Load { restore, entries };
         // Nothing is decompressed for a caller who may not restore.
-        self.handle.caller().authorize_request(&Request::Backup(Box::new(load(Vec::new()))))?;
-        let block = Block::from_bytes(r.block).map_err(|e| e.diagnose("the block"))?;
-        let content_bytes = block.content_bytes();
-        request_budget::reserve(CONTENT_COPIES * content_bytes + ENTRIES_MAX * size_of::<BackupEntry>())?;
-        let entries = offload::run_blocking_if_large(content_bytes, move || block.entries()).await;
-        self.backup_step(load(entries.map_err(|e| e.diagnose("the block"))?)).await.map(drop)
+        self.authorize_step(load(Vec::new()))?;
+        self.backup_step(load(decode_block(r.block).await?)).await.map(drop)
     }
 
     /// Opens a ring in which every block is loaded.

@@ -20,6 +20,7 @@ use proto::error::ApiError;
 use proto::v1::BackupChunk;
 use runtime::handle::HandleError;
 use runtime::{offload, task};
+use store::Key;
 use store::backup::BackupEntry;
 use telemetry::moment::Moment;
 use tokio::sync::mpsc;
@@ -58,11 +59,22 @@ impl BackupStream {
 impl Api {
     /// Starts a backup, and returns once its instant is fixed.
     pub async fn take_backup(&self) -> Result<BackupStream, ApiError> {
+        self.start_backup(None).await
+    }
+
+    /// Like [`Api::take_backup`], for one collection, which must exist.
+    pub async fn take_collection_backup(&self, collection: Key) -> Result<BackupStream, ApiError> {
+        self.authorize_step(BackupRequest::BeginCollection { collection: collection.clone() })?;
+        self.describe_collection(&collection).await?;
+        self.start_backup(Some(collection)).await
+    }
+
+    async fn start_backup(&self, collection: Option<Key>) -> Result<BackupStream, ApiError> {
         let (items, receiver) = mpsc::channel(1);
         let api = self.clone();
         // In a task, so that a backup is ended even if its client leaves while it begins.
         task::spawn(async move {
-            let end = api.produce(&items).await.map(|()| None);
+            let end = api.produce(collection.as_ref(), &items).await.map(|()| None);
             // If this fails, the client is gone or gets the error of a closed channel.
             let _ = items.send_timeout(end, STALL_MAX).await;
         });
@@ -71,21 +83,26 @@ impl Api {
         Ok(stream)
     }
 
-    async fn produce(&self, items: &mpsc::Sender<Item>) -> Result<(), ApiError> {
-        let reply = self.backup_step(BackupRequest::Begin).await?;
+    async fn produce(&self, collection: Option<&Key>, items: &mpsc::Sender<Item>) -> Result<(), ApiError> {
+        let begin = collection
+            .map_or(BackupRequest::Begin, |name| BackupRequest::BeginCollection { collection: name.clone() });
+        let reply = self.backup_step(begin).await?;
         let BackupReply::Begun { backup, version_max, entries_estimate } = reply else {
             return Err(mismatch(reply));
         };
         // The caller may lack the permission to read the status, and may lose that to end the backup.
         let node = self.on_behalf_of(Caller::default());
         let send_all = async {
+            let status = node.node_status().await?;
             let header = Header {
                 time_ms: Moment::now().unix_ms(),
-                ring: node.node_status().await?.ring.map_or(0, |ring| ring.0),
+                ring: status.ring.map_or(0, |ring| ring.0),
                 version_max,
                 release: self.info.version.to_owned(),
+                collection: collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned()),
             };
-            self.send_file(backup, Writer::new(&header), &Sender { items, entries_estimate }).await
+            let writer = Writer::new(&header, backup::format_for(status.durability.feature_level));
+            self.send_file(backup, collection, writer, &Sender { items, entries_estimate }).await
         };
         let sent = tokio::select! {
             sent = send_all => sent,
@@ -99,14 +116,26 @@ impl Api {
         sent
     }
 
-    async fn send_file(&self, backup: u64, mut writer: Writer, to: &Sender<'_>) -> Result<(), ApiError> {
-        let next = || self.handle.submit(Request::Backup(Box::new(BackupRequest::Next { backup })));
+    async fn send_file(
+        &self,
+        backup: u64,
+        collection: Option<&Key>,
+        mut writer: Writer,
+        to: &Sender<'_>,
+    ) -> Result<(), ApiError> {
+        // `Next` names no collection, so it needs access to all keys. The caller's access to one collection is checked below.
+        let handle =
+            collection.map_or_else(|| self.handle.clone(), |_| self.handle.on_behalf_of(Caller::default()));
+        let next = || handle.submit(Request::Backup(Box::new(BackupRequest::Next { backup })));
         let mut pending = Some(next().await.map_err(closed)?);
         while let Some(page) = pending {
             // The core reads the next page while these bytes are sent.
             to.send(writer.take(), writer.counts().total()).await?;
             let reply = backup_result(page.answer().await.map_err(closed)?)?;
             let BackupReply::Entries { entries, is_last } = reply else { return Err(mismatch(reply)) };
+            if let Some(name) = collection {
+                self.authorize_step(BackupRequest::BeginCollection { collection: name.clone() })?;
+            }
             pending = if is_last { None } else { Some(next().await.map_err(closed)?) };
             let bytes = entries.iter().map(BackupEntry::size_bytes).sum();
             let written =
