@@ -6,6 +6,7 @@ mod backup;
 mod bench;
 mod certs;
 mod cluster;
+mod collection;
 mod completions;
 mod config;
 mod copy;
@@ -61,6 +62,8 @@ pub(super) enum Command {
     /// List keys in order, or list the collections
     #[command(alias = "list")]
     Ls(ls::Ls),
+    /// List collections with their sizes, set a quota, or delete one
+    Collection(collection::Collection),
     /// Stream the changes to a collection
     Watch(watch::Watch),
     /// Run a command while holding a distributed lock
@@ -93,9 +96,9 @@ pub(super) enum Command {
     Remove(remove::Remove),
     /// Show or finish a rolling upgrade
     Upgrade(upgrade::Upgrade),
-    #[command(about = "Save one consistent instant of the whole ring, or verify a backup")]
+    #[command(about = "Save one consistent instant of the ring or a collection, or verify a backup")]
     Backup(backup::Backup),
-    #[command(about = "Load a backup into an empty ring")]
+    #[command(about = "Load a backup into an empty ring, or one collection into a serving ring")]
     Restore(restore::Restore),
     #[command(about = "Move a collection to a higher revision, after a migration")]
     RaiseRevision(restore::RaiseRevision),
@@ -161,6 +164,7 @@ impl Command {
             Command::Incr(c) => block_on(false, c.run(target))??,
             Command::Patch(c) => block_on(false, c.run(target))??,
             Command::Ls(c) => return block_on(false, c.run(target, format))?,
+            Command::Collection(c) => block_on(false, c.run(target))??,
             Command::Services(c) => block_on(false, c.run(target))??,
             Command::Watch(c) => return block_on(false, c.run(target, format))?,
             Command::Lock(c) => return block_on(false, c.run(target, env))?,

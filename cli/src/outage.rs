@@ -6,6 +6,7 @@
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
+use crate::output::Output;
 use crate::process::block_on;
 use client::Client;
 use errors::{Code, Diagnostic};
@@ -123,4 +124,28 @@ pub(super) async fn retry_reason(client: &Client, error: &client::Error) -> Stri
         true => warning(client).await.unwrap_or_else(|| error.to_string()),
         false => error.to_string(),
     }
+}
+
+/// Adds to a list of collections why it is incomplete or empty. Fails if an outage has left it empty.
+pub(super) async fn explain_collections(
+    kv: &Client,
+    output: &mut Output,
+    is_empty: bool,
+    is_complete: bool,
+) -> Result<(), Diagnostic> {
+    if !is_complete {
+        output.warnings.extend(warning(kv).await);
+        if is_empty && !output.warnings.is_empty() {
+            let (message, cause) =
+                ("no quorum: the collections cannot be listed", "their members do not respond");
+            return Err(Diagnostic::new(errors::NO_QUORUM, message, cause, errors::UNAVAILABLE_FIX));
+        }
+        output.notes.push("there may be more: some members did not return a complete list".to_owned());
+    } else if is_empty {
+        output.notes.push(
+            "no collections that you may read; 'kvnode put KEY VALUE --collection NAME' creates one"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }

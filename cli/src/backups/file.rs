@@ -2,7 +2,7 @@
 
 use super::report;
 use crate::output::Format;
-use backup::{FileError, Reader, Summary};
+use backup::{FileError, Header, Reader, Summary};
 use errors::Diagnostic;
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
@@ -58,6 +58,23 @@ pub(crate) fn verify(mut file: &File, etcd_collection: &str, format: Format) -> 
     let length = if file.rewind().is_ok() { file.metadata()?.len() } else { 0 };
     let bar = report::bar("verifying", length, format);
     backup::verify(Reader::open(&mut bar.wrap_read(file), etcd_collection)?)
+}
+
+/// Like [`verify`] for a backup that is not a pipe, but the summary has only one collection.
+pub(crate) fn verify_collection(
+    mut file: &File,
+    collection: &str,
+    format: Format,
+) -> Result<Summary, FileError> {
+    file.rewind()?;
+    let bar = report::bar("verifying", file.metadata()?.len(), format);
+    backup::verify_collection(Reader::open(&mut bar.wrap_read(file), "")?, collection)
+}
+
+/// The header of a file that is not a pipe. An etcdctl snapshot has none.
+pub(crate) fn header(mut file: &File) -> Result<Option<Header>, FileError> {
+    file.rewind()?;
+    Ok(Reader::open(&mut file, "")?.header().cloned())
 }
 
 pub(crate) fn verify_path(path: &Path, format: Format) -> Result<Summary, Diagnostic> {

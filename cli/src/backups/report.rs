@@ -1,7 +1,7 @@
 //! The progress bars and results of `backup` and `restore`.
 
 use crate::output::{Format, Output, rows};
-use backup::{Counts, FORMAT, Summary};
+use backup::{Counts, Summary};
 use errors::{abbreviate, count_text, key_text, rounded_size_text};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value as Json, json};
@@ -38,7 +38,7 @@ pub(crate) fn line(name: &str, text: &str) -> String {
 
 /// What a backup holds, under a headline.
 pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
-    let Counts { keys, collection_keys, leases, .. } = summary.counts;
+    let Counts { keys, collection_keys, leases, quotas } = summary.counts;
     let header = summary.header.as_ref();
     let (time, ring) = (header.map(|h| time_text(h.time_ms)), header.map(|h| format!("r-{:016x}", h.ring)));
     let sha256: String = summary
@@ -48,12 +48,15 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         .filter_map(|digit| char::from_digit(u32::from(digit), 16))
         .collect();
     let names = || {
-        summary.collections.iter().map(|(name, counts)| (String::from_utf8_lossy(name.as_bytes()), counts))
+        let all = summary.collections.iter();
+        all.map(|(name, counts)| (String::from_utf8_lossy(name.as_bytes()), counts, summary.quotas.get(name)))
     };
 
+    let only = header.and_then(|h| h.collection.as_deref());
     let source = match (header, &time, &ring) {
         (Some(h), Some(time), Some(ring)) => {
-            format!("ring {ring} at {time}, release {}", abbreviate(&h.release))
+            let part = only.map(|name| format!("collection \"{}\" of ", key_text(name))).unwrap_or_default();
+            format!("{part}ring {ring} at {time}, release {}", abbreviate(&h.release))
         }
         _ => "etcdctl snapshot save; it has no TTLs, so its leases get 60 s".to_owned(),
     };
@@ -69,11 +72,12 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
             ),
         ),
     ];
-    for (name, counts) in names().take(COLLECTIONS_SHOWN) {
+    for (name, counts, quota) in names().take(COLLECTIONS_SHOWN) {
+        let quota = quota.map(|bytes| format!(", quota {}", rounded_size_text(*bytes))).unwrap_or_default();
         fields.push((
             "collection",
             format!(
-                "{}: {}, {}",
+                "{}: {}, {}{quota}",
                 key_text(&name),
                 count_text(counts.collection_keys, "key"),
                 count_text(counts.leases, "lease")
@@ -88,12 +92,13 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     fields.push(("sha256", sha256.clone()));
 
     let collections: Vec<Json> = names()
-        .map(|(name, c)| json!({ "name": name, "keys": c.collection_keys, "leases": c.leases }))
+        .map(|(name, c, quota)| json!({ "name": name, "keys": c.collection_keys, "leases": c.leases, "quota_bytes": quota }))
         .collect();
     let json = json!({
         "file": path.to_string_lossy(), "kind": if header.is_some() { "backup" } else { "etcd_snapshot" },
-        "format": header.map(|_| FORMAT), "time": time, "ring": ring, "release": header.map(|h| &h.release),
-        "keys": keys, "collection_keys": collection_keys, "leases": leases,
+        "format": summary.format, "time": time, "ring": ring, "release": header.map(|h| &h.release),
+        "keys": keys, "collection_keys": collection_keys, "leases": leases, "quotas": quotas,
+        "only_collection": only,
         "collections": collections, "collections_complete": !summary.has_more_collections,
         "version_max": summary.version_max, "bytes": summary.file_bytes, "sha256": sha256,
     });

@@ -6,6 +6,7 @@ mod destination;
 mod retention;
 
 use crate::backups::retry::Retry;
+use crate::backups::signal::stop_signal;
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
@@ -13,6 +14,7 @@ use crate::outage;
 use crate::output::{Format, Output, print, print_stderr};
 use crate::process::block_on;
 use backup::{Reader, Summary};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use client::Client;
 use destination::{Destination, usage};
@@ -22,15 +24,15 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
 
-/// Save one consistent instant of the whole ring to a file.
+/// Save one consistent instant of the whole ring, or of one collection, to a file.
 #[derive(Debug, Args)]
 #[command(
-    long_about = "Save one consistent instant of the whole ring to a file.\n\nThe ring keeps serving. The file has all \
-    keys, collections and leases, and is compressed but not encrypted. It replaces an existing file only once it is \
-    complete, synced and verified. The user needs to administer the ring and to read all keys.",
+    long_about = "Save one consistent instant of the whole ring, or of one collection, to a file.\n\nThe ring keeps serving. The file has all \
+    keys, collections, leases and quotas, and is compressed but not encrypted. It replaces an existing file only once it is \
+    complete, synced and verified. The user needs to administer the ring and to read all keys, or the whole collection.",
     after_help = "Examples:\n  kvnode backup ring.backup\n  kvnode backup /var/backups/kvnode --keep 14\n  \
+    kvnode backup jobs.backup --collection jobs\n  \
     kvnode backup - | gpg --encrypt -r ops >ring.backup.gpg",
     override_usage = "kvnode backup [OPTIONS] <FILE>\n       kvnode backup verify [OPTIONS] <FILE>",
     subcommand_negates_reqs = true,
@@ -40,8 +42,11 @@ pub(crate) struct Backup {
     /// The file, a directory for a file named by its time, or - for standard output
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// With a directory: delete all but this many of the ring's newest backups.
-    /// Backups of other rings stay, and empty ones replace none with data
+    /// Save only this collection
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    collection: Option<String>,
+    /// With a directory: delete all but this many of the newest backups of the ring,
+    /// or of the collection. Other backups stay, and empty ones replace none with data
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     #[command(subcommand)]
@@ -62,7 +67,11 @@ enum BackupCommand {
 
 impl Backup {
     pub(super) fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
+        let collection = self.collection.as_deref();
         let path = match (self.file, self.what) {
+            (None, Some(_)) if collection.is_some() => {
+                return Err(usage("'verify' checks the whole file", "omit --collection"));
+            }
             (Some(path), None) => path,
             (None, Some(BackupCommand::Verify { file })) => {
                 let summary = file::verify_path(&file, format)?;
@@ -75,7 +84,7 @@ impl Backup {
             return Err(usage("--keep needs an existing directory", "create it, or omit --keep"));
         }
         if file::is_standard(&path) {
-            let output = block_on(true, to_stdout(target, format))??;
+            let output = block_on(true, to_stdout(target, collection, format))??;
             match format {
                 Format::Json => print_stderr(&output.json),
                 Format::Plain | Format::Table => {
@@ -85,24 +94,14 @@ impl Backup {
             }
             return Ok(Exit::Done);
         }
-        let destination = Destination::new(&path)?;
-        print(&block_on(true, to_file(target, &destination, self.keep, format))??, format)
-    }
-}
-
-/// Completes on SIGINT or SIGTERM, which would otherwise leave the temporary file behind.
-async fn stop_signal() {
-    match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
-        (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        },
-        _ => core::future::pending().await,
+        let destination = Destination::new(&path, collection)?;
+        print(&block_on(true, to_file(target, collection, &destination, self.keep, format))??, format)
     }
 }
 
 async fn to_file(
     target: &ClientOptions,
+    collection: Option<&str>,
     destination: &Destination,
     keep: Option<NonZeroUsize>,
     format: Format,
@@ -111,7 +110,7 @@ async fn to_file(
     let attempts = async {
         let mut retry = Retry::new(format);
         loop {
-            match save(&client, destination, format).await {
+            match save(&client, collection, destination, format).await {
                 Ok(saved) => return Ok(saved),
                 // The client has already retried until its deadline.
                 Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
@@ -129,7 +128,7 @@ async fn to_file(
     };
     let mut output = finish(&client, &path, &summary, &format!("saved {}", path.display())).await;
     if let (Some(keep), Some(header)) = (keep, &summary.header) {
-        let retention::Pruned { deleted, foreign } = retention::prune(&path, header.ring, keep)?;
+        let retention::Pruned { deleted, foreign } = retention::prune(&path, header, keep)?;
         output.notes.extend(deleted.iter().map(|name| format!("deleted {name}")));
         if let Some(oldest) = foreign.first() {
             output.notes.push(format!(
@@ -145,11 +144,12 @@ async fn to_file(
 
 async fn save(
     client: &Client,
+    collection: Option<&str>,
     destination: &Destination,
     format: Format,
 ) -> Result<(PathBuf, Summary), Diagnostic> {
     let mut temporary = destination.create()?;
-    let mut download = Download::start(client, format).await?;
+    let mut download = Download::start(client, collection, format).await?;
     while let Some(chunk) = download.next().await? {
         temporary.write_all(&chunk.data).map_err(|e| destination.error(&e))?;
     }
@@ -158,12 +158,17 @@ async fn save(
 }
 
 /// What was written cannot be taken back, so this makes one attempt.
-async fn to_stdout(target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
+async fn to_stdout(
+    target: &ClientOptions,
+    collection: Option<&str>,
+    format: Format,
+) -> Result<Output, Diagnostic> {
     if io::stdout().is_terminal() {
         return Err(usage("standard output is a terminal", "redirect it, or name a file"));
     }
     let client = target.connect().await?;
-    let mut tee = Tee { download: Download::start(&client, format).await?, unread: io::Cursor::default() };
+    let mut tee =
+        Tee { download: Download::start(&client, collection, format).await?, unread: io::Cursor::default() };
     let verified = tokio::task::block_in_place(|| backup::verify(Reader::open(&mut tee, "")?));
     drop(tee);
     let summary = verified.map_err(|error| {
@@ -175,7 +180,9 @@ async fn to_stdout(target: &ClientOptions, format: Format) -> Result<Output, Dia
 
 async fn finish(client: &Client, path: &Path, summary: &Summary, headline: &str) -> Output {
     let mut output = Output { has_changed: true, ..report::output(headline, path, summary) };
-    if let Err(e) = client.acknowledge_backup().await {
+    // The metric must not hide that the rest of the ring has no recent backup.
+    let is_whole_ring = summary.header.as_ref().is_some_and(|header| header.collection.is_none());
+    if is_whole_ring && let Err(e) = client.acknowledge_backup().await {
         output.notes.push(format!("the backup is good, but the ring's metric does not show it: {e}"));
     }
     output
@@ -188,8 +195,16 @@ struct Download {
 }
 
 impl Download {
-    async fn start(client: &Client, format: Format) -> Result<Download, Diagnostic> {
-        let backup = client.backup().await.map_err(diagnose_new_call)?;
+    async fn start(
+        client: &Client,
+        collection: Option<&str>,
+        format: Format,
+    ) -> Result<Download, Diagnostic> {
+        let backup = match collection {
+            Some(name) => client.backup_collection(name).await,
+            None => client.backup().await,
+        };
+        let backup = backup.map_err(diagnose_new_call)?;
         Ok(Download { backup, bar: report::bar("saving", 0, format) })
     }
 

@@ -15,6 +15,7 @@ mod etcd;
 mod keys;
 mod leases;
 mod progress;
+mod quotas;
 mod rings;
 
 use crate::bulk::listing::{Expiry, KeyScanner, Listing};
@@ -45,15 +46,15 @@ const PASSES_MAX: usize = 10;
 
 /// Copy all keys, collections and leases from one ring to another.
 ///
-/// Keys keep their remaining TTL, leases their id and TTL. Revisions and history
-/// are not copied.
+/// Keys keep their remaining TTL, leases their id and TTL, and collections their
+/// quota. Revisions and history are not copied.
 ///
 /// Both rings stay online, and changes made at the source during the copy are
 /// copied too. Run it again to resume after an interruption, or to catch up.
 ///
-/// With --from etcd://HOST:PORT, copies a live etcd into the collection that the
-/// ring serves to etcd's clients, verifies it, and raises its revision above
-/// etcd's.
+/// With --from etcd://HOST:PORT, copies a live etcd into the key space that the
+/// ring serves at that address and to that user, verifies it, and raises its
+/// revision above etcd's.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode copy --from 10.2.1.3 --to 10.3.1.3\n  \
     kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite -o json\n  \
@@ -267,6 +268,7 @@ impl Copy {
                 break (has_converged, listing);
             }
         };
+        warnings.extend(quotas::copy(&copier.to, &collections.quotas, self.overwrite).await);
         let unknown = listing.keys.values().filter(|held| held.expiry == Expiry::Unknown).count();
         if unknown > 0 && collections.are_supported {
             warnings.push(format!(

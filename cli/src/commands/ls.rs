@@ -79,20 +79,7 @@ async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
     let json = json!({ "collections": all.iter().map(one).collect::<Vec<_>>(), "is_whole": is_complete });
     let table = rows(&["COLLECTION", "KEYS", "LEASES", "REVISION", "SIZE"], all.iter().map(row).collect());
     let mut output = Output::new(plain, json, table);
-    if !is_complete {
-        output.warnings.extend(outage::warning(kv).await);
-        if all.is_empty() && !output.warnings.is_empty() {
-            let (message, cause) =
-                ("no quorum: the collections cannot be listed", "their members do not respond");
-            return Err(Diagnostic::new(errors::NO_QUORUM, message, cause, errors::UNAVAILABLE_FIX));
-        }
-        output.notes.push("there may be more: some members did not return a complete list".to_owned());
-    } else if all.is_empty() {
-        output.notes.push(
-            "no collections that you may read; 'kvnode put KEY VALUE --collection NAME' creates one"
-                .to_owned(),
-        );
-    }
+    outage::explain_collections(kv, &mut output, all.is_empty(), is_complete).await?;
     if io::stdout().is_terminal() {
         output
             .notes

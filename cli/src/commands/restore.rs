@@ -2,41 +2,38 @@
 //!
 //! Invariants:
 //! 1. The ring is not changed before the whole file is verified.
-//! 2. The ring is opened only if the bytes that were loaded are the bytes that were verified.
+//! 2. Clients see the result only if the bytes that were loaded are the bytes that were verified.
 
-use crate::backups::retry::{Retry, is_transient};
+mod collection;
+mod load;
+mod ring;
+
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
-use backup::{FileError, Reader, Summary};
+use backup::{FileError, Summary};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use client::{Client, v1};
+use client::Client;
 use errors::{Diagnostic, key_text};
 use serde_json::json;
 use std::fs::File;
-use std::io::Seek;
 use std::path::PathBuf;
-use std::sync::Arc;
-use tokio::sync::RwLock;
-use tokio::task::JoinSet;
 
-/// Blocks that are being loaded at once.
-const LOADS_MAX: usize = 4;
-/// Their content, beyond the first. Large values are loaded one at a time.
-const LOADING_BYTES_MAX: usize = 4 << 20;
-
-/// Load a backup into an empty ring.
+/// Load a backup into an empty ring, or one collection into a serving ring.
 #[derive(Debug, Args)]
 #[command(
-    long_about = "Load a backup into an empty ring.\n\nThe ring may have any size and replication factor. The whole file \
-    is verified first. The ring serves no client until everything is loaded; if the restore is interrupted, run it again. \
-    Keys keep their versions, and TTLs and leases start again with their full time. This also reads what 'etcdctl snapshot \
-    save' wrote from kvnode. The user needs to administer the ring and to write all keys.",
+    long_about = "Load a backup into an empty ring, or one collection into a serving ring.\n\nThe whole file is verified \
+    first. TTLs and leases start again with their full time. This also reads what 'etcdctl snapshot save' wrote from kvnode. \
+    The user needs to administer the ring and to write all keys, or the whole collection.\n\nAn empty ring may have any size \
+    and replication factor. It serves no client until everything is loaded; if the restore is interrupted, run it again. Keys \
+    keep their versions.\n\nWith --collection, or from a backup of one collection, the ring keeps serving. The collection is \
+    replaced at one instant and gets a new revision, so its watchers list again.",
     after_help = "Examples:\n  kvnode restore ring.backup --endpoint 10.2.1.3,10.2.1.4\n  \
+    kvnode restore ring.backup --collection jobs --as jobs-yesterday\n  kvnode restore jobs.backup --overwrite\n  \
     kvnode restore snapshot.db --collection etcd\n  gpg --decrypt ring.backup.gpg | kvnode restore -"
 )]
 pub(crate) struct Restore {
@@ -46,157 +43,154 @@ pub(crate) struct Restore {
     /// after the backup, or if this machine's clock is wrong
     #[arg(long, value_name = "VERSION")]
     above: Option<u64>,
-    /// The collection for the keys of an etcdctl snapshot [default: etcd]
+    /// Restore only this collection of the backup. For an etcdctl snapshot, the
+    /// collection to restore into [default: etcd]
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
+    /// Restore the collection under this name
+    #[arg(long = "as", value_name = "OTHER", value_parser = NonEmptyStringValueParser::new())]
+    new_name: Option<String>,
+    /// Replace the collection even if it has keys or leases
+    #[arg(long)]
+    overwrite: bool,
+    /// With --overwrite: do not ask on a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
-async fn retried<T, A>(format: Format, step: impl Fn() -> A) -> Result<T, Diagnostic>
-where
-    A: Future<Output = Result<T, client::Error>>,
-{
-    let mut retry = Retry::new(format);
-    loop {
-        match step().await {
-            Ok(done) => return Ok(done),
-            Err(e) => retry.after(diagnose_new_call(e)).await?,
-        }
-    }
+/// A verified file, and the ring to restore it into.
+struct Job<'a> {
+    flags: &'a Restore,
+    file: File,
+    /// Of the entries to restore.
+    summary: Summary,
+    client: Client,
+    target: &'a ClientOptions,
+    format: Format,
 }
 
-/// Adds to an error that the restore has begun.
-fn unfinished(report: Diagnostic) -> Diagnostic {
-    if report.code == errors::RESTORE_SUPERSEDED {
-        return report;
-    }
-    let fix = match is_transient(&report) {
-        true => "check 'kvnode status', and pass several endpoints or a longer --timeout",
-        false => &report.fix,
-    };
-    Diagnostic {
-        message: "the restore is unfinished, and the ring stays closed to clients".to_owned(),
-        cause: format!("{}: {}", report.message, report.cause),
-        fix: format!("{fix}; then run the restore again"),
-        ..report
-    }
+fn usage(message: &str, cause: &str, fix: &str) -> Diagnostic {
+    Diagnostic::new(errors::USAGE, message, cause, fix)
 }
 
 impl Restore {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
-        let (name, source) = (file::name(&self.file), file::open_seekable(&self.file)?);
-        let summary = file::verify(&source, self.etcd_collection(), format).map_err(|e| e.diagnose(&name))?;
-        if self.collection.is_some() && summary.header.is_some() {
-            let (cause, fix) =
-                ("a backup is restored as a whole, with the names that it has", "omit --collection");
-            return Err(Diagnostic::new(
-                errors::USAGE,
-                "--collection is only for etcdctl snapshots",
+        let source = file::open_seekable(&self.file)?;
+        let header = file::header(&source).map_err(|e| self.unreadable(&e))?;
+        let only = header.as_ref().and_then(|header| header.collection.as_deref());
+        let selected = header.as_ref().and(self.collection.as_deref().or(only));
+        if header.is_none() && self.new_name.is_some() {
+            let cause = "an etcdctl snapshot has one key space, without a name";
+            return Err(usage(
+                "--as is not for snapshots",
                 cause,
-                fix,
+                "name the collection with --collection NAME",
             ));
+        } else if header.is_some() && selected.is_none() && (self.overwrite || self.new_name.is_some()) {
+            let cause = "the file holds a whole ring, which is only restored into an empty one";
+            return Err(usage("--as and --overwrite need a collection", cause, "add --collection NAME"));
         }
-        let floor = summary.version_max.max(self.above.unwrap_or(0));
-        let first_version = backup::first_version(floor, u64::try_from(tls::now()).unwrap_or(0));
-        let size = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
-        let begin = v1::BeginRestoreRequest {
-            fingerprint: summary.fingerprint(),
-            first_version,
-            key_bytes_max: size(summary.key_bytes_max),
-            value_bytes_max: size(summary.value_bytes_max),
+        let summary = match selected {
+            Some(name) => file::verify_collection(&source, name, format),
+            None => file::verify(&source, self.etcd_collection(), format),
         };
-        let client = target.connect().await?;
-        let v1::BeginRestoreResponse { restore, is_loaded } =
-            retried(format, || client.begin_restore(begin)).await?;
-        if !is_loaded {
-            self.load(&client, restore, (&source, &summary), format).await.map_err(unfinished)?;
+        let summary = summary.map_err(|e| self.unreadable(&e))?;
+        if let Some(name) = selected.filter(|_| selected != only && summary.counts.total() == 0) {
+            return Err(self.not_in_backup(name, only));
         }
-        retried(format, || client.finish_restore(v1::FinishRestoreRequest { restore }))
-            .await
-            .map_err(unfinished)?;
-
-        // The interrupted run chose the first version of a restore that was only finished here.
-        let first_version = (!is_loaded).then_some(first_version);
-        let headline = match first_version {
-            Some(first) => format!("restored {name}; new versions start at {first}"),
-            None => format!("finished an interrupted restore of {name}"),
-        };
-        let ring = ring_name(&client, target).await;
-        let headline = format!("{headline}\n{}", report::line("target", &ring));
-        let mut output = Output { has_changed: true, ..report::output(&headline, &self.file, &summary) };
-        output.table.push(vec!["target".to_owned(), ring.clone()]);
-        output.json["target"] = json!(ring);
-        output.json["first_version"] = json!(first_version);
-        Ok(output)
+        let job =
+            Job { flags: &self, file: source, summary, client: target.connect().await?, target, format };
+        match selected {
+            Some(name) => job.restore_from_backup(name).await,
+            None if header.is_none() => job.restore_snapshot().await,
+            None => job.restore_ring().await,
+        }
     }
 
     fn etcd_collection(&self) -> &str {
         self.collection.as_deref().unwrap_or(file::ETCD_COLLECTION)
     }
 
-    async fn load(
-        &self,
-        client: &Client,
-        restore: Option<v1::RestoreRun>,
-        (mut source, summary): (&File, &Summary),
-        format: Format,
-    ) -> Result<(), Diagnostic> {
-        let unreadable = |e: FileError| e.diagnose(&file::name(&self.file));
-        source.rewind().map_err(|e| unreadable(e.into()))?;
-        let mut reader = Reader::open(&mut source, self.etcd_collection()).map_err(unreadable)?;
-        let bar = report::bar("restoring", summary.file_bytes, format);
-        let (mut loads, mut loading_bytes) = (JoinSet::new(), 0);
-        let retry_lock = Arc::new(RwLock::new(()));
-        while let Some(block) = reader.next_block().map_err(unreadable)? {
-            let bytes = block.content_bytes();
-            while loads.len() >= LOADS_MAX || (!loads.is_empty() && loading_bytes + bytes > LOADING_BYTES_MAX)
-            {
-                loading_bytes -= join_next(&mut loads).await?;
+    fn unreadable(&self, error: &FileError) -> Diagnostic {
+        error.diagnose(&file::name(&self.file))
+    }
+
+    fn not_in_backup(&self, name: &str, only: Option<&str>) -> Diagnostic {
+        let cause = match only {
+            Some(only) => format!("the file holds only the collection \"{}\"", key_text(only)),
+            None => "the file has no key, lease or quota of it".to_owned(),
+        };
+        Diagnostic::new(
+            errors::COLLECTION_NOT_FOUND,
+            format!(
+                "collection \"{}\" is not in {}; nothing was changed",
+                key_text(name),
+                file::name(&self.file)
+            ),
+            cause,
+            "pass a name that 'kvnode backup verify FILE' shows; --as OTHER restores it under another one",
+        )
+    }
+}
+
+/// Whether the ring or the node cannot restore one collection yet. Nothing has changed then.
+fn needs_upgrade(report: &Diagnostic) -> bool {
+    [errors::UPGRADE_UNFINISHED, errors::NOT_IMPLEMENTED].contains(&report.code)
+}
+
+impl Job<'_> {
+    async fn restore_from_backup(&self, name: &str) -> Result<Output, Diagnostic> {
+        let new_name = self.flags.new_name.as_deref().unwrap_or(name);
+        let is_whole_file = self.summary.header.as_ref().is_some_and(|header| header.collection.is_some());
+        match self.restore_collection(name, new_name).await {
+            // An empty ring of an earlier release can load such a file like any other.
+            Err(refused) if needs_upgrade(&refused) && is_whole_file && new_name == name => self
+                .restore_ring()
+                .await
+                .map_err(|e| if e.code == errors::RING_NOT_EMPTY { refused } else { e }),
+            result => result,
+        }
+    }
+
+    /// In an empty ring, a snapshot's keys keep their revisions, and an interrupted restore is taken over.
+    async fn restore_snapshot(&self) -> Result<Output, Diagnostic> {
+        let name = self.flags.etcd_collection();
+        if self.flags.overwrite {
+            return self.restore_collection(name, name).await;
+        }
+        match self.begin_ring().await {
+            Ok(begun) => self.complete_ring(begun).await,
+            // The ring serves, or the user may write only the collection.
+            Err(refused) if [errors::RING_NOT_EMPTY, errors::PERMISSION_DENIED].contains(&refused.code) => {
+                self.restore_collection(name, name)
+                    .await
+                    .map_err(|e| if needs_upgrade(&e) { refused } else { e })
             }
-            loading_bytes += bytes;
-            let (client, request) =
-                (client.clone(), v1::LoadBlockRequest { restore, block: block.bytes().clone() });
-            let retry_lock = Arc::clone(&retry_lock);
-            loads.spawn(
-                async move { load_block(&client, request, &retry_lock, format).await.map(|()| bytes) },
-            );
-            bar.set_position(reader.offset());
+            Err(refused) => Err(refused),
         }
-        while !loads.is_empty() {
-            join_next(&mut loads).await?;
-        }
-        if reader.sha256() != Some(summary.sha256) {
-            return Err(unreadable(FileError::Damaged {
-                offset: 0,
-                what: "the file has changed since it was verified",
-            }));
-        }
-        Ok(())
     }
-}
 
-/// First attempts run concurrently. A retry runs alone, because the ring may have failed from overload.
-async fn load_block(
-    client: &Client,
-    request: v1::LoadBlockRequest,
-    retry_lock: &RwLock<()>,
-    format: Format,
-) -> Result<(), Diagnostic> {
-    let shared = retry_lock.read().await;
-    let Err(error) = client.load_block(request.clone()).await else { return Ok(()) };
-    drop(shared);
-    let report = diagnose_new_call(error);
-    if !is_transient(&report) {
-        return Err(report);
+    /// A version above all that the source can have issued, also since the backup.
+    fn version_above_source(&self) -> u64 {
+        let floor = self.summary.version_max.max(self.flags.above.unwrap_or(0));
+        backup::first_version(floor, u64::try_from(tls::now()).unwrap_or(0))
     }
-    let _alone = retry_lock.write().await;
-    retried(format, || client.load_block(request.clone())).await
-}
 
-/// Waits for one load, and returns the size of its block.
-async fn join_next(loads: &mut JoinSet<Result<usize, Diagnostic>>) -> Result<usize, Diagnostic> {
-    loads.join_next().await.unwrap_or(Ok(Ok(0))).unwrap_or_else(|e| {
-        Err(Diagnostic::new(errors::INTERNAL, "a block was not loaded", e.to_string(), "please report this"))
-    })
+    /// The longest key and the largest value, in bytes.
+    fn sizes_max(&self) -> (u64, u64) {
+        let size = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+        (size(self.summary.key_bytes_max), size(self.summary.value_bytes_max))
+    }
+
+    async fn output(&self, headline: &str) -> Output {
+        let ring = ring_name(&self.client, self.target).await;
+        let headline = format!("{headline}\n{}", report::line("target", &ring));
+        let mut output =
+            Output { has_changed: true, ..report::output(&headline, &self.flags.file, &self.summary) };
+        output.table.push(vec!["target".to_owned(), ring.clone()]);
+        output.json["target"] = json!(ring);
+        output
+    }
 }
 
 /// Move a collection to a higher revision.

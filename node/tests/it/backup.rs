@@ -1,6 +1,9 @@
 //! `kvnode backup`, `backup verify`, `restore` and `raise-revision` on real processes.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod collection_admin;
+mod collection_faults;
+mod collection_restore;
 mod destinations;
 mod retention;
 mod secured;
@@ -158,7 +161,7 @@ async fn bad_files_change_nothing_and_an_interrupted_restore_is_repeated() {
     let bytes = fs::read(&good).unwrap();
     let mut altered = bytes.clone();
     altered[100] ^= 1;
-    let newer = [&bytes[..8], &2u32.to_le_bytes()].concat();
+    let newer = [&bytes[..8], &(backup::FORMAT + 1).to_le_bytes()].concat();
     for (content, code) in [
         (b"key,value\n".to_vec(), "KV-BAK-001"),
         ([&newer[..], &crc32fast::hash(&newer).to_le_bytes()].concat(), "KV-BAK-002"),

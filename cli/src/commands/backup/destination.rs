@@ -14,14 +14,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// The names of a backup in a directory, with 0 for any digit. The second is for further backups of the same second, and sorts later.
-const NAME_PATTERNS: [&str; 2] = ["kvnode-00000000T000000Z.backup", "kvnode-00000000T000000Z_000.backup"];
+/// The names of a backup in a directory after their [`name_prefix`], with 0 for any digit. The second is for further backups of the same second, and sorts later.
+const NAME_PATTERNS: [&str; 2] = ["00000000T000000Z.backup", "00000000T000000Z_000.backup"];
 const BACKUPS_PER_SECOND_MAX: u32 = 999;
+/// A file's name has at most this much of its collection's name.
+const LABEL_CHARS_MAX: usize = 64;
 
 pub(super) struct Destination {
     directory: PathBuf,
     /// `None` if the file is named by its time.
     file: Option<PathBuf>,
+    name_prefix: String,
 }
 
 /// The error for a destination or flags with which no backup can be taken.
@@ -39,7 +42,16 @@ pub(super) fn write_error(name: &str, error: &io::Error) -> Diagnostic {
     )
 }
 
-pub(super) fn is_backup_name(name: &str) -> bool {
+/// What precedes the time in a file's name. Two collections can share it, so only the header tells their files apart.
+pub(super) fn name_prefix(collection: Option<&str>) -> String {
+    let Some(name) = collection else { return "kvnode-".to_owned() };
+    let portable = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '.') { c } else { '_' };
+    let label: String = name.chars().take(LABEL_CHARS_MAX).map(portable).collect();
+    format!("kvnode-{label}-")
+}
+
+pub(super) fn is_backup_name(name: &str, prefix: &str) -> bool {
+    let Some(name) = name.strip_prefix(prefix) else { return false };
     let fits = |(found, wanted): (u8, u8)| found == wanted || (wanted == b'0' && found.is_ascii_digit());
     NAME_PATTERNS
         .iter()
@@ -47,10 +59,13 @@ pub(super) fn is_backup_name(name: &str) -> bool {
 }
 
 impl Destination {
-    pub(super) fn new(path: &Path) -> Result<Destination, Diagnostic> {
+    pub(super) fn new(path: &Path, collection: Option<&str>) -> Result<Destination, Diagnostic> {
+        let name_prefix = name_prefix(collection);
         let failed = |e: io::Error| write_error(&path.display().to_string(), &e);
         let file = match fs::metadata(path) {
-            Ok(found) if found.is_dir() => return Ok(Destination { directory: path.to_owned(), file: None }),
+            Ok(found) if found.is_dir() => {
+                return Ok(Destination { directory: path.to_owned(), file: None, name_prefix });
+            }
             // Renaming would replace the device or pipe itself.
             Ok(found) if !found.is_file() => {
                 return Err(usage(
@@ -63,7 +78,11 @@ impl Destination {
             _ => path.to_owned(),
         };
         let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-        Ok(Destination { directory: directory.unwrap_or(Path::new(".")).to_owned(), file: Some(file) })
+        Ok(Destination {
+            directory: directory.unwrap_or(Path::new(".")).to_owned(),
+            file: Some(file),
+            name_prefix,
+        })
     }
 
     pub(super) fn error(&self, error: &io::Error) -> Diagnostic {
@@ -101,7 +120,7 @@ impl Destination {
         let time = report::time_text(time_ms).replace(['-', ':'], "");
         let path_of = |number: u32| {
             let suffix = if number == 1 { String::new() } else { format!("_{number:03}") };
-            self.directory.join(format!("kvnode-{time}{suffix}.backup"))
+            self.directory.join(format!("{}{time}{suffix}.backup", self.name_prefix))
         };
         // A number that `--keep` has freed would sort this backup before older ones.
         let last = (1..=BACKUPS_PER_SECOND_MAX).rfind(|number| path_of(*number).exists()).unwrap_or(0);

@@ -1,17 +1,18 @@
-//! `backup --keep`: deletes the old backups of one ring from a directory.
+//! `backup --keep`: deletes the old backups of one ring, or of one of its collections, from a directory.
 //!
 //! Invariants:
-//! 1. A file is deleted only if it is a backup of the ring that was just saved, or has no bytes.
-//! 2. A backup with data is deleted only if `keep` newer backups of its ring have data.
+//! 1. A file is deleted only if it is a backup of the ring and collection that were just saved, or has no bytes.
+//! 2. A backup with data is deleted only if `keep` newer backups of the same have data.
 //! 3. The backup that was just saved stays, even if a clock was wrong.
 
-use super::destination::is_backup_name;
-use backup::{FileError, Reader};
+use super::destination::{is_backup_name, name_prefix};
+use backup::{FileError, Header, Reader};
 use errors::Diagnostic;
 use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroUsize;
 use std::path::Path;
+use store::backup::BackupEntry;
 
 #[derive(Default)]
 pub(super) struct Pruned {
@@ -21,8 +22,8 @@ pub(super) struct Pruned {
     pub(super) foreign: Vec<String>,
 }
 
-/// Whether a backup of `ring` has any entry. `None` for a backup of another ring. Reads at most two blocks.
-fn has_data(path: &Path, ring: u64) -> Result<Option<bool>, FileError> {
+/// Whether a backup has any key or lease. `None` if it is of another ring or collection than `saved`.
+fn has_data(path: &Path, saved: &Header) -> Result<Option<bool>, FileError> {
     // Opening a pipe would block.
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() == 0 {
@@ -30,16 +31,23 @@ fn has_data(path: &Path, ring: u64) -> Result<Option<bool>, FileError> {
     }
     let mut file = File::open(path)?;
     let mut reader = Reader::open(&mut file, "")?;
-    if reader.header().is_none_or(|header| header.ring != ring) {
+    if reader.header().is_none_or(|header| header.ring != saved.ring || header.collection != saved.collection)
+    {
         return Ok(None);
     }
-    Ok(Some(reader.next_block()?.is_some()))
+    // A collection keeps its quota when it loses its keys.
+    while let Some(block) = reader.next_block()? {
+        if block.entries()?.iter().any(|entry| !matches!(entry, BackupEntry::Quota { .. })) {
+            return Ok(Some(true));
+        }
+    }
+    Ok(Some(false))
 }
 
-/// Keeps the ring's `keep` newest backups, and its `keep` newest that have data, in the directory of `saved`.
-pub(super) fn prune(saved: &Path, ring: u64, keep: NonZeroUsize) -> Result<Pruned, Diagnostic> {
+/// Keeps the `keep` newest backups like `saved`, and the `keep` newest that have data, in its directory.
+pub(super) fn prune(saved: &Path, header: &Header, keep: NonZeroUsize) -> Result<Pruned, Diagnostic> {
     let mut pruned = Pruned::default();
-    match delete_old(saved, ring, keep, &mut pruned) {
+    match delete_old(saved, header, keep, &mut pruned) {
         Ok(()) => Ok(pruned),
         Err(e) => {
             let message = format!("{} was saved, but older backups cannot be deleted", saved.display());
@@ -57,17 +65,17 @@ pub(super) fn prune(saved: &Path, ring: u64, keep: NonZeroUsize) -> Result<Prune
     }
 }
 
-fn delete_old(saved: &Path, ring: u64, keep: NonZeroUsize, pruned: &mut Pruned) -> io::Result<()> {
+fn delete_old(saved: &Path, header: &Header, keep: NonZeroUsize, pruned: &mut Pruned) -> io::Result<()> {
     let directory = saved.parent().unwrap_or(Path::new("."));
-    let mut names = Vec::new();
+    let (mut names, prefix) = (Vec::new(), name_prefix(header.collection.as_deref()));
     for entry in fs::read_dir(directory)? {
-        names.extend(entry?.file_name().into_string().ok().filter(|name| is_backup_name(name)));
+        names.extend(entry?.file_name().into_string().ok().filter(|name| is_backup_name(name, &prefix)));
     }
     names.sort_by_cached_key(|name| (saved.ends_with(name), name.clone()));
 
     let (mut newer, mut newer_with_data, mut old) = (0, 0, Vec::new());
     for name in names.into_iter().rev() {
-        let Ok(Some(has_data)) = has_data(&directory.join(&name), ring) else {
+        let Ok(Some(has_data)) = has_data(&directory.join(&name), header) else {
             pruned.foreign.push(name);
             continue;
         };

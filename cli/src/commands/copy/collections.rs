@@ -10,7 +10,8 @@ use super::leases::Leases;
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
-use client::{Client, Error, Summary};
+use client::v1::{CollectionSummary, ListResponse};
+use client::{Client, Error};
 use errors::Diagnostic;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,6 +122,8 @@ pub(super) struct CollectionCopier {
     overwrites: bool,
     leases: Leases,
     ledgers: BTreeMap<String, CollectionLedger>,
+    /// The quotas in the source's last list of collections.
+    pub(super) quotas: BTreeMap<String, u64>,
     /// False for a source older than collections and TTLs.
     pub(super) are_supported: bool,
     /// Whether the source's last list of collections was complete.
@@ -136,6 +139,7 @@ impl CollectionCopier {
             overwrites,
             leases,
             ledgers: tallies,
+            quotas: BTreeMap::new(),
             are_supported: true,
             are_all_listed: true,
         }
@@ -143,8 +147,9 @@ impl CollectionCopier {
 
     /// Makes one pass over every collection that may have changed. Returns whether there was nothing to write.
     pub(super) async fn sync(&mut self) -> Result<bool, Diagnostic> {
-        let listed: BTreeMap<String, Summary> =
+        let listed: BTreeMap<String, CollectionSummary> =
             self.list().await?.into_iter().map(|s| (s.name.clone(), s)).collect();
+        self.quotas = listed.values().filter_map(|s| Some((s.name.clone(), s.quota_bytes?))).collect();
         // A collection that was emptied is no longer listed, but its keys are still to be deleted.
         let names: BTreeSet<String> = listed.keys().chain(self.ledgers.keys()).cloned().collect();
         let mut has_converged = true;
@@ -162,16 +167,17 @@ impl CollectionCopier {
         Ok(has_converged)
     }
 
-    async fn list(&mut self) -> Result<Vec<Summary>, Diagnostic> {
+    async fn list(&mut self) -> Result<Vec<CollectionSummary>, Diagnostic> {
         let mut attempts = 0;
         loop {
-            let (all, is_complete) = match self.from.collections().await {
-                Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
-                    self.are_supported = false;
-                    return Ok(Vec::new());
-                }
-                listed => listed.map_err(diagnose)?,
-            };
+            let ListResponse { collections: all, is_whole: is_complete } =
+                match self.from.list_collections().await {
+                    Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
+                        self.are_supported = false;
+                        return Ok(Vec::new());
+                    }
+                    listed => listed.map_err(diagnose)?,
+                };
             attempts += 1;
             // A list that is too long stays so: there is no point in waiting for it in every pass.
             if is_complete || !self.are_all_listed || attempts == LIST_ATTEMPTS {

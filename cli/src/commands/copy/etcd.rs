@@ -14,6 +14,7 @@ mod compare;
 mod connection;
 mod destination;
 mod diagnostics;
+mod key_space;
 mod leases;
 mod mirror;
 mod pager;
@@ -60,7 +61,8 @@ pub(super) struct EtcdFlags {
     /// File with that user's password; '-' is stdin
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
-    /// The destination's --etcd-collection [default: etcd]
+    /// Copy only if the destination's key space is this collection
+    /// [default: the one that its listener or user is bound to]
     #[arg(long, value_name = "NAME")]
     to_collection: Option<String>,
 }
@@ -90,7 +92,7 @@ impl EtcdFlags {
             Err(e) if e.code != errors::PERMISSION_DENIED => return Err(e),
             Ok(_) | Err(_) => {}
         }
-        let destination = Connection::new(ring, "destination", None, target.timeout());
+        let destination = Connection::new(ring.clone(), "destination", None, target.timeout());
         let (from, to) = (source.header().await?.cluster_id, destination.header().await?.cluster_id);
         if from == to {
             let cause = format!("both addresses belong to the cluster {from:x}");
@@ -98,13 +100,21 @@ impl EtcdFlags {
             return Err(Diagnostic::new(errors::USAGE, "a ring cannot be copied into itself", cause, fix));
         }
         let options = mirror::Options { overwrites, shows_progress: is_human_readable };
-        let collection = self.to_collection.as_deref().unwrap_or("etcd");
-        let mut mirror = Mirror::start(source, destination, collection, options).await?;
-        let report = match self.follow {
-            true => follow(&mut mirror, is_human_readable).await?,
-            false => mirror.cut_over().await?,
+        let collection = key_space::find(&ring, &destination, self.to_collection.as_deref()).await?;
+        let copy = async {
+            let mut mirror = Mirror::start(source, destination, &collection, options).await?;
+            match self.follow {
+                true => follow(&mut mirror, is_human_readable).await,
+                false => mirror.cut_over().await,
+            }
         };
-        Ok(output(&report, (format!("{from:x}"), format!("{to:x}")), began.elapsed()))
+        let report = match copy.await {
+            Ok(report) => report,
+            Err(why) => return Err(key_space::explain_full(&ring, &collection, why).await),
+        };
+        let mut output = output(&report, (format!("{from:x}"), format!("{to:x}")), began.elapsed());
+        output.json["collection"] = json!(collection);
+        Ok(output)
     }
 
     /// The source gets neither the token nor the certificate that are meant for the destination.

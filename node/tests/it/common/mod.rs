@@ -327,6 +327,7 @@ impl Map {
             Request::Stats => Reply::Stats(Box::new(self.stats())),
             Request::Inspect { .. } => Reply::Inspected(Vec::new()),
             Request::ListCollections => Reply::Collections(Box::default()),
+            Request::LocalCollections => Reply::LocalCollections(Box::default()),
             Request::ForceRecovery { .. } => Reply::Recovered(Box::default()),
             Request::Dissolve { .. } => Reply::Dissolved(Box::default()),
         })

@@ -71,7 +71,7 @@ impl Destination {
         if found < self.revision {
             let cause =
                 format!("it does not serve {} to etcd's clients", key_text(self.collection.as_bytes()));
-            let fix = "pass the ring's --etcd-collection with --to-collection";
+            let fix = "make sure that all addresses of the destination serve the same key space";
             return Err(Diagnostic::new(
                 errors::USAGE,
                 "the destination's revision was not raised",

@@ -1,0 +1,189 @@
+//! `collection list`, `collection quota` and `collection delete`.
+
+use crate::client_error::{diagnose, diagnose_new_call};
+use crate::confirm::confirm;
+use crate::keys::show::key_line;
+use crate::options::ClientOptions;
+use crate::outage;
+use crate::output::{Output, columns, rows};
+use crate::ring_name::ring_name;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use client::v1::CollectionSummary;
+use client::{Client, Error};
+use errors::{Diagnostic, count_text, key_text, rounded_size_text};
+use serde_json::{Value as Json, json};
+
+/// List collections with their sizes, set a quota, or delete one
+#[derive(Debug, Args)]
+#[command(
+    arg_required_else_help = false,
+    after_help = "Examples:\n  kvnode collection list\n  kvnode collection quota jobs 512MiB\n  \
+    kvnode collection delete jobs"
+)]
+pub(crate) struct Collection {
+    #[command(subcommand)]
+    what: CollectionCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum CollectionCommand {
+    /// List collections with their size, quota, rate and leader
+    #[command(
+        alias = "ls",
+        after_help = "DATA is the size of the keys and leases, which the quota limits. SIZE includes the history.\n\n\
+        Examples:\n  kvnode collection list\n  kvnode collection list -o json"
+    )]
+    List,
+    /// Limit the size of a collection's keys and leases
+    #[command(after_help = "At its quota, a collection refuses writes other than deletes.\n\n\
+        Examples:\n  kvnode collection quota jobs 512MiB\n  kvnode collection quota jobs none")]
+    Quota {
+        /// The collection; it is created if it does not exist
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        /// A size such as 512MiB, or 'none' to remove the quota
+        #[arg(value_parser = parse_quota)]
+        size: Quota,
+    },
+    /// Delete a collection with its keys, leases, history and quota
+    #[command(
+        after_help = "Examples:\n  kvnode collection delete jobs\n  kvnode collection delete jobs --yes"
+    )]
+    Delete {
+        /// The collection
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        /// Do not ask for confirmation; required without a terminal
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// A number of bytes, or no limit.
+#[derive(Clone, Copy, Debug)]
+struct Quota(Option<u64>);
+
+fn parse_quota(text: &str) -> Result<Quota, String> {
+    let text = text::trimmed(text);
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(Quota(None));
+    }
+    match config::size(text, None).map_err(|why| format!("{why}, or 'none'"))? {
+        0 => Err("a quota of 0 would refuse every write; 'none' removes the quota".to_owned()),
+        bytes => Ok(Quota(Some(bytes))),
+    }
+}
+
+impl Collection {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let client = target.connect().await?;
+        match self.what {
+            CollectionCommand::List => list(&client).await,
+            CollectionCommand::Quota { name, size } => set_quota(&client, &name, size.0).await,
+            CollectionCommand::Delete { name, yes } => delete(&client, target, &name, yes).await,
+        }
+    }
+}
+
+/// A node of an earlier release reports only the size with history.
+fn data_bytes(c: &CollectionSummary) -> u64 {
+    if c.data_bytes == 0 && c.keys > 0 { c.bytes } else { c.data_bytes }
+}
+
+fn is_at_quota(c: &CollectionSummary) -> bool {
+    c.quota_bytes.is_some_and(|quota| c.data_bytes >= quota)
+}
+
+fn quota_text(quota_bytes: Option<u64>) -> String {
+    quota_bytes.map_or_else(|| "none".to_owned(), rounded_size_text)
+}
+
+fn row(c: &CollectionSummary) -> Vec<String> {
+    vec![
+        key_line(&c.name),
+        c.keys.to_string(),
+        c.leases.to_string(),
+        rounded_size_text(c.bytes),
+        rounded_size_text(data_bytes(c)),
+        quota_text(c.quota_bytes) + if is_at_quota(c) { " (full)" } else { "" },
+        c.operations_per_second.to_string(),
+        if c.leader_address.is_empty() { "-".to_owned() } else { c.leader_address.clone() },
+    ]
+}
+
+fn to_json(c: &CollectionSummary) -> Json {
+    let leader = (!c.leader_id.is_empty()).then(|| json!({ "id": c.leader_id, "address": c.leader_address }));
+    json!({
+        "name": c.name, "keys": c.keys, "leases": c.leases, "revision": c.revision, "bytes": c.bytes,
+        "data_bytes": data_bytes(c), "quota_bytes": c.quota_bytes, "is_at_quota": is_at_quota(c),
+        "operations_per_second": c.operations_per_second, "leader": leader,
+    })
+}
+
+async fn list(client: &Client) -> Result<Output, Diagnostic> {
+    let listed = client.list_collections().await.map_err(diagnose)?;
+    let mut all = listed.collections;
+    // A single node of a release before 0.4 does not sort them.
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let head = ["COLLECTION", "KEYS", "LEASES", "SIZE", "DATA", "QUOTA", "OPS/S", "LEADER"];
+    let table = rows(&head, all.iter().map(row).collect());
+    let json =
+        json!({ "collections": all.iter().map(to_json).collect::<Vec<_>>(), "is_whole": listed.is_whole });
+    let mut output = Output::new(if all.is_empty() { String::new() } else { columns(&table) }, json, table);
+    outage::explain_collections(client, &mut output, all.is_empty(), listed.is_whole).await?;
+    Ok(output)
+}
+
+async fn set_quota(client: &Client, name: &str, quota_bytes: Option<u64>) -> Result<Output, Diagnostic> {
+    // Other errors are left to the change itself, which reports them too.
+    let before = client.describe_collection(name).await;
+    if let (None, Err(missing @ Error::NotFound(_))) = (quota_bytes, &before) {
+        return Err(diagnose(missing.clone()));
+    }
+    client.set_quota(name, quota_bytes).await.map_err(diagnose_new_call)?;
+    let shown = key_text(name);
+    let plain = match quota_bytes {
+        Some(bytes) => format!("collection \"{shown}\" has a quota of {}", rounded_size_text(bytes)),
+        None => format!("collection \"{shown}\" has no quota"),
+    };
+    let table = rows(&["COLLECTION", "QUOTA"], vec![vec![shown, quota_text(quota_bytes)]]);
+    let is_created = matches!(before, Err(Error::NotFound(_)));
+    let json = json!({ "collection": name, "quota_bytes": quota_bytes, "created": is_created });
+    let mut output = Output { has_changed: true, ..Output::new(plain, json, table) };
+    if is_created {
+        output.notes.push("the collection did not exist, and was created".to_owned());
+    } else if let Ok(before) = before
+        && quota_bytes.is_some_and(|quota| before.data_bytes >= quota)
+    {
+        let size = rounded_size_text(before.data_bytes);
+        output.warnings.push(format!("it already holds {size}, so it now refuses writes other than deletes"));
+    }
+    Ok(output)
+}
+
+async fn delete(
+    client: &Client,
+    target: &ClientOptions,
+    name: &str,
+    is_confirmed: bool,
+) -> Result<Output, Diagnostic> {
+    let (shown, ring) = (key_text(name), ring_name(client, target).await);
+    let found = client.describe_collection(name).await.map_err(diagnose_new_call)?;
+    let quota = found.quota_bytes.map(|bytes| format!("its quota of {}", rounded_size_text(bytes)));
+    let content = format!("{} and {}", count_text(found.keys, "key"), count_text(found.leases, "lease"));
+    if !is_confirmed {
+        let quota = quota.as_ref().map(|quota| format!(" It also removes {quota}.")).unwrap_or_default();
+        confirm(&format!(
+            "This deletes the collection \"{shown}\" in {ring}, with its history, {content}.{quota}"
+        ))?;
+    }
+    let revision = client.delete_collection(name).await.map_err(diagnose_new_call)?;
+    let plain = format!("deleted the collection \"{shown}\" in {ring}, with {content}");
+    let table =
+        rows(&["COLLECTION", "REVISION", "TARGET"], vec![vec![shown, revision.to_string(), ring.clone()]]);
+    let json = json!({ "collection": name, "revision": revision, "target": ring });
+    let notes =
+        quota.map(|quota| format!("{quota} is gone too; a write creates the collection again, without one"));
+    Ok(Output { has_changed: true, notes: notes.into_iter().collect(), ..Output::new(plain, json, table) })
+}

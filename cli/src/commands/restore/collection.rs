@@ -1,0 +1,180 @@
+//! Restores one collection while the ring serves: loads a staged copy, and then swaps it in.
+//!
+//! Invariants:
+//! 1. An error is reported as not applied only if no attempt of the swap can have been applied.
+//! 2. A restore that fails or is stopped discards its staged copy. If it cannot, the copy expires.
+
+use super::Job;
+use super::load::retried;
+use crate::backups::file;
+use crate::backups::retry::{Retry, is_transient};
+use crate::backups::signal::stop_signal;
+use crate::client_error::diagnose_new_call;
+use crate::confirm::{confirm, has_terminal};
+use crate::output::Output;
+use crate::ring_name::ring_name;
+use client::{Client, Error, v1};
+use errors::{Diagnostic, Outcome, count_text, key_text};
+use serde_json::json;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// The ring discards a staged copy after a minute without a load.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a failed restore tries to discard its staged copy.
+const CANCEL_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The error of a step before the swap, whose own outcome does not matter to clients.
+fn not_restored(name: &str, report: Diagnostic) -> Diagnostic {
+    let fix = match is_transient(&report) {
+        true => "check 'kvnode status', and pass several endpoints or a longer --timeout; then run the restore again".to_owned(),
+        false => report.fix.clone(),
+    };
+    Diagnostic {
+        code: if report.code.outcome == Outcome::Unknown { errors::NO_QUORUM } else { report.code },
+        message: format!("collection \"{}\" was not restored, and is unchanged", key_text(name)),
+        cause: format!("{}: {}", report.message, report.cause),
+        fix,
+        ..report
+    }
+}
+
+async fn keep_alive(client: Client, request: v1::LoadCollectionBlockRequest) {
+    loop {
+        tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
+        // The next block or the swap reports a copy that is gone.
+        let _ = client.load_collection_block(request.clone()).await;
+    }
+}
+
+impl Job<'_> {
+    /// Restores the file's collection `source` under `name`.
+    pub(super) async fn restore_collection(&self, source: &str, name: &str) -> Result<Output, Diagnostic> {
+        let overwrite = self.may_overwrite(name).await?;
+        let (key_bytes_max, value_bytes_max) = self.sizes_max();
+        let begin = v1::BeginCollectionRestoreRequest {
+            collection: name.to_owned(),
+            first_version: self.first_version(source == name).await,
+            key_bytes_max,
+            value_bytes_max,
+            overwrite,
+        };
+        let begun = retried(self.format, || self.client.begin_collection_restore(begin.clone())).await;
+        let restore = begun.map_err(|e| if is_transient(&e) { not_restored(name, e) } else { e })?;
+        let staged = v1::LoadCollectionBlockRequest {
+            collection: name.to_owned(),
+            restore,
+            source: source.to_owned(),
+            ..Default::default()
+        };
+        let revision = match self.load_and_swap(staged, overwrite).await {
+            Ok(revision) => revision,
+            Err(report) => {
+                let cancel = v1::CancelCollectionRestoreRequest { collection: name.to_owned(), restore };
+                let _ = tokio::time::timeout(CANCEL_TIME_MAX, self.client.cancel_collection_restore(cancel))
+                    .await;
+                return Err(report);
+            }
+        };
+        let renamed = if source == name { String::new() } else { format!(" as \"{}\"", key_text(name)) };
+        let (shown, file) = (key_text(source), file::name(&self.flags.file));
+        let headline =
+            format!("restored collection \"{shown}\"{renamed} from {file}; it is at revision {revision}");
+        let mut output = self.output(&headline).await;
+        output.json["collection"] = json!(name);
+        output.json["revision"] = json!(revision);
+        Ok(output)
+    }
+
+    /// On a terminal, only what the user was asked about is overwritten.
+    async fn may_overwrite(&self, name: &str) -> Result<bool, Diagnostic> {
+        if !self.flags.overwrite || self.flags.yes || !has_terminal() {
+            return Ok(self.flags.overwrite);
+        }
+        let found = match self.client.describe_collection(name).await {
+            Ok(found) if found.keys + found.leases > 0 => found,
+            Ok(_) | Err(Error::NotFound(_)) => return Ok(false),
+            Err(e) => return Err(diagnose_new_call(e)),
+        };
+        confirm(&format!(
+            "This replaces the collection \"{}\" in {}, which has {} and {}, with {} from {}.",
+            key_text(name),
+            ring_name(&self.client, self.target).await,
+            count_text(found.keys, "key"),
+            count_text(found.leases, "lease"),
+            count_text(self.summary.counts.collection_keys, "key"),
+            file::name(&self.flags.file),
+        ))?;
+        Ok(true)
+    }
+
+    /// A collection's revisions only grow, so one that is restored from its own backup needs no jump.
+    async fn first_version(&self, has_same_name: bool) -> u64 {
+        if let Some(header) = self.summary.header.as_ref().filter(|_| has_same_name)
+            && self.client.status().await.is_ok_and(|status| status.ring == format!("r-{:016x}", header.ring))
+        {
+            return self.summary.entry_version_max.max(self.flags.above.unwrap_or(0)).saturating_add(1);
+        }
+        self.version_above_source()
+    }
+
+    async fn load_and_swap(
+        &self,
+        staged: v1::LoadCollectionBlockRequest,
+        overwrite: bool,
+    ) -> Result<u64, Diagnostic> {
+        // A task, because the file is read without yielding, and may have nothing of this collection for a long time.
+        let mut background = JoinSet::new();
+        background.spawn(keep_alive(self.client.clone(), staged.clone()));
+        let template = staged.clone();
+        let send = move |client: Client, block: backup::Block| {
+            let request = v1::LoadCollectionBlockRequest { block: block.bytes().clone(), ..template.clone() };
+            async move { client.load_collection_block(request).await }
+        };
+        let loaded = tokio::select! {
+            biased;
+            () = stop_signal() => Err(Diagnostic::new(
+                errors::BACKUP_INTERRUPTED,
+                format!("the restore was interrupted; collection \"{}\" is unchanged", key_text(&staged.collection)),
+                "the command got a signal",
+                "start it again",
+            )),
+            loaded = self.load(Some(&staged.source), send) => loaded.map_err(|e| not_restored(&staged.collection, e)),
+        };
+        loaded?;
+        // No signal ends the swap, so that its outcome is reported.
+        let v1::LoadCollectionBlockRequest { collection, restore, .. } = staged;
+        self.swap(v1::FinishCollectionRestoreRequest { collection, restore, overwrite }).await
+    }
+
+    /// The swap uses up the staged copy, so it is applied at most once. But after an attempt with an unknown outcome, a copy
+    /// that is gone may have been swapped in or discarded.
+    async fn swap(&self, request: v1::FinishCollectionRestoreRequest) -> Result<u64, Diagnostic> {
+        let (mut retry, mut unknown) = (Retry::new(self.format), None);
+        let last = loop {
+            let report = match self.client.finish_collection_restore(request.clone()).await {
+                Ok(revision) => return Ok(revision),
+                Err(e) => diagnose_new_call(e),
+            };
+            if report.code.outcome == Outcome::Unknown {
+                unknown = Some(report.cause.clone());
+            }
+            if let Err(last) = retry.after(report).await {
+                break last;
+            }
+        };
+        match unknown {
+            _ if last.code == errors::COLLECTION_NOT_EMPTY => Err(last),
+            None => Err(not_restored(&request.collection, last)),
+            Some(cause) => Err(Diagnostic::new(
+                errors::OUTCOME_UNKNOWN,
+                format!(
+                    "it is unknown whether collection \"{}\" was restored",
+                    key_text(&request.collection)
+                ),
+                format!("the last step was not confirmed: {cause}"),
+                "it is either unchanged or completely restored; check its keys, or run the restore again with --overwrite",
+            )),
+        }
+    }
+}

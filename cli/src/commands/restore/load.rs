@@ -1,0 +1,110 @@
+//! Sends the blocks of a verified file to the ring, several at once and with retries.
+
+use super::Job;
+use crate::backups::report;
+use crate::backups::retry::{Retry, is_transient};
+use crate::client_error::diagnose_new_call;
+use crate::output::Format;
+use backup::{Block, FileError, Reader};
+use client::Client;
+use errors::Diagnostic;
+use std::io::Seek;
+use std::sync::Arc;
+use store::Key;
+use tokio::sync::RwLock;
+use tokio::task::JoinSet;
+
+/// Blocks that are being loaded at once.
+const LOADS_MAX: usize = 4;
+/// Their content, beyond the first. Large values are loaded one at a time.
+const LOADING_BYTES_MAX: usize = 4 << 20;
+
+pub(super) async fn retried<T, A>(format: Format, step: impl Fn() -> A) -> Result<T, Diagnostic>
+where
+    A: Future<Output = Result<T, client::Error>>,
+{
+    let mut retry = Retry::new(format);
+    loop {
+        match step().await {
+            Ok(done) => return Ok(done),
+            Err(e) => retry.after(diagnose_new_call(e)).await?,
+        }
+    }
+}
+
+impl Job<'_> {
+    /// Calls `send` for each block, or with `only` for each that has an entry of that collection.
+    pub(super) async fn load<F, A>(&self, only: Option<&str>, send: F) -> Result<(), Diagnostic>
+    where
+        F: Fn(Client, Block) -> A + Clone + Send + Sync + 'static,
+        A: Future<Output = Result<(), client::Error>> + Send,
+    {
+        let (mut source, format) = (&self.file, self.format);
+        let unreadable = |e: FileError| self.flags.unreadable(&e);
+        source.rewind().map_err(|e| unreadable(e.into()))?;
+        let mut reader = Reader::open(&mut source, self.flags.etcd_collection()).map_err(unreadable)?;
+        let bar = report::bar("restoring", self.summary.file_bytes, format);
+        let (mut loads, mut loading_bytes) = (JoinSet::new(), 0);
+        let (retry_lock, only) = (Arc::new(RwLock::new(())), only.map(|name| Key::new(name.as_bytes())));
+        while let Some(block) = reader.next_block().map_err(unreadable)? {
+            bar.set_position(reader.offset());
+            if let Some(name) = &only
+                && !block
+                    .entries()
+                    .map_err(unreadable)?
+                    .iter()
+                    .any(|entry| backup::is_of_collection(entry, name))
+            {
+                // Lets the caller notice a signal.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let bytes = block.content_bytes();
+            while loads.len() >= LOADS_MAX || (!loads.is_empty() && loading_bytes + bytes > LOADING_BYTES_MAX)
+            {
+                loading_bytes -= join_next(&mut loads).await?;
+            }
+            loading_bytes += bytes;
+            let (client, send, retry_lock) = (self.client.clone(), send.clone(), Arc::clone(&retry_lock));
+            let attempt = move || send(client.clone(), block.clone());
+            loads.spawn(async move { load_block(attempt, &retry_lock, format).await.map(|()| bytes) });
+        }
+        while !loads.is_empty() {
+            join_next(&mut loads).await?;
+        }
+        if reader.sha256() != Some(self.summary.sha256) {
+            return Err(unreadable(FileError::Damaged {
+                offset: 0,
+                what: "the file has changed since it was verified",
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// First attempts run concurrently. A retry runs alone, because the ring may have failed from overload.
+async fn load_block<A>(
+    attempt: impl Fn() -> A,
+    retry_lock: &RwLock<()>,
+    format: Format,
+) -> Result<(), Diagnostic>
+where
+    A: Future<Output = Result<(), client::Error>>,
+{
+    let shared = retry_lock.read().await;
+    let Err(error) = attempt().await else { return Ok(()) };
+    drop(shared);
+    let report = diagnose_new_call(error);
+    if !is_transient(&report) {
+        return Err(report);
+    }
+    let _alone = retry_lock.write().await;
+    retried(format, attempt).await
+}
+
+/// Waits for one load, and returns the size of its block.
+async fn join_next(loads: &mut JoinSet<Result<usize, Diagnostic>>) -> Result<usize, Diagnostic> {
+    loads.join_next().await.unwrap_or(Ok(Ok(0))).unwrap_or_else(|e| {
+        Err(Diagnostic::new(errors::INTERNAL, "a block was not loaded", e.to_string(), "please report this"))
+    })
+}

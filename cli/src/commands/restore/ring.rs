@@ -1,0 +1,94 @@
+//! Restores a whole file into an empty ring, which is closed to clients meanwhile.
+
+use super::Job;
+use super::load::retried;
+use crate::backups::file;
+use crate::backups::retry::is_transient;
+use crate::output::Output;
+use client::{Client, v1};
+use errors::Diagnostic;
+use serde_json::json;
+
+/// A restore that has closed the ring.
+pub(super) struct Begun {
+    response: v1::BeginRestoreResponse,
+    first_version: u64,
+}
+
+/// Adds to an error that the restore has begun.
+fn unfinished(report: Diagnostic) -> Diagnostic {
+    if report.code == errors::RESTORE_SUPERSEDED {
+        return report;
+    }
+    let fix = match is_transient(&report) {
+        true => "check 'kvnode status', and pass several endpoints or a longer --timeout",
+        false => &report.fix,
+    };
+    Diagnostic {
+        message: "the restore is unfinished, and the ring stays closed to clients".to_owned(),
+        cause: format!("{}: {}", report.message, report.cause),
+        fix: format!("{fix}; then run the restore again"),
+        ..report
+    }
+}
+
+impl Job<'_> {
+    pub(super) async fn restore_ring(&self) -> Result<Output, Diagnostic> {
+        self.complete_ring(self.begin_ring().await?).await
+    }
+
+    pub(super) async fn begin_ring(&self) -> Result<Begun, Diagnostic> {
+        self.check_quota_support().await?;
+        let ((key_bytes_max, value_bytes_max), first_version) =
+            (self.sizes_max(), self.version_above_source());
+        let begin = v1::BeginRestoreRequest {
+            fingerprint: self.summary.fingerprint(),
+            first_version,
+            key_bytes_max,
+            value_bytes_max,
+        };
+        Ok(Begun {
+            response: retried(self.format, || self.client.begin_restore(begin)).await?,
+            first_version,
+        })
+    }
+
+    /// A ring without quotas would refuse the first one only after it was closed.
+    async fn check_quota_support(&self) -> Result<(), Diagnostic> {
+        if self.summary.counts.quotas > 0
+            && let Ok(upgrade) = self.client.finish_upgrade(false).await
+            && Some(backup::format_for(upgrade.feature_level)) < self.summary.format
+        {
+            return Err(Diagnostic::new(
+                errors::UPGRADE_UNFINISHED,
+                "the ring cannot hold the backup's quotas yet; nothing was changed",
+                "it is at the feature level of an earlier release",
+                "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn complete_ring(&self, begun: Begun) -> Result<Output, Diagnostic> {
+        let v1::BeginRestoreResponse { restore, is_loaded } = begun.response;
+        if !is_loaded {
+            let send = move |client: Client, block: backup::Block| async move {
+                client.load_block(v1::LoadBlockRequest { restore, block: block.bytes().clone() }).await
+            };
+            self.load(None, send).await.map_err(unfinished)?;
+        }
+        let finish = || self.client.finish_restore(v1::FinishRestoreRequest { restore });
+        retried(self.format, finish).await.map_err(unfinished)?;
+
+        // The interrupted run chose the first version of a restore that was only finished here.
+        let (name, first_version) =
+            (file::name(&self.flags.file), (!is_loaded).then_some(begun.first_version));
+        let headline = match first_version {
+            Some(first) => format!("restored {name}; new versions start at {first}"),
+            None => format!("finished an interrupted restore of {name}"),
+        };
+        let mut output = self.output(&headline).await;
+        output.json["first_version"] = json!(first_version);
+        Ok(output)
+    }
+}
