@@ -101,6 +101,25 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has used 85 % of its memory for data'
           description: 'Add nodes, raise --max-memory, or delete keys; at 100 % writes are refused.'
+      # The second half covers a scrape without a login, and collections that have no series of their own.
+      - alert: KvnodeCollectionNearQuota
+        expr: >-
+          max by (job, collection) (kvnode_collection_data_bytes / kvnode_collection_quota_bytes) > 0.85
+          or on (job) max by (job) (kvnode_collections_quota_used_ratio) > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ with $labels.collection }}The collection {{ printf "%q" . }}{{ else }}A collection{{ end }} has used 85 % of its quota'
+          description: 'kvnode collection list shows the sizes. Delete keys, or raise the limit with kvnode collection quota.'
+      - alert: KvnodeCollectionAtQuota
+        expr: >-
+          max by (job, collection) (kvnode_collection_data_bytes / kvnode_collection_quota_bytes) >= 1
+          or on (job) max by (job) (kvnode_collections_quota_used_ratio) >= 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ with $labels.collection }}The collection {{ printf "%q" . }}{{ else }}A collection{{ end }} has reached its quota, and refuses writes that add data'
+          description: 'kvnode collection list shows the sizes. Delete keys, or raise the limit with kvnode collection quota. Other collections are not affected.'
       - alert: KvnodeForeignRing
         expr: 'max by (job) (kvnode_foreign_ring) > 0'
         for: 1m

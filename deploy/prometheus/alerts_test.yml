@@ -77,7 +77,21 @@ tests:
         values: '1296000x40'
       - series: 'kvnode_certificate_expiry_timestamp_seconds{instance="without-tls",job="kvnode",certificate="node"}'
         values: '0x40'
+      - series: 'kvnode_collection_data_bytes{instance="a",job="kvnode",collection="blue"}'
+        values: '80x40'
+      - series: 'kvnode_collection_quota_bytes{instance="a",job="kvnode",collection="blue"}'
+        values: '100x40'
+      - series: 'kvnode_collection_data_bytes{instance="a",job="kvnode",collection="without-quota"}'
+        values: '900x40'
+      - series: 'kvnode_collections_quota_used_ratio{instance="a",job="kvnode"}'
+        values: '0.8x40'
     alert_rule_test:
+      - eval_time: 30m
+        alertname: KvnodeCollectionNearQuota
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: KvnodeCollectionAtQuota
+        exp_alerts: []
       - eval_time: 30m
         alertname: KvnodeCertificateExpiresSoon
         exp_alerts: []
@@ -586,3 +600,57 @@ tests:
             exp_annotations:
               summary: 'The node certificate of a expires within a day, or has expired'
               description: 'Renew it, as with kvnode certs; nodes reload the files by themselves. No new connection succeeds with an expired certificate.'
+  - name: KvnodeCollectionNearQuota fires once across a change of leader, and without a name if there is none
+    interval: 1m
+    input_series:
+      - series: 'kvnode_collection_data_bytes{instance="a",job="kvnode",collection="blue"}'
+        values: '90x8 stale'
+      - series: 'kvnode_collection_quota_bytes{instance="a",job="kvnode",collection="blue"}'
+        values: '100x8 stale'
+      - series: 'kvnode_collection_data_bytes{instance="b",job="kvnode",collection="blue"}'
+        values: '_x9 90x6'
+      - series: 'kvnode_collection_quota_bytes{instance="b",job="kvnode",collection="blue"}'
+        values: '_x9 100x6'
+      - series: 'kvnode_collections_quota_used_ratio{instance="b",job="kvnode"}'
+        values: '0.9x15'
+      - series: 'kvnode_collections_quota_used_ratio{instance="c",job="no-login"}'
+        values: '0.9x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodeCollectionNearQuota
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode, collection: blue}
+            exp_annotations:
+              summary: 'The collection "blue" has used 85 % of its quota'
+              description: 'kvnode collection list shows the sizes. Delete keys, or raise the limit with kvnode collection quota.'
+          - exp_labels: {severity: warning, job: no-login}
+            exp_annotations:
+              summary: 'A collection has used 85 % of its quota'
+              description: 'kvnode collection list shows the sizes. Delete keys, or raise the limit with kvnode collection quota.'
+  - name: KvnodeCollectionAtQuota fires once across a change of leader, and without a name if there is none
+    interval: 1m
+    input_series:
+      - series: 'kvnode_collection_data_bytes{instance="a",job="kvnode",collection="blue"}'
+        values: '100x8 stale'
+      - series: 'kvnode_collection_quota_bytes{instance="a",job="kvnode",collection="blue"}'
+        values: '100x8 stale'
+      - series: 'kvnode_collection_data_bytes{instance="b",job="kvnode",collection="blue"}'
+        values: '_x9 100x6'
+      - series: 'kvnode_collection_quota_bytes{instance="b",job="kvnode",collection="blue"}'
+        values: '_x9 100x6'
+      - series: 'kvnode_collections_quota_used_ratio{instance="b",job="kvnode"}'
+        values: '1.0x15'
+      - series: 'kvnode_collections_quota_used_ratio{instance="c",job="no-login"}'
+        values: '1.0x15'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: KvnodeCollectionAtQuota
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvnode, collection: blue}
+            exp_annotations:
+              summary: 'The collection "blue" has reached its quota, and refuses writes that add data'
+              description: 'kvnode collection list shows the sizes. Delete keys, or raise the limit with kvnode collection quota. Other collections are not affected.'
+          - exp_labels: {severity: critical, job: no-login}
+            exp_annotations:
+              summary: 'A collection has reached its quota, and refuses writes that add data'
+              description: 'kvnode collection list shows the sizes. Delete keys, or raise the limit with kvnode collection quota. Other collections are not affected.'

@@ -3,15 +3,16 @@
 use crate::Api;
 use crate::availability::can_vote;
 use crate::readiness::{Check, Readiness};
+use auth::{Caller, Permission};
 use messages::api::{MemberView, NodeStatus};
 use messages::{Reply, Request};
 use std::collections::BTreeSet;
 use store::Key;
-use telemetry::metrics::{CoreState, ProcessState, scrape};
+use telemetry::metrics::{CoreState, ProcessState, scrape, scrape_collections};
 
 impl Api {
-    /// All metrics, in Prometheus' text format.
-    pub async fn metrics(&self, readiness: &Readiness) -> String {
+    /// All metrics, in Prometheus' text format. Collections are named only if `scraper` may monitor the ring.
+    pub async fn metrics(&self, readiness: &Readiness, scraper: &Caller) -> String {
         let checks = readiness.checks().await;
         let core_state = self.core_state(readiness, &checks).await;
         let expiry = self.info.tls().map(|tls| tls.expiry()).unwrap_or_default();
@@ -23,7 +24,13 @@ impl Api {
             certificate_expiry_s: expiry.own_s,
             authority_expiry_s: expiry.authority_s,
         };
-        scrape(&process, core_state.as_ref(), &self.info.traffic, self.info.disk.as_deref()).render()
+        let mut page = scrape(&process, core_state.as_ref(), &self.info.traffic, self.info.disk.as_deref());
+        if core_state.is_some()
+            && let Ok(Reply::LocalCollections(local)) = self.handle.request(Request::LocalCollections).await
+        {
+            scrape_collections(&mut page, &local, scraper.may(Permission::Monitor));
+        }
+        page.render()
     }
 
     async fn core_state(&self, readiness: &Readiness, checks: &[Check]) -> Option<CoreState> {

@@ -109,10 +109,12 @@ pub(crate) fn panels() -> Res<()> {
         for node in &nodes {
             cli::put(&node.endpoint(), "key", "value")?;
             cli::get(&node.endpoint(), "key")?;
+            cli::json(&["put", "key", "value", "--collection", "blue", "--endpoint", &node.endpoint()])?;
         }
         Ok(())
     };
     work()?;
+    cli::json(&["collection", "quota", "blue", "1MiB", "--endpoint", &nodes[0].endpoint()])?;
     let panels = dashboard.get("panels").and_then(Json::as_array).ok_or("the dashboard has no panels")?;
     let mut count = 0;
     for panel in panels {
