@@ -232,3 +232,83 @@ fn a_large_value_is_cut_off_and_a_huge_integer_is_not_converted_to_decimal() {
         assert!((255 << 10..=256 << 10).contains(&text.len()), "{start}: {}", text.len());
     }
 }
+
+/// The value of a series on `/metrics`, and the whole page.
+fn scrape(page: &Page<'_>, series: &str) -> (Option<f64>, String) {
+    let response =
+        http1::block_on(http1::request(page.0.client_addr(), "GET", "/metrics", page.1, "")).unwrap();
+    assert_eq!(response.status, 200, "{}", response.body);
+    let value =
+        response.body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+    (value, response.body)
+}
+
+#[test]
+fn only_an_administrator_changes_a_collection_and_only_a_monitor_scrapes_its_name() {
+    let folder = Folder::new("dashboard-admin");
+    let file = folder.path("users.toml");
+    let file = file.to_str().unwrap();
+    let bearer = |args: &[&str]| {
+        let token = kvnode().args(["user", "--users", file, "add"]).args(args).output().unwrap().stdout;
+        format!("Bearer {}", String::from_utf8(token).unwrap().trim())
+    };
+    let tokens = [
+        bearer(&["root", "--write", "", "--administer"]),
+        bearer(&["tenant", "--write", "blue"]),
+        bearer(&["prometheus", "--monitor"]),
+        "Bearer wrong".to_owned(),
+    ];
+    let node = launch::node_with(&["--users", file]);
+    let headers = tokens.each_ref().map(|token| [("authorization", token.as_str())]);
+    let [root, tenant, monitor, stranger] = headers.each_ref().map(|headers| Page(&node, headers));
+    root.add("blue", "k", None);
+    root.add("secret", "k", None);
+    let blue = json!({ "collection": "blue", "quota_bytes": 1 });
+    for path in ["quota", "drop", "backup?collection=blue"] {
+        assert_eq!(tenant.ask(&format!("collections/{path}"), blue.clone()).0, 403, "{path}");
+    }
+    assert_eq!(tenant.ask("collections", json!({ "collection": "secret" })).0, 403);
+    root.ok("collections/quota", blue.clone());
+    for bad in [json!({ "collection": "blue" }), json!({ "collection": "blue", "quota_bytes": -1 })] {
+        assert_eq!(root.ask("collections/quota", bad).0, 400);
+    }
+    for (page, is_admin) in [(&root, true), (&tenant, false)] {
+        let chosen = &page.ok("collections", blue.clone())["chosen"];
+        assert_eq!(chosen["summary"]["is_at_quota"], true);
+        assert_eq!(chosen["may_administer"], is_admin);
+        assert_eq!(chosen["summary"]["leader"].is_object(), is_admin);
+    }
+    assert_eq!(root.all("collections", json!({ "prefix": "s" }), "collections", "name"), ["secret"]);
+
+    assert_eq!(scrape(&monitor, r#"kvnode_collection_quota_bytes{collection="blue"}"#).0, Some(1.0));
+    for page in [&tenant, &stranger, &Page(&node, &[])] {
+        let (used, text) = scrape(page, "kvnode_collections_quota_used_ratio");
+        assert!(used.unwrap() >= 1.0 && !text.contains("blue") && !text.contains("secret"), "{text}");
+        assert_eq!(scrape(page, r#"kvnode_collections_omitted{series="size"}"#).0, Some(2.0));
+    }
+    root.ok("collections/drop", blue);
+    assert_eq!(root.all("collections", json!({}), "collections", "name"), ["secret"]);
+}
+
+#[test]
+fn metrics_keep_the_collections_with_a_quota_and_the_largest_and_count_the_rest() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    for number in 0..210 {
+        page.add(&format!("c{number:03}"), "key", None);
+    }
+    page.add("c209", "second", None);
+    for name in ["a\"b\\n{le=", "line\nbreak", &"long".repeat(100)] {
+        page.ok("collections/quota", json!({ "collection": name, "quota_bytes": 1000 }));
+    }
+    let (omitted, text) = scrape(&page, r#"kvnode_collections_omitted{series="size"}"#);
+    assert_eq!((omitted, text.matches("\nkvnode_collection_keys{").count()), (Some(13.0), 200));
+    assert!(text.contains("\nkvnode_collection_keys{collection=\"c209\"} 2\n"), "{text}");
+    assert!(text.contains(r#"kvnode_collection_quota_bytes{collection="a\"b\\n{le="} 1000"#), "{text}");
+    launch::wait("a rate is exported", || {
+        page.ok("collections/keys", json!({ "collection": "c000" }));
+        scrape(&page, r#"kvnode_collection_operations_per_second{collection="c000"}"#)
+            .0
+            .is_some_and(|r| r > 0.0)
+    });
+}

@@ -6,6 +6,7 @@ import { checkUser } from "./login.js";
 import { overview } from "./overview.js";
 import { ring } from "./ring.js";
 import { keys } from "./keys.js";
+import { collections } from "./spaces.js";
 import { leases } from "./leases.js";
 import { services } from "./services.js";
 import { outageBanner } from "./health.js";
@@ -15,7 +16,7 @@ import { metrics } from "./metrics.js";
 import { transactions } from "./transactions.js";
 import { bench } from "./bench.js";
 
-const PAGES = { overview, ring, keys, leases, services, transactions, node, metrics, bench };
+const PAGES = { overview, ring, keys, collections, leases, services, transactions, node, metrics, bench };
 /** The pages that show nothing without the state of the ring. */
 const MONITORS = [overview, ring, node];
 const main = document.getElementById("main");
@@ -26,8 +27,7 @@ let page = null, shown = null, refusal = null, bannerText = "";
 
 function show(isFirst) {
   const { page: name, params } = route();
-  // Earlier releases had a page of collections.
-  const next = name === "collections" ? keys : Object.hasOwn(PAGES, name) ? PAGES[name] : overview;
+  const next = Object.hasOwn(PAGES, name) ? PAGES[name] : overview;
   if (next === page && shown.show) return shown.show(params);
   shown?.close();
   page = next;

@@ -1,36 +1,39 @@
-// The button that downloads a backup. The file is saved only once all of it has arrived.
+// Downloading a backup, and the button for that of the whole ring. A file is saved only once all of it has arrived.
 
 import { bytes, during, errorBox, h } from "./dom.js";
 
 /** How long the browser gets to start saving the file. */
 const SAVE_MS = 60000;
 
-const box = document.getElementById("backup");
-const out = h("div", { role: "status" });
-
 /** The backup as { file }, or { error }. */
-async function fetchBackup() {
+async function fetchBackup(url) {
   try {
-    const response = await fetch("ui/api/backup", { method: "POST" });
+    const response = await fetch(url, { method: "POST" });
     return response.ok ? { file: await response.blob() } : await response.json();
   } catch (e) {
-    const fix = "try again, or run 'kvnode backup FILE'";
+    const fix = "try again, or use the command line: see 'kvnode backup --help'";
     return { error: { message: "the backup was interrupted", cause: String(e.message ?? e), fix } };
   }
 }
 
-async function download() {
-  const { file, error } = await fetchBackup();
+/** Saves a backup of the collection, or without one of the ring, and reports in `out`. Returns the file's name, which needs no quoting. */
+export async function downloadBackup(out, collection) {
+  const url = collection ? `ui/api/collections/backup?collection=${encodeURIComponent(collection)}` : "ui/api/backup";
+  const { file, error } = await fetchBackup(url);
   if (error) {
     out.replaceChildren(errorBox(error));
-    return;
+    return null;
   }
-  const name = `kvnode-${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}.backup`;
+  const part = collection ? `${collection.replace(/[^\w-]+/g, "_").slice(0, 64)}-` : "";
+  const name = `kvnode-${part}${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}.backup`;
   const href = URL.createObjectURL(file);
   h("a", { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), SAVE_MS);
-  out.replaceChildren(h("p", { class: "soft" }, `Downloaded ${name}, ${bytes(file.size)}. It holds every key, unencrypted.`));
+  out.replaceChildren(h("p", { class: "soft" }, `Downloaded ${name}, ${bytes(file.size)}. It holds every key${collection ? " of the collection" : ""}, unencrypted.`));
+  return name;
 }
 
-const onclick = () => during(box, out, "Taking a backup…", download);
-box.append(h("button", { type: "button", onclick }, "Download a backup"), out);
+const box = document.getElementById("backup");
+const status = h("div", { role: "status" });
+const onclick = () => during(box, status, "Taking a backup…", () => downloadBackup(status));
+box.append(h("button", { type: "button", onclick }, "Download a backup"), status);

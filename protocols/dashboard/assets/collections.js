@@ -1,6 +1,7 @@
 // The collections that the user may read: a table of them, and a control to choose one.
 
 import { bytes, count, h, patchRows, scroll, shown, table } from "./dom.js";
+import { quotaCell } from "./quota.js";
 import { href } from "./route.js";
 import { labelled, panel, poll, read, textInput } from "./view.js";
 
@@ -53,7 +54,7 @@ export function collectionPicker(label, noneText, choose) {
 
 /** A card that lists the collections. Their names lead to `page`. */
 export function collectionTable(page) {
-  const list = table("Collections", [["Collection"], ["Keys", "num"], ["Leases", "num"], ["Memory", "num"]]);
+  const list = table("Collections", [["Collection"], ["Keys", "num"], ["Leases", "num"], ["Memory", "num"], ["Quota"]]);
   const partial = h("p", { class: "said note", hidden: true }, "This list is incomplete. To open a collection that it lacks, choose ", h("em", {}, "Another collection"), ".");
   const view = panel(scroll(list, "Collections", " tall"));
   function update(answer) {
@@ -65,10 +66,12 @@ export function collectionTable(page) {
       cells: [
         { text: shown(c.name), cls: "wrap mono", href: href(page, { collection: c.name }) }, { text: count(c.keys), cls: "num" },
         { text: count(c.leases), cls: "num", href: c.leases ? href("leases", { collection: c.name }) : undefined }, { text: bytes(c.bytes), cls: "num" },
+        quotaCell(c),
       ],
     })));
   }
-  const element = h("section", { class: "card" }, h("h2", {}, "Collections"),
+  const element = h("section", { class: "card" },
+    h("div", { class: "card-head" }, h("h2", {}, "Collections"), h("a", { class: "small", href: href("collections") }, "Quotas and backups")),
     h("p", { class: "soft small" }, "A collection is an ordered key space of its own, with leases and a history."), view.element, partial);
   return { element, update };
 }

@@ -114,6 +114,16 @@ export function confirmed(title, action, ...explanation) {
   }));
 }
 
+/** The same, but the action is enabled only once the user has typed `name`. */
+export function confirmedByName(title, action, name, ...explanation) {
+  const typed = textInput("confirm-name", { oninput: () => { button.disabled = typed.value !== name; } });
+  const answer = confirmed(title, action, ...explanation, labelled("Type its name to confirm", typed));
+  const button = typed.closest("dialog").querySelector("button.danger");
+  button.disabled = true;
+  typed.focus();
+  return answer;
+}
+
 /** A list of [name, value] pairs. Pairs that are false are left out. */
 export const factList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).flatMap(([name, ...value]) => [h("dt", {}, name), h("dd", {}, value)]));
 

@@ -55,6 +55,9 @@ assets! {
     "/ui/locks.js" "locks.js" JS;
     "/ui/route.js" "route.js" JS;
     "/ui/services.js" "services.js" JS;
+    "/ui/quota.js" "quota.js" JS;
+    "/ui/space.js" "space.js" JS;
+    "/ui/spaces.js" "spaces.js" JS;
     "/ui/view.js" "view.js" JS;
 }
 

@@ -1,26 +1,31 @@
-//! The download of a backup.
+//! The download of a backup, of the ring or of one collection.
 //!
 //! It needs a POST, like every route that returns keys. A browser sends no `Origin` with a GET, so the CSRF check could not
 //! tell the node's own page from one that uses DNS rebinding.
 
-use crate::{Dashboard, set_headers};
+use crate::{Dashboard, malformed_request, set_headers};
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use http::Response;
 use http::header::{CONTENT_DISPOSITION, HeaderValue};
 use hyper::body::{Body as HttpBody, Frame};
+use percent_encoding::percent_decode_str;
+use proto::error::ApiError;
 use service::Api;
 use service::backup::BackupStream;
+use store::Key;
 use tonic::Status;
 use tonic::body::Body;
 
 pub(super) const PATH: &str = "/ui/api/backup";
+/// Its query is `collection=NAME`.
+pub(super) const COLLECTION_PATH: &str = "/ui/api/collections/backup";
 
 /// An error aborts the response, so no client takes a part for the whole file.
 struct Download {
     chunks: BackupStream,
-    /// Taken when the download ends.
+    /// Records a backup of the whole ring as stored. Taken when the download ends.
     api: Option<Api>,
 }
 
@@ -43,11 +48,25 @@ impl HttpBody for Download {
 }
 
 pub(super) async fn download(api: &Api) -> Response<Body> {
-    let chunks = match api.take_backup().await {
+    respond(api.take_backup().await, Some(api.clone()))
+}
+
+pub(super) async fn download_collection(api: &Api, query: Option<&str>) -> Response<Body> {
+    let Some(name) = query.and_then(|query| query.strip_prefix("collection=")) else {
+        let report =
+            malformed_request("it names no collection".to_owned(), "add ?collection=NAME to the URL");
+        return Dashboard::error_response(COLLECTION_PATH, &report);
+    };
+    let name: Vec<u8> = percent_decode_str(name).collect();
+    respond(api.take_collection_backup(Key::new(&name)).await, None)
+}
+
+fn respond(backup: Result<BackupStream, ApiError>, api: Option<Api>) -> Response<Body> {
+    let chunks = match backup {
         Ok(chunks) => chunks,
         Err(error) => return Dashboard::error_response(PATH, error.diagnostic()),
     };
-    let mut response = Response::new(Body::new(Download { chunks, api: Some(api.clone()) }));
+    let mut response = Response::new(Body::new(Download { chunks, api }));
     set_headers(&mut response, "application/octet-stream");
     let headers = response.headers_mut();
     headers.insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=\"kvnode.backup\""));

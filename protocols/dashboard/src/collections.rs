@@ -6,6 +6,7 @@
 //!
 //! Revisions are sent as strings, because JavaScript would round them.
 
+mod admin;
 mod keys;
 mod leases;
 mod locks;
@@ -15,10 +16,9 @@ mod services;
 mod writes;
 
 use super::fallback::{Fallback, lacks_quorum};
-use super::response::{Answer, JsonResponse, api_error_json, field, into_response};
-use auth::Caller;
+use super::response::{Answer, JsonResponse, api_error_json, error_json, field, into_response};
+use auth::{Caller, Permission, Scope};
 use formats::discovery;
-use messages::collections::CollectionSummary;
 use messages::{Reply, Request};
 use names::NameBudget;
 use reader::Reader;
@@ -34,7 +34,9 @@ const COLLECTIONS_MAX: usize = 1000;
 pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> Option<JsonResponse> {
     let name = Key::new(field(body, "collection").as_bytes());
     let answer = match verb {
-        "collections" => all(api, body).await,
+        "collections" => all(api, &name, body).await,
+        "collections/quota" => admin::set_quota(api, name, body).await,
+        "collections/drop" => admin::delete(api, name).await,
         "collections/changes" => keys::changes(api, &name, body).await,
         "collections/put" => writes::put(api, &name, body).await,
         "collections/delete" => writes::delete(api, &name, body).await,
@@ -62,8 +64,13 @@ async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
     Some(answer.map(|json| reader.label(json)))
 }
 
-/// The collections that the caller may read. Without a quorum, a replica reports them in place of their leader.
-async fn all(api: &Api, body: &Json) -> Answer {
+/// The collections with a prefix that the caller may read, and `chosen` unless its name is empty. Without a quorum, a replica
+/// reports them in place of their leader.
+async fn all(api: &Api, chosen: &Key, body: &Json) -> Answer {
+    let chosen = Some(chosen).filter(|name| !name.as_bytes().is_empty());
+    if let Some(name) = chosen {
+        api.handle().caller().authorize(Permission::ReadIn(name, Scope::All)).map_err(|r| error_json(&r))?;
+    }
     let listed = match api.handle().on_behalf_of(Caller::default()).request(Request::ListCollections).await {
         Ok(Reply::Collections(listed)) => listed,
         Ok(Reply::Failed(f)) => return Err(api_error_json(&failure(&f, ""))),
@@ -71,8 +78,11 @@ async fn all(api: &Api, body: &Json) -> Answer {
         Err(e) => return Err(api_error_json(&closed(e))),
     };
     let may_read = |name: &Key| api.collections().check_read_permission(name).is_ok();
-    let readable = listed.collections.iter().filter(|c| may_read(&c.name));
-    let one = |c: &CollectionSummary| json!({ "name": names::text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes });
+    let prefix = field(body, "prefix").as_bytes();
+    let readable =
+        listed.collections.iter().filter(|c| c.name.as_bytes().starts_with(prefix) && may_read(&c.name));
+    let one = |c| admin::summary_json(api, c);
+    let chosen = chosen.map(|name| admin::chosen_json(api, name, &listed));
     let mut budget = NameBudget::default();
     let collections: Vec<Json> =
         readable.clone().take(COLLECTIONS_MAX).take_while(|c| budget.admit(&c.name)).map(one).collect();
@@ -82,5 +92,6 @@ async fn all(api: &Api, body: &Json) -> Answer {
     if lacks_quorum(api).await {
         fallback.record(None);
     }
-    Ok(fallback.label(json!({ "collections": collections, "whole": is_whole, "etcd": etcd })))
+    Ok(fallback
+        .label(json!({ "collections": collections, "whole": is_whole, "etcd": etcd, "chosen": chosen })))
 }

@@ -128,6 +128,10 @@ impl Dashboard {
         if path == backup::PATH && request.method() == Method::POST {
             return backup::download(&self.api).await;
         }
+        if path == backup::COLLECTION_PATH && request.method() == Method::POST {
+            let query = request.uri().query().map(str::to_owned);
+            return backup::download_collection(&self.api, query.as_deref()).await;
+        }
         if let Some(verb) = path.strip_prefix("/ui/api/") {
             let (code, json) = if is_read {
                 self.handle_get(verb, request.uri().query()).await
@@ -153,16 +157,24 @@ impl Dashboard {
                 Ok(()) => self.events(),
                 Err(report) => Dashboard::error_response("/events", &report),
             },
-            "/metrics" => respond(
-                200,
-                "text/plain; version=0.0.4; charset=utf-8",
-                self.api.metrics(&self.readiness).await,
-            ),
+            "/metrics" => {
+                let scraper = self.scraper(&request);
+                let page = self.api.metrics(&self.readiness, &scraper).await;
+                respond(200, "text/plain; version=0.0.4; charset=utf-8", page)
+            }
             path => match assets::find(path) {
                 Some(a) => respond(200, a.content_type, a.text),
                 None => respond(404, "text/plain; charset=utf-8", "no such dashboard file\n"),
             },
         }
+    }
+
+    /// Who asks for `/metrics`. The page needs no login, so a request that cannot be authenticated is not refused.
+    fn scraper<B>(&self, request: &Request<B>) -> Caller {
+        let (access, headers) = (&self.api.info().access, request.headers());
+        let caller =
+            access.check_rebinding(headers).and_then(|()| access.authenticate(headers, request.extensions()));
+        caller.unwrap_or_else(|_| Caller::nobody())
     }
 
     /// Sets or clears the login cookie. A login request has already been authenticated by its token, like any

@@ -7,6 +7,7 @@ import keys
 import leases
 import pages
 import ring
+import spaces
 from common import problems
 from playwright.sync_api import expect, sync_playwright
 
@@ -28,6 +29,7 @@ def main():
         b.close()
         collected.collected(context)
         collected.from_etcd(context)
+        spaces.administered(browser, context)
         leases.locks(context)
         leases.services(context)
         pages.logged(context)
