@@ -1,9 +1,10 @@
 //! etcd's own command line, unchanged, against a ring that loses a node.
 
-use harness::Res;
+use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
 use harness::process::{Node, start_ring};
+use harness::{Res, cli};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -175,4 +176,66 @@ pub(crate) fn kill_one() -> Res<()> {
     waiting.wait_for("L/")?;
     let (listening, _) = (ctl.begin("listening", &["elect", "--listen", "E"])?, elected);
     listening.wait_for("me")
+}
+
+/// Two users bound to key spaces share an endpoint, and a bound listener serves a third key space.
+pub(crate) fn key_spaces() -> Res<()> {
+    let folder = scratch(&format!("key-spaces-{}", std::process::id()))?;
+    let [users, backup] =
+        ["users.toml", "red.backup"].map(|name| folder.join(name).to_string_lossy().into_owned());
+    let _ = fs::remove_file(&users);
+    let kvnode = |args: &[&str], env: &[(&str, &str)]| {
+        let out = cli::run_with(args, env)?;
+        ensure(out.code == Some(0), || format!("kvnode {args:?}: {out:?}")).map(|()| out.stdout)
+    };
+    let add = |args: &[&str]| kvnode(&[&["user", "--users", &users, "add"], args].concat(), &[]);
+    let root = add(&["root", "--write", "", "--administer"])?;
+    let red = format!("--user=red:{}", add(&["red", "--etcd-key-space", "red"])?);
+    let blue = format!("--user=blue:{}", add(&["blue", "--etcd-key-space", "blue"])?);
+    let ip = loopback(2);
+    let listener = format!("{ip}:2381=events");
+    let mut node = Node::start_with(
+        ip,
+        &["--listen", &ip.to_string(), "--users", &users, "--etcd-listen", &listener],
+        &[],
+    )?;
+    node.wait_ready()?;
+    let endpoint = node.endpoint();
+    let admin =
+        |args: &[&str]| kvnode(&[args, &["--endpoint", &endpoint]].concat(), &[("KVNODE_TOKEN", &root)]);
+    let (ctl, events) = (Ctl(endpoint.clone()), Ctl(format!("{ip}:2381")));
+    let fails = |args: &[&str], text: &str| {
+        let result = ctl.run(args);
+        ensure(result.as_ref().is_err_and(|e| e.contains(text)), || format!("{result:?} instead of {text}"))
+    };
+
+    ctl.run(&[&red, "put", "key", "red"])?;
+    ctl.run(&[&blue, "put", "key", "blue"])?;
+    events.run(&[&format!("--user=root:{root}"), "put", "key", "event"])?;
+    ensure(admin(&["get", "key", "--collection", "events"])? == "event", || {
+        "the listener is not bound".to_owned()
+    })?;
+    let watch = ctl.begin("key-spaces-watch", &[&blue, "watch", "", "--prefix", "--rev=1"])?;
+    watch.wait_for("blue")?;
+    let granted = ctl.run(&[&red, "lease", "grant", "600"])?;
+    let lease = granted.split(' ').nth(1).ok_or("no lease was granted")?;
+    fails(&[&blue, "lease", "revoke", lease], "lease not found")?;
+
+    admin(&["backup", "--collection", "red", &backup])?;
+    admin(&["collection", "quota", "red", "16KiB"])?;
+    ctl.run(&[&red, "put", "key", &"x".repeat(20_000)])?;
+    fails(&[&red, "put", "more", "x"], "database space exceeded")?;
+    ctl.expect(&[&blue, "alarm", "list"], "")?;
+    admin(&["restore", &backup, "--collection", "red", "--overwrite"])?;
+    ctl.expect(&[&red, "get", "", "--prefix"], "key\nred\n")?;
+    admin(&["collection", "delete", "red", "--yes"])?;
+    ctl.expect(&[&red, "get", "", "--prefix"], "")?;
+
+    ctl.run(&[&blue, "put", "key", "last"])?;
+    watch.wait_for("last")?;
+    let seen = watch.output();
+    ensure(seen == "PUT\nkey\nblue\nPUT\nkey\nlast\n", || {
+        format!("the other tenant's watch printed {seen:?}")
+    })?;
+    fs::remove_dir_all(&folder).map_err(|e| format!("cannot remove {}: {e}", folder.display()))
 }

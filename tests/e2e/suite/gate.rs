@@ -9,6 +9,7 @@ pub(crate) const CASES: &[&str] = &[
     "erlang::erl_calls_every_function",
     "etcd::random_calls_are_answered_as_etcd_does",
     "etcd::its_command_line_works_unchanged",
+    "etcd::key_spaces_are_kept_apart",
     "kube_apiserver::restarts_of_nodes_cause_no_error",
     "consul::random_calls_on_keys_are_answered_as_consul_does",
     "consul::random_calls_on_services_are_answered_as_consul_does",

@@ -5,6 +5,7 @@
 //!
 //!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test --test e2e kube_apiserver::it_restarts
 
+pub(crate) mod key_spaces;
 pub(crate) mod kubeadm;
 pub(crate) mod moving;
 pub(crate) mod server;

@@ -369,6 +369,7 @@ const CASES: &[Case] = &[
         Need::Etcdctl,
     ),
     concurrent("etcd::its_command_line_works_unchanged", etcd::commands, Need::Etcdctl),
+    concurrent("etcd::key_spaces_are_kept_apart", etcd::key_spaces, Need::Etcdctl),
     case("etcd::watches_locks_and_writes_outlive_a_node", etcd::kill_one, Need::Etcdctl),
     quick("etcd::leader_election_works_over_the_json_gateway", etcd_gateway::leader, Need::Nothing),
     concurrent("etcd::random_calls_are_answered_as_etcd_does", etcd_gateway::compared, Need::Etcd),
@@ -387,6 +388,11 @@ const CASES: &[Case] = &[
     case(
         "kube_apiserver::it_moves_in_from_etcd",
         kube_apiserver::moving::from_etcd,
+        Need::KubeApiserverAndEtcd,
+    ),
+    case(
+        "kube_apiserver::four_control_planes_share_a_ring",
+        kube_apiserver::key_spaces::four_control_planes,
         Need::KubeApiserverAndEtcd,
     ),
     case("kube_apiserver::it_restarts_with_a_large_resource", kube_apiserver::large, Need::KubeApiserver),

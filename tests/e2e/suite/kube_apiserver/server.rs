@@ -42,7 +42,18 @@ impl ApiServer {
 
     /// Starts it with any servers of etcd's API that have certificates of the ring's CA.
     pub(crate) fn start_on(endpoints: &[String], timeout: Duration) -> Res<ApiServer> {
-        let (client, serving) = (Certificate::named(USER), Certificate::named(SERVING_CERTIFICATE));
+        ApiServer::start_as(Api::DEFAULT, USER, endpoints, &[], timeout)
+    }
+
+    /// Starts one of several, with the client certificate of `user` and further flags.
+    pub(crate) fn start_as(
+        api: Api,
+        user: &str,
+        endpoints: &[String],
+        flags: &[String],
+        timeout: Duration,
+    ) -> Res<ApiServer> {
+        let (client, serving) = (Certificate::named(user), Certificate::named(SERVING_CERTIFICATE));
         let servers: Vec<String> = endpoints.iter().map(|e| format!("https://{e}")).collect();
         let mut command = Command::new("kube-apiserver");
         command.env("no_proxy", "*").env("NO_PROXY", "*").args([
@@ -52,7 +63,7 @@ impl ApiServer {
             format!("--etcd-keyfile={}", client.key_file),
             format!("--bind-address={HOST}"),
             format!("--advertise-address={HOST}"),
-            format!("--secure-port={PORT}"),
+            format!("--secure-port={}", api.port),
             format!("--tls-cert-file={}", serving.cert_file),
             format!("--tls-private-key-file={}", serving.key_file),
             format!("--token-auth-file={TOKEN_FILE}"),
@@ -61,16 +72,16 @@ impl ApiServer {
             format!("--service-account-signing-key-file={}", serving.key_file),
             "--service-cluster-ip-range=10.77.1.0/24".to_owned(),
         ]);
-        let mut daemon = Daemon::start("kube-apiserver", &mut command)?;
+        let mut daemon = Daemon::start("kube-apiserver", command.args(flags))?;
         until("kube-apiserver is ready", timeout, || {
             if !daemon.is_running() {
                 return Ok(Err("kube-apiserver exited".to_owned()));
             }
             // Polling faster would take the CPU that it needs to start.
             std::thread::sleep(Duration::from_millis(250));
-            output(curl("/readyz").args(["--max-time", "10"]))?;
-            list("/api/v1/namespaces/default/configmaps", Read::Cached)?;
-            call("GET", "/api/v1/namespaces/default", None, TIMEOUT).map(Ok)
+            output(api.curl("/readyz").args(["--max-time", "10"]))?;
+            api.list("/api/v1/namespaces/default/configmaps", Read::Cached)?;
+            api.call("GET", "/api/v1/namespaces/default", None, TIMEOUT).map(Ok)
         })
         .flatten()
         .map_err(|e| daemon.explain(&e))?;
@@ -112,30 +123,6 @@ pub(crate) fn kubeconfig() -> Value {
     })
 }
 
-/// A curl command for a path of the API. It fails on an HTTP error.
-pub(crate) fn curl(path: &str) -> Command {
-    let mut command = Command::new("curl");
-    command
-        .args(["--disable", "--silent", "--show-error", "--fail-with-body", "--noproxy", "*"])
-        .args(["--cacert", CA_FILE, "--oauth2-bearer", TOKEN])
-        .arg(format!("https://{HOST}:{PORT}{path}"));
-    command
-}
-
-/// Makes one API call, without retries.
-pub(crate) fn call(method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Res<Value> {
-    let separator = if path.contains('?') { '&' } else { '?' };
-    let mut command = curl(&format!("{path}{separator}timeout={}s", timeout.as_secs()));
-    command.args(["--request", method, "--max-time", &(timeout + TIMEOUT).as_secs().to_string()]);
-    if let Some(body) = body {
-        // A secret is too long for an argument.
-        let file = format!("/run/kube-request-{:?}.json", std::thread::current().id());
-        std::fs::write(&file, body.to_string()).map_err(|e| format!("cannot write {file}: {e}"))?;
-        command.args(["--header", "Content-Type: application/json", "--data-binary", &format!("@{file}")]);
-    }
-    json_from(&mut command).map_err(|e| format!("{method} {path}: {e}"))
-}
-
 fn json_from(command: &mut Command) -> Res<Value> {
     let text = output(command)?;
     serde_json::from_str(&text).map_err(|e| format!("{e}: {text:.200}"))
@@ -156,18 +143,80 @@ pub(crate) struct List {
     pub(crate) resource_version: String,
 }
 
-/// Lists a resource, without the objects' data.
+/// The API of one kube-apiserver.
+#[derive(Clone, Copy)]
+pub(crate) struct Api {
+    pub(crate) port: u16,
+}
+
+impl Api {
+    /// That of a test with only one kube-apiserver.
+    pub(crate) const DEFAULT: Api = Api { port: PORT };
+
+    /// A curl command for a path of the API. It fails on an HTTP error.
+    pub(crate) fn curl(self, path: &str) -> Command {
+        let mut command = Command::new("curl");
+        command
+            .args(["--disable", "--silent", "--show-error", "--fail-with-body", "--noproxy", "*"])
+            .args(["--cacert", CA_FILE, "--oauth2-bearer", TOKEN])
+            .arg(format!("https://{HOST}:{}{path}", self.port));
+        command
+    }
+
+    /// Makes one API call, without retries.
+    pub(crate) fn call(
+        self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Res<Value> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let mut command = self.curl(&format!("{path}{separator}timeout={}s", timeout.as_secs()));
+        command.args(["--request", method, "--max-time", &(timeout + TIMEOUT).as_secs().to_string()]);
+        if let Some(body) = body {
+            // A secret is too long for an argument.
+            let file = format!("/run/kube-request-{:?}.json", std::thread::current().id());
+            std::fs::write(&file, body.to_string()).map_err(|e| format!("cannot write {file}: {e}"))?;
+            command.args([
+                "--header",
+                "Content-Type: application/json",
+                "--data-binary",
+                &format!("@{file}"),
+            ]);
+        }
+        json_from(&mut command).map_err(|e| format!("{method} {path}: {e}"))
+    }
+
+    /// Lists a resource, without the objects' data.
+    pub(crate) fn list(self, path: &str, read: Read) -> Res<List> {
+        let query = match read {
+            Read::Consistent => "timeout=10s",
+            Read::Cached => "timeout=10s&resourceVersion=0",
+        };
+        let accept = "Accept: application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+        let list =
+            json_from(self.curl(&format!("{path}?{query}")).args(["--header", accept, "--max-time", "60"]))?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let items = list["items"].as_array().into_iter().flatten();
+        Ok(List {
+            names: items.map(|item| text(&item["metadata"]["name"])).collect(),
+            resource_version: text(&list["metadata"]["resourceVersion"]),
+        })
+    }
+}
+
+/// [`Api::curl`] on the default API.
+pub(crate) fn curl(path: &str) -> Command {
+    Api::DEFAULT.curl(path)
+}
+
+/// [`Api::call`] on the default API.
+pub(crate) fn call(method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Res<Value> {
+    Api::DEFAULT.call(method, path, body, timeout)
+}
+
+/// [`Api::list`] on the default API.
 pub(crate) fn list(path: &str, read: Read) -> Res<List> {
-    let query = match read {
-        Read::Consistent => "timeout=10s",
-        Read::Cached => "timeout=10s&resourceVersion=0",
-    };
-    let accept = "Accept: application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
-    let list = json_from(curl(&format!("{path}?{query}")).args(["--header", accept, "--max-time", "60"]))?;
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let items = list["items"].as_array().into_iter().flatten();
-    Ok(List {
-        names: items.map(|item| text(&item["metadata"]["name"])).collect(),
-        resource_version: text(&list["metadata"]["resourceVersion"]),
-    })
+    Api::DEFAULT.list(path, read)
 }

@@ -3,7 +3,7 @@
 //! The writer makes one call at a time and never repeats one, so the order of its acknowledged writes is the order
 //! in which the watch must report them. A failed call may or may not have taken effect, and is left out of the checks.
 
-use super::server::{Read, TIMEOUT, call, curl, list};
+use super::server::{Api, Read, TIMEOUT};
 use harness::Res;
 use harness::daemon::Daemon;
 use harness::poll::{ensure, until};
@@ -33,7 +33,11 @@ pub(crate) struct History {
 impl History {
     /// Checks that no acknowledged creation or deletion was lost.
     pub(crate) fn verify(&self) -> Res<()> {
-        let names = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.names;
+        self.verify_at(Api::DEFAULT)
+    }
+
+    pub(crate) fn verify_at(&self, api: Api) -> Res<()> {
+        let names = until("a list", TIMEOUT, || api.list(CONFIG_MAPS, Read::Consistent))?.names;
         let lost: Vec<_> = self.present.difference(&names).collect();
         ensure(lost.is_empty(), || format!("acknowledged objects are lost: {lost:?}"))?;
         let resurrected: Vec<_> = self.deleted.intersection(&names).collect();
@@ -83,12 +87,17 @@ impl Workload {
 
     /// The same, with a pause before each object.
     pub(crate) fn start_paced(prefix: &str, call_timeout: Duration, pause: Duration) -> Res<Workload> {
-        let version = until("a list", TIMEOUT, || list(CONFIG_MAPS, Read::Consistent))?.resource_version;
-        let mut command = curl(&format!("{CONFIG_MAPS}?watch=true&resourceVersion={version}"));
+        Workload::start_at(Api::DEFAULT, prefix, call_timeout, pause)
+    }
+
+    /// The same, at one of several APIs.
+    pub(crate) fn start_at(api: Api, prefix: &str, call_timeout: Duration, pause: Duration) -> Res<Workload> {
+        let version = until("a list", TIMEOUT, || api.list(CONFIG_MAPS, Read::Consistent))?.resource_version;
+        let mut command = api.curl(&format!("{CONFIG_MAPS}?watch=true&resourceVersion={version}"));
         let watch = Daemon::start("kube-watch", command.arg("--no-buffer"))?;
         let progress = Arc::new(Progress::default());
         let (prefix, shared) = (prefix.to_owned(), Arc::clone(&progress));
-        let writer = std::thread::spawn(move || write(&prefix, call_timeout, pause, &shared));
+        let writer = std::thread::spawn(move || write(api, &prefix, call_timeout, pause, &shared));
         until("the first watch event", TIMEOUT, || ensure(!events(&watch).is_empty(), || watch.log()))?;
         Ok(Workload { watch, writer, progress })
     }
@@ -126,7 +135,7 @@ impl Workload {
 }
 
 /// Creates objects until it is stopped, and deletes every second one.
-fn write(prefix: &str, timeout: Duration, pause: Duration, progress: &Progress) -> Report {
+fn write(api: Api, prefix: &str, timeout: Duration, pause: Duration, progress: &Progress) -> Report {
     let started = Instant::now();
     let (mut acknowledged, mut kept, mut calls) = (Vec::new(), Vec::new(), Vec::new());
     let mut record = |kind: &str, name: &str, request: &dyn Fn() -> Res<Value>| {
@@ -143,13 +152,13 @@ fn write(prefix: &str, timeout: Duration, pause: Duration, progress: &Progress) 
         std::thread::sleep(pause);
         let name = format!("{prefix}-{number}");
         let object = json!({ "metadata": { "name": name } });
-        if !record("ADDED", &name, &|| call("POST", CONFIG_MAPS, Some(&object), timeout)) {
+        if !record("ADDED", &name, &|| api.call("POST", CONFIG_MAPS, Some(&object), timeout)) {
             continue;
         }
         if number % 2 == 0 {
             kept.push(name);
         } else {
-            record("DELETED", &name, &|| call("DELETE", &format!("{CONFIG_MAPS}/{name}"), None, timeout));
+            record("DELETED", &name, &|| api.call("DELETE", &format!("{CONFIG_MAPS}/{name}"), None, timeout));
         }
     }
     let failures = calls.iter().filter_map(|(_, result)| result.clone().err()).collect();
