@@ -2,7 +2,7 @@
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use config::{Layers, SETTINGS, SHARED_SETTINGS, env_value, environment, files};
+use config::{Layers, REPEATABLE_SETTINGS, SETTINGS, SHARED_SETTINGS, env_value, environment, files};
 use errors::Diagnostic;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -69,6 +69,9 @@ impl Args for ServerFlags {
                 let heading = if is_shared { "Certificates" } else { "Server" };
                 let arg = Arg::new(s.name).long(s.name).help(help).help_heading(heading).global(is_shared);
                 cmd.arg(match s.value_name {
+                    Some(name) if REPEATABLE_SETTINGS.contains(&s.name) => {
+                        arg.value_name(name).action(ArgAction::Append)
+                    }
                     Some(name) => arg.value_name(name),
                     None => arg.action(ArgAction::SetTrue),
                 })
@@ -94,7 +97,10 @@ impl FromArgMatches for ServerFlags {
                 continue;
             }
             let text = match s.value_name {
-                Some(_) => matches.get_one::<String>(s.name).cloned().unwrap_or_default(),
+                Some(_) => {
+                    let values = matches.get_many::<String>(s.name).into_iter().flatten();
+                    values.map(String::as_str).collect::<Vec<_>>().join(",")
+                }
                 None => matches.get_flag(s.name).to_string(),
             };
             self.values.insert(s.name, text);

@@ -24,8 +24,8 @@ pub(crate) struct Sockets {
     pub(crate) clients_bound: SocketAddr,
     /// Where clients reach it.
     pub(crate) client_addr: SocketAddr,
-    /// An optional extra client port for etcd clients.
-    pub(crate) etcd: Option<TcpListener>,
+    /// Additional client ports for etcd clients, each with the key space that it is bound to.
+    pub(crate) etcd: Vec<(TcpListener, Option<String>)>,
     /// The DNS server for service discovery, if enabled.
     pub(crate) dns: Option<dns::Server>,
     /// The Erlang interface, if enabled.
@@ -49,10 +49,11 @@ impl Sockets {
         let is_same_host = clients_bound.ip().is_unspecified() || clients_bound.ip() == bound.ip();
         let as_overlay = is_same_host.then(|| SocketAddr::new(addr.ip(), 0));
         let client_addr = advertised(clients_bound, settings.http_advertise.or(as_overlay));
-        let etcd = match settings.etcd_listen {
-            Some(at) => Some(bind(at, "etcd", "--etcd-listen (KVNODE_ETCD_LISTEN)").await?),
-            None => None,
-        };
+        let mut etcd = Vec::new();
+        for listen in &settings.etcd_listen {
+            let listener = bind(listen.address, "etcd", "--etcd-listen (KVNODE_ETCD_LISTEN)").await?;
+            etcd.push((listener, listen.key_space.clone()));
+        }
         let dns = match settings.dns_listen {
             Some(addr) => Some(bind_dns(addr).await?),
             None => None,

@@ -119,8 +119,9 @@ fn announce(settings: &RunSettings, mode: StartMode, node: NodeRef, sockets: &So
     let clients = settings.access.exposure(sockets.clients_bound);
     banner(settings, mode, node, sockets.client_addr, &clients.sentence);
     erlang_port::announce(settings, sockets.erlang.as_ref());
-    let etcd = sockets.etcd.as_ref().and_then(|l| l.local_addr().ok()).map(|at| settings.access.exposure(at));
-    if let Some(exposed) = [Some(clients), etcd].into_iter().flatten().find(|e| e.is_warning) {
+    let etcd =
+        sockets.etcd.iter().filter_map(|(l, _)| l.local_addr().ok()).map(|at| settings.access.exposure(at));
+    if let Some(exposed) = [clients].into_iter().chain(etcd).find(|e| e.is_warning) {
         warn!("{}", exposed.sentence);
     }
 }
@@ -167,7 +168,7 @@ impl NodeProcess {
         let server =
             ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
         let opened = gate::open(start.mode == StartMode::Create, server.first_read(), &shutdown);
-        let server = server.with_second_listener(etcd).map_err(internal)?.accepting_after(opened.clone());
+        let server = server.with_etcd_listeners(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
         clients.spawn(server.ended());
         let api = server.api().clone();
@@ -342,6 +343,7 @@ fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) ->
         access: Arc::clone(&settings.access),
         client_bound: sockets.clients_bound,
         etcd_collection: settings.etcd_collection.clone(),
+        etcd_limits: settings.etcd_limits,
         consul_collection: settings.consul_collection.clone(),
         datacenter: settings.discovery.datacenter.clone(),
         trusted_proxies: settings.discovery.trusted_proxies.clone(),

@@ -130,6 +130,7 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
         access,
         erlang,
         etcd_listen: s.etcd_listen,
+        etcd_limits: s.etcd_limits,
         etcd_collection: s.etcd_collection,
         consul_collection: s.consul_collection,
         create: s.create,

@@ -5,6 +5,7 @@ use auth::AccessControl;
 use config::EffectiveSetting;
 use config::discovery::DiscoverySettings;
 use config::erlang::{Cookie, ErlangSettings};
+use config::etcd::{EtcdLimits, EtcdListen};
 use config::security::TlsSettings;
 use core::time::Duration;
 use dht::Config;
@@ -48,9 +49,11 @@ pub struct RunSettings {
     pub discovery: DiscoverySettings,
     /// Authentication and authorization for the client port.
     pub access: Arc<AccessControl>,
-    /// A second client address, for etcd clients.
-    pub etcd_listen: Option<SocketAddr>,
-    /// The collection that the etcd API exposes.
+    /// Additional client addresses, for etcd clients.
+    pub etcd_listen: Vec<EtcdListen>,
+    /// The limits of the etcd API.
+    pub etcd_limits: EtcdLimits,
+    /// The etcd API's default key space.
     pub etcd_collection: String,
     /// The collection of Consul's keys and sessions.
     pub consul_collection: String,
@@ -96,7 +99,8 @@ impl Default for RunSettings {
             dns_listen: None,
             discovery: DiscoverySettings::default(),
             access: Arc::default(),
-            etcd_listen: None,
+            etcd_listen: Vec::new(),
+            etcd_limits: EtcdLimits::default(),
             etcd_collection: "etcd".to_owned(),
             consul_collection: "consul".to_owned(),
             erlang: None,

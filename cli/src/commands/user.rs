@@ -4,7 +4,7 @@ mod permissions;
 
 use crate::confirm::{confirm, has_terminal};
 use crate::output::{Output, columns, rows};
-use auth::grant::Grant;
+use auth::grant::{Access, Grant, grant_command};
 use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
 use clap::{Args, Subcommand};
 use config::env_value;
@@ -38,7 +38,8 @@ pub(crate) struct User {
 enum UserCommand {
     /// Add a user and print its token, which cannot be retrieved later
     #[command(
-        after_help = "Examples:\n  kvnode user add alice --write '' --administer\n  kvnode user add anonymous --read public/"
+        after_help = "Examples:\n  kvnode user add alice --write '' --administer\n  kvnode user add anonymous --read public/\n  \
+        kvnode user add blue --etcd-key-space blue --certificate blue-apiserver"
     )]
     Add(UserArgs),
     /// Add permissions to a user, and keep its others
@@ -105,6 +106,69 @@ struct UserArgs {
     /// Can be repeated
     #[arg(long, value_name = "NAME")]
     certificate: Vec<String>,
+    /// Serve the user's etcd requests from this collection; '' for the default.
+    /// Without other permission flags, it grants reading and writing all of it
+    #[arg(long, value_name = "COLLECTION")]
+    etcd_key_space: Option<String>,
+}
+
+impl UserArgs {
+    fn key_space(&self) -> Option<&String> {
+        self.etcd_key_space.as_ref().filter(|name| !name.is_empty())
+    }
+
+    /// The permissions that the flags name, or else the whole key space.
+    fn grants(&self) -> Vec<Grant> {
+        let named = self.user.grants();
+        if named.is_empty() { self.key_space().map(|name| whole(name)).into_iter().collect() } else { named }
+    }
+
+    /// Replaces the user's permissions. Its certificates and its key space are kept unless new ones are given.
+    fn set(self, entry: &mut UserEntry) -> Output {
+        let mut output = self.user.set(entry, &self.grants());
+        if !self.certificate.is_empty() {
+            let before = std::mem::replace(&mut entry.certificates, self.certificate.clone());
+            for name in before.iter().filter(|name| !entry.certificates.contains(name)) {
+                report(&mut output, "removed", format!("--certificate {}", shell_word(name)));
+            }
+        }
+        if self.etcd_key_space.is_some() && entry.etcd_key_space.as_ref() != self.key_space() {
+            let before = std::mem::replace(&mut entry.etcd_key_space, self.key_space().cloned());
+            for (change, name) in [("added", self.key_space()), ("removed", before.as_ref())] {
+                if let Some(name) = name {
+                    report(&mut output, change, format!("--etcd-key-space {}", shell_word(name)));
+                }
+            }
+        }
+        output.notes.extend(key_space_hint(&self.user.name, entry));
+        output
+    }
+}
+
+/// Reports that a flag was `added` or `removed`.
+fn report(output: &mut Output, change: &str, flag: String) {
+    output.notes.push(format!("{change} {flag}"));
+    if let Some(all) = output.json.get_mut(change).and_then(Json::as_array_mut) {
+        all.push(flag.into());
+    }
+}
+
+/// The permission to read and write a whole collection.
+fn whole(collection: &str) -> Grant {
+    Grant::Keys { collection: Some(collection.to_owned()), access: Access::Write, prefix: String::new() }
+}
+
+/// A hint if the user has no permission in the key space that it is bound to.
+fn key_space_hint(user: &str, entry: &UserEntry) -> Option<String> {
+    let name = entry.etcd_key_space.as_ref()?;
+    let has_access = entry.collections.contains_key(name)
+        || entry.read.iter().chain(&entry.write).any(|prefix| name.starts_with(prefix));
+    (!has_access).then(|| {
+        format!(
+            "the user has no permission in its key space; to grant all of it: {}",
+            grant_command(user, &whole(name))
+        )
+    })
 }
 
 /// Changes the entry of an existing user.
@@ -120,7 +184,7 @@ fn edit(
 }
 
 fn has_collections(file: &UsersFile) -> bool {
-    file.users.values().any(|entry| !entry.collections.is_empty())
+    file.users.values().any(|entry| !entry.collections.is_empty() || entry.etcd_key_space.is_some())
 }
 
 fn unknown(file: &UsersFile, name: &str) -> Diagnostic {
@@ -180,21 +244,7 @@ impl User {
             UserCommand::Add(args) => add(&mut file, args)?,
             UserCommand::Grant(user) => edit(&mut file, &user.name, |entry| user.grant(entry))?,
             UserCommand::Revoke(user) => edit(&mut file, &user.name, |entry| user.revoke(entry))?,
-            UserCommand::Set(UserArgs { user, certificate }) => edit(&mut file, &user.name, |entry| {
-                let mut output = user.set(entry);
-                if !certificate.is_empty() {
-                    let before = std::mem::replace(&mut entry.certificates, certificate);
-                    let removed = before.iter().filter(|name| !entry.certificates.contains(name));
-                    let removed = removed.map(|name| format!("--certificate {}", shell_word(name)));
-                    for flag in removed {
-                        output.notes.push(format!("removed {flag}"));
-                        if let Some(all) = output.json.get_mut("removed").and_then(Json::as_array_mut) {
-                            all.push(flag.into());
-                        }
-                    }
-                }
-                Ok(output)
-            })?,
+            UserCommand::Set(args) => edit(&mut file, &args.user.name.clone(), |entry| Ok(args.set(entry)))?,
             UserCommand::Token { name, only, .. } => edit(&mut file, &name, |entry| {
                 if only {
                     entry.tokens.clear();
@@ -216,7 +266,9 @@ impl User {
     }
 }
 
-fn add(file: &mut UsersFile, UserArgs { user, certificate }: UserArgs) -> Result<Output, Diagnostic> {
+fn add(file: &mut UsersFile, args: UserArgs) -> Result<Output, Diagnostic> {
+    let (grants, etcd_key_space) = (args.grants(), args.key_space().cloned());
+    let UserArgs { user, certificate, .. } = args;
     let name = &user.name;
     if file.users.contains_key(name) {
         return Err(Diagnostic::new(
@@ -226,11 +278,12 @@ fn add(file: &mut UsersFile, UserArgs { user, certificate }: UserArgs) -> Result
             "choose another name, or add permissions with 'kvnode user grant'",
         ));
     }
-    let mut entry = UserEntry { certificates: certificate, ..UserEntry::default() };
-    entry.set_grants(&user.grants());
+    let mut entry = UserEntry { certificates: certificate, etcd_key_space, ..UserEntry::default() };
+    entry.set_grants(&grants);
     let needs_token = name != ANONYMOUS && entry.certificates.is_empty();
     let mut output = with_token(name, needs_token.then(|| issue_token(&mut entry)).transpose()?);
     output.notes.extend(user.etcd_hint());
+    output.notes.extend(key_space_hint(name, &entry));
     file.users.insert(name.clone(), entry);
     Ok(output)
 }
@@ -265,10 +318,21 @@ fn list(file: &UsersFile) -> Output {
             e.certificates.join(" "),
             inside(e).join(", "),
             if e.checks { "yes" } else { "" }.to_owned(),
+            e.etcd_key_space.clone().unwrap_or_default(),
         ]
     };
     let table = rows(
-        &["USER", "READS", "WRITES", "RING", "TOKENS", "CERTIFICATES", "IN_COLLECTIONS", "CHECKS"],
+        &[
+            "USER",
+            "READS",
+            "WRITES",
+            "RING",
+            "TOKENS",
+            "CERTIFICATES",
+            "IN_COLLECTIONS",
+            "CHECKS",
+            "ETCD_KEY_SPACE",
+        ],
         file.users.iter().map(row).collect(),
     );
     let all: Vec<_> = file
@@ -278,6 +342,7 @@ fn list(file: &UsersFile) -> Output {
             json!({
                 "user": name, "read": e.read, "write": e.write, "watch": e.monitor, "administer": e.administer,
                 "tokens": e.tokens.len(), "certificates": e.certificates, "collections": e.collections, "checks": e.checks,
+                "etcd_key_space": e.etcd_key_space,
             })
         })
         .collect();

@@ -1,9 +1,11 @@
 //! The etcd API over gRPC, against rings of real processes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod key_spaces;
 mod large;
 mod leader;
 mod prefixes;
+mod settings;
 mod users;
 
 use bytes::Bytes;
@@ -74,8 +76,16 @@ impl Watch {
         create: WatchCreateRequest,
         metadata: &[(&'static str, &str)],
     ) -> Result<(Watch, WatchResponse), Status> {
+        Watch::open_on(channel(node), create, metadata).await
+    }
+
+    async fn open_on(
+        channel: Channel,
+        create: WatchCreateRequest,
+        metadata: &[(&'static str, &str)],
+    ) -> Result<(Watch, WatchResponse), Status> {
         let (requests, stream) = mpsc::channel(4);
-        let mut client = WatchClient::new(channel(node)).max_decoding_message_size(usize::MAX);
+        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let responses =
             client.watch(with_metadata(ReceiverStream::new(stream), metadata)).await?.into_inner();
         let mut watch = Watch { requests, responses };

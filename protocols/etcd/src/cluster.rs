@@ -2,6 +2,7 @@
 
 use super::Etcd;
 use super::errors::{NOT_SERVING, TIMED_OUT, not_implemented};
+use super::key_space::Binding;
 use messages::api::{KeyLocation, MemberView};
 use messages::{Reply, Request as CoreRequest};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;
@@ -11,6 +12,7 @@ use proto::etcd::etcdserverpb::{
     MemberUpdateResponse,
 };
 use ring::members::MemberState;
+use std::net::SocketAddr;
 use tonic::{Request, Response, Status, async_trait};
 
 /// Whether clients should know a member. As in etcd, one that does not respond stays a member: it may be this node that is
@@ -38,6 +40,20 @@ impl Etcd {
         }
     }
 
+    /// Where a client reaches the same key space at a member.
+    ///
+    /// A member's advertised address would lead the client of a bound listener into another key space. Members do not know each
+    /// other's listeners, so they are taken to use the same port. If the listener has an IP address of its own, theirs are unknown.
+    fn client_address(&self, member: &MemberView, is_own: bool) -> Option<SocketAddr> {
+        let Binding::Listener(listener) = self.binding else { return member.info.client_addr };
+        let ip = listener.ip().to_canonical();
+        if ip == self.api.info().client_addr.ip() {
+            member.info.client_addr.map(|address| SocketAddr::new(address.ip(), listener.port()))
+        } else {
+            is_own.then_some(SocketAddr::new(ip, listener.port()))
+        }
+    }
+
     /// The collection's partition and replicas.
     pub(super) async fn location(&self) -> Result<KeyLocation, Status> {
         match self.node.request(CoreRequest::Locate { key: self.collection.clone() }).await {
@@ -54,23 +70,23 @@ impl Cluster for Etcd {
         _: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let known = self.members().await?;
-        if self.leadership.is_missing() {
-            // After a long isolation the node has forgotten its peers. An error makes clients keep their endpoints.
-            let mut replicas = self.location().await?.replicas.into_iter().filter_map(|(_, owner)| owner);
-            if replicas.any(|owner| known.iter().all(|m| m.info.node.addr != owner.addr)) {
-                return Err(Status::unavailable(TIMED_OUT));
-            }
+        // After a long isolation the node has forgotten its peers. An error makes clients keep their endpoints.
+        let mut replicas = self.location().await?.replicas.into_iter().filter_map(|(_, owner)| owner);
+        let has_forgotten = replicas.any(|owner| known.iter().all(|m| m.info.node.addr != owner.addr));
+        if has_forgotten && self.leadership.proves_missing().await {
+            return Err(Status::unavailable(TIMED_OUT));
         }
+        let own_id = self.identity().await?.node;
         let mut all: Vec<&MemberView> = known.iter().filter(|m| is_listed(m, &known)).collect();
         all.sort_by_key(|m| m.info.node.id);
         // Clients replace their configured endpoints with these URLs.
         let scheme = if self.api.info().tls().is_some() { "https" } else { "http" };
-        let url = |a: std::net::SocketAddr| format!("{scheme}://{a}");
+        let url = |a: SocketAddr| format!("{scheme}://{a}");
         let member = |m: &MemberView| Member {
             id: m.info.node.id.0,
             name: m.info.node.id.to_string(),
             peer_ur_ls: vec![url(m.info.node.addr)],
-            client_ur_ls: m.info.client_addr.map(url).into_iter().collect(),
+            client_ur_ls: self.client_address(m, m.info.node.id.0 == own_id).map(url).into_iter().collect(),
             is_learner: false,
         };
         let members = all.into_iter().map(member).collect();

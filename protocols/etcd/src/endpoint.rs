@@ -6,7 +6,7 @@ use super::health::Check;
 use super::leadership::requires_leader;
 use super::limits::request_check;
 use super::watch::WATCH_PATH;
-use super::{Etcd, MESSAGE_BYTES_MAX};
+use super::{Etcd, EtcdNode};
 use auth::Caller;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
@@ -33,7 +33,7 @@ const PUBLIC_PATHS: [&str; 6] = [
 
 /// The etcd API on a node's client port.
 pub(crate) struct EtcdEndpoint {
-    pub(super) etcd: Etcd,
+    pub(super) node: EtcdNode,
     gateway: JsonGateway,
 }
 
@@ -43,7 +43,7 @@ fn is_service(path: &str) -> bool {
 
 impl EtcdEndpoint {
     pub(crate) fn new(api: &Api, readiness: Readiness) -> io::Result<EtcdEndpoint> {
-        Ok(EtcdEndpoint { etcd: Etcd::new(api), gateway: JsonGateway::new(readiness)? })
+        Ok(EtcdEndpoint { node: EtcdNode::new(api), gateway: JsonGateway::new(readiness)? })
     }
 
     /// Whether a path belongs to this API.
@@ -51,10 +51,9 @@ impl EtcdEndpoint {
         is_service(path) || JsonGateway::serves(path)
     }
 
-    /// Whether the event loop may answer calls itself. It cannot wait for the node's identity, and it does not
-    /// handle `hasleader`.
+    /// Whether the event loop may answer calls itself. It cannot wait for the node's identity.
     pub(crate) fn has_fast_path(&self) -> bool {
-        self.etcd.identity.initialized() && self.etcd.leadership.is_present()
+        self.node.identity.initialized()
     }
 
     /// Handles a request whose path this API serves.
@@ -68,9 +67,11 @@ impl EtcdEndpoint {
             Err(status) if is_service => return status.into_http(),
             Err(status) => return drain_request(gateway::error_response(&status), request.into_body()),
         };
-        self.etcd.leadership.start();
-        let etcd =
-            Etcd { requires_leader: requires_leader(request.headers()), ..self.etcd.on_behalf_of(caller) };
+        let key_space = self.node.key_space(&caller, request.extensions());
+        let etcd = Etcd {
+            requires_leader: requires_leader(request.headers()),
+            ..self.node.serve(caller, key_space)
+        };
         if !is_service {
             let etcd = Etcd { collections: etcd.collections.for_json(), ..etcd };
             let answer = self.gateway.handle(&etcd, &mut request).await;
@@ -89,7 +90,7 @@ impl EtcdEndpoint {
     /// Authenticates a request. etcd clients send their token in a `token` header, or in `Authorization`
     /// without a scheme.
     pub(crate) fn caller(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Status> {
-        let access = &self.etcd.api.info().access;
+        let access = &self.node.api.info().access;
         let has_no_scheme = |v: &&HeaderValue| !v.as_bytes().contains(&b' ');
         let token = headers.get("token").or_else(|| headers.get(AUTHORIZATION).filter(has_no_scheme));
         let Some(token) = token.filter(|_| access.has_users()) else {
@@ -128,18 +129,18 @@ impl Etcd {
             _ => Ok(Status::unimplemented(format!("unknown service {path}")).into_http()),
         };
         match answered {
-            Ok(response) => translate_size_error(response),
+            Ok(response) => translate_size_error(response, self.message_bytes_max()),
             Err(never) => match never {},
         }
     }
 }
 
 /// Replaces tonic's error for an oversized message with etcd's.
-fn translate_size_error(response: Response<Body>) -> Response<Body> {
+fn translate_size_error(response: Response<Body>, bytes_max: usize) -> Response<Body> {
     let status = Status::from_header_map(response.headers()).filter(|s| s.code() == Code::OutOfRange);
     let found = status.as_ref().and_then(|s| s.message().split_once("message length too large: found "));
     let Some((_, found)) = found else { return response };
     let bytes = found.split(' ').next().unwrap_or_default();
-    let text = format!("grpc: received message larger than max ({bytes} vs. {MESSAGE_BYTES_MAX})");
+    let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
     Status::resource_exhausted(text).into_http()
 }

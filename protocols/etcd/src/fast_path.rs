@@ -4,8 +4,10 @@
 
 use super::endpoint::EtcdEndpoint;
 use super::errors::to_status;
+use super::key_space::KeySpace;
 use super::kv::{self, PreparedEdit};
-use super::{MemberIdentity, request, responses};
+use super::leadership::requires_leader;
+use super::{Etcd, MemberIdentity, request, responses};
 use crate::limits::check_counts;
 use ::errors::Diagnostic;
 use bytes::Bytes;
@@ -16,6 +18,7 @@ use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
 use runtime::event_loop::{DeadlineExpired, EventLoop};
 use runtime::handle::HandleError;
+use runtime::tenant::Tenant;
 use runtime::{offload, task};
 use service::collections::{
     CollectionError, edit_result, first_page, page_result, query_request, read_only_txn,
@@ -62,21 +65,36 @@ impl EtcdEndpoint {
             Ok(caller) => RequestContext { caller, parent, timeout },
             Err(status) => return responder.send_status(status),
         };
-        let Some(identity) = self.etcd.identity.get().copied() else {
+        let Some(identity) = self.node.identity.get().copied() else {
             return responder.send_status(to_status(CollectionError::UnexpectedReply));
         };
-        let call = EtcdCall { endpoint: self, identity, event_loop, context, responder };
-        match method {
-            EtcdKvMethod::Range => call.range(message),
-            EtcdKvMethod::Put => call.change(message, kv::put),
-            EtcdKvMethod::DeleteRange => call.change(message, kv::delete),
-            EtcdKvMethod::Txn => call.txn(message),
+        let key_space = self.node.key_space(&context.caller, request.extensions());
+        if key_space.leadership.is_present() || !requires_leader(request.headers()) {
+            let call = EtcdCall { endpoint: self, key_space, identity, event_loop, context, responder };
+            return call.serve(method, message);
         }
+        let (endpoint, event_loop, mut responder) = (Arc::clone(self), event_loop.clone(), responder);
+        // The request stays in memory while it waits.
+        let reservation = responder.new_reservation();
+        if let Err(report) = reservation.grow(message.len()) {
+            return responder.refuse(report);
+        }
+        let message = Bytes::copy_from_slice(&message);
+        task::spawn_local(async move {
+            let etcd = endpoint.node.serve(context.caller.clone(), key_space.clone());
+            if let Err(status) = (Etcd { requires_leader: true, ..etcd }).check_leader().await {
+                return responder.send_status(status);
+            }
+            drop(reservation);
+            let (endpoint, event_loop) = (&endpoint, &event_loop);
+            EtcdCall { endpoint, key_space, identity, event_loop, context, responder }.serve(method, message);
+        });
     }
 }
 
 struct EtcdCall<'a> {
     endpoint: &'a Arc<EtcdEndpoint>,
+    key_space: KeySpace,
     identity: MemberIdentity,
     event_loop: &'a EventLoop,
     context: RequestContext,
@@ -84,10 +102,20 @@ struct EtcdCall<'a> {
 }
 
 impl EtcdCall<'_> {
-    fn txn(mut self, message: Bytes) {
+    fn serve(self, method: EtcdKvMethod, message: Bytes) {
+        let bytes_max = self.endpoint.node.api.info().etcd_limits.request_bytes_max;
+        match method {
+            EtcdKvMethod::Range => self.range(message),
+            EtcdKvMethod::Put => self.change(message, |r| kv::put(r, bytes_max)),
+            EtcdKvMethod::DeleteRange => self.change(message, kv::delete),
+            EtcdKvMethod::Txn => self.txn(message, bytes_max),
+        }
+    }
+
+    fn txn(mut self, message: Bytes, bytes_max: usize) {
         let decoded_bytes = check_counts("/etcdserverpb.KV/Txn", &message);
         match decoded_bytes.and_then(|bytes| self.responder.reserve_request(bytes)) {
-            Ok(()) => self.change(message, kv::txn),
+            Ok(()) => self.change(message, |r| kv::txn(r, bytes_max)),
             Err(status) => self.responder.send_status(status),
         }
     }
@@ -95,14 +123,14 @@ impl EtcdCall<'_> {
     fn change<R: Message + Default, T: Message + 'static>(
         self,
         message: Bytes,
-        prepare: fn(&R) -> Result<PreparedEdit<T>, Status>,
+        prepare: impl FnOnce(&R) -> Result<PreparedEdit<T>, Status>,
     ) {
         let prepared = R::decode(message).map_err(|e| codec::malformed(&e)).and_then(|r| prepare(&r));
         let PreparedEdit { edit, respond: answer } = match prepared {
             Ok(change) => change,
             Err(status) => return self.responder.send_status(status),
         };
-        let (identity, collection) = (self.identity, self.endpoint.etcd.collection.clone());
+        let (identity, collection) = (self.identity, self.key_space.collection.clone());
         let read_only = read_only_txn(&edit)
             .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.context.caller.clone()));
         match self.context.caller.authorize_edit(&collection, &edit) {
@@ -110,12 +138,12 @@ impl EtcdCall<'_> {
             Ok(_) => return self.change_after_lease_check(PreparedEdit { edit, respond: answer }),
             Err(report) => return self.refuse(report),
         }
-        self.submit(Request::Edit { collection, edit }, move |reply, mut responder| {
+        self.submit(Request::Edit { collection, edit }, move |reply, key_space, mut responder| {
             if let Some((txn, endpoint, caller)) = read_only
                 && matches!(&reply, Reply::Edited(edited) if **edited == Err(StoreError::TooLarge))
             {
                 task::spawn_on(&responder.runtime().clone(), async move {
-                    let etcd = endpoint.etcd.on_behalf_of(caller);
+                    let etcd = endpoint.node.serve(caller, key_space);
                     let read = tokio::select! {
                         read = etcd.collections().read_large_txn(&etcd.collection, &txn) => read,
                         () = responder.cancelled() => return,
@@ -140,8 +168,8 @@ impl EtcdCall<'_> {
 
     /// Whether the caller may make the edit depends on the keys of its leases, which have to be read first.
     fn change_after_lease_check<T: Message + 'static>(self, change: PreparedEdit<T>) {
-        let EtcdCall { endpoint, identity, context, mut responder, .. } = self;
-        let (etcd, PreparedEdit { edit, respond }) = (endpoint.etcd.on_behalf_of(context.caller), change);
+        let EtcdCall { endpoint, key_space, identity, context, mut responder, .. } = self;
+        let (etcd, PreparedEdit { edit, respond }) = (endpoint.node.serve(context.caller, key_space), change);
         task::spawn_on(&responder.runtime().clone(), async move {
             let edited = tokio::select! {
                 edited = etcd.edit(edit) => edited,
@@ -161,12 +189,12 @@ impl EtcdCall<'_> {
             Err(status) => return self.responder.send_status(status),
         };
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
-        let (caller, collection) = (self.context.caller.clone(), endpoint.etcd.collection.clone());
+        let (caller, collection) = (self.context.caller.clone(), self.key_space.collection.clone());
         let page_request = query_request(collection, first_page(range.clone()), staleness);
         if let Err(report) = caller.authorize_request(&page_request) {
             return self.refuse(report);
         }
-        self.submit(page_request, move |reply, mut responder| match page_result(reply) {
+        self.submit(page_request, move |reply, key_space, mut responder| match page_result(reply) {
             Ok(page) if page.next.is_none() => {
                 let (is_expensive, bytes) = (
                     are_items_expensive(&page.items),
@@ -179,7 +207,7 @@ impl EtcdCall<'_> {
             }
             Ok(page) => {
                 task::spawn_on(&responder.runtime().clone(), async move {
-                    let etcd = endpoint.etcd.on_behalf_of(caller);
+                    let etcd = endpoint.node.serve(caller, key_space);
                     let collections = etcd.collections().clone().with_staleness(staleness);
                     let all = collections.range_after(&etcd.collection, &range, Some(page));
                     let ranged = tokio::select! {
@@ -203,15 +231,33 @@ impl EtcdCall<'_> {
     }
 
     /// Submits a request that has been authorized.
-    fn submit(self, request: Request, answer: impl FnOnce(Reply, Responder) + 'static) {
-        let EtcdCall { event_loop, context, responder, .. } = self;
+    fn submit(self, request: Request, answer: impl FnOnce(Reply, KeySpace, Responder) + 'static) {
+        let EtcdCall { event_loop, key_space, context, responder, .. } = self;
+        let tenant = Tenant::of_request(&context.caller, &request);
+        responder.charge_to(tenant);
         let done = move |reply: Result<Reply, DeadlineExpired>| match reply {
-            Ok(reply) => answer(reply, responder),
+            Ok(reply) => {
+                if let Some(revision) = confirmed_revision(&reply) {
+                    key_space.leadership.heard(revision);
+                }
+                answer(reply, key_space, responder);
+            }
             Err(DeadlineExpired) => {
                 responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into())
             }
         };
-        event_loop.submit(request, context.parent, context.timeout, Box::new(done));
+        event_loop.submit_for(tenant, request, context.parent, context.timeout, Box::new(done));
+    }
+}
+
+/// The revision of a reply that only a leader with a quorum gives.
+fn confirmed_revision(reply: &Reply) -> Option<u64> {
+    if let Reply::Edited(edited) = reply {
+        edited.as_ref().as_ref().ok().map(|edited| edited.revision)
+    } else if let Reply::Queried(queried) = reply {
+        queried.as_ref().as_ref().ok().map(|queried| queried.revision)
+    } else {
+        None
     }
 }
 

@@ -25,8 +25,6 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use transcoder::{Options, StreamFormat, Transcoder};
 
-/// The largest request body: the largest message, in base64.
-const BODY_BYTES_MAX: usize = 3 << 20;
 const STREAM_FORMAT: StreamFormat = StreamFormat {
     envelope: [r#"{"result":"#, "}\n"],
     error_line: |_, status| format!("{}\n", error_json(status, true)),
@@ -192,7 +190,9 @@ impl JsonGateway {
             return method_not_allowed("POST");
         }
         let answered = async {
-            let messages = read(&self.transcoder, request.body_mut(), &method.input()).await?;
+            // The largest message fits, in base64.
+            let bytes_max = etcd.message_bytes_max() / 2 * 3;
+            let messages = read(&self.transcoder, request.body_mut(), bytes_max, &method.input()).await?;
             self.call(etcd, method, messages).await
         };
         let is_stream = method.is_server_streaming();
@@ -236,9 +236,10 @@ impl JsonGateway {
 async fn read(
     transcoder: &Transcoder,
     body: &mut ClientBody,
+    bytes_max: usize,
     kind: &MessageDescriptor,
 ) -> Result<Bytes, Status> {
-    let body = tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, BODY_BYTES_MAX)).await;
+    let body = tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, bytes_max)).await;
     let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?;
     offload::charge(body.len()).await;

@@ -5,9 +5,14 @@
 use super::Etcd;
 use super::errors::{NO_LEADER, to_status};
 use super::kv::SERIALIZABLE;
+use core::time::Duration;
 use messages::api::{NodeStatus, Phase};
 use service::collections::Collections;
 use service::readiness::Readiness;
+use tokio::time::timeout;
+
+/// How long a liveness check waits to learn whether the key space is at its quota. Probes commonly time out after a second.
+const LIVENESS_SUMMARY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A check with a path of its own.
 #[derive(Clone, Copy, Debug)]
@@ -57,13 +62,20 @@ impl Etcd {
         if let Some(check) = failed.clone().find(|check| matches!(check.name, "loop" | "joined")) {
             return Some(check.reason);
         }
-        if !has(query, "exclude=NOSPACE") && self.alarms().await.is_ok_and(|alarms| !alarms.is_empty()) {
-            return Some("ALARM NOSPACE".to_owned());
+        let is_liveness = has(query, "serializable=true");
+        if !has(query, "exclude=NOSPACE") {
+            let summary = match is_liveness {
+                true => timeout(LIVENESS_SUMMARY_TIMEOUT, self.summary()).await.ok().flatten(),
+                false => self.summary().await,
+            };
+            if self.alarms(summary.as_ref()).await.is_ok_and(|alarms| !alarms.is_empty()) {
+                return Some("ALARM NOSPACE".to_owned());
+            }
         }
-        if has(query, "serializable=true") {
+        if is_liveness {
             return None;
         }
-        if self.leadership.is_missing() {
+        if self.leadership.proves_missing().await {
             return Some("RAFT NO LEADER".to_owned());
         }
         failed.next().map(|check| check.reason)

@@ -1,10 +1,8 @@
 //! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the event loop's thread.
 
 use super::Etcd;
-use super::endpoint::EtcdEndpoint;
 use super::errors::{TOO_LARGE, to_status};
 use super::responses::to_i64;
-use auth::Caller;
 use bytes::{Bytes, BytesMut};
 use h2::SendStream;
 use h2::server::SendResponse;
@@ -23,7 +21,6 @@ use runtime::event_loop::{AdmissionTicket, EventLoop};
 use runtime::handle::HandleError;
 use runtime::task;
 use service::collections::{CollectionError, renewal_result};
-use std::sync::Arc;
 use store::LeaseId;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
@@ -44,13 +41,11 @@ fn next_request(buffer: &mut BytesMut) -> Result<Option<LeaseKeepAliveRequest>, 
     take_message(buffer).map(LeaseKeepAliveRequest::decode).transpose().map_err(|e| codec::malformed(&e))
 }
 
-impl EtcdEndpoint {
+impl Etcd {
     /// Renews leases until the client closes its side of the stream.
     pub(crate) async fn serve_keep_alive(
-        self: Arc<EtcdEndpoint>,
+        self,
         event_loop: EventLoop,
-        caller: Caller,
-        requires_leader: bool,
         requests: RequestStream,
         mut respond: SendResponse<Bytes>,
         slot: SharedSlot,
@@ -58,11 +53,14 @@ impl EtcdEndpoint {
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         let Ok(mut responses) = respond.send_response(head, false) else { return };
-        let etcd = Etcd { requires_leader, ..self.etcd.on_behalf_of(caller.clone()) };
+        let renewals = async {
+            self.check_leader().await?;
+            self.renew_on_loop(&event_loop, requests, &mut responses, &slot).await
+        };
         let ended = tokio::select! {
             biased;
-            ended = self.renew_all(&event_loop, &caller, requests, &mut responses, &slot) => ended,
-            status = task::poll_when_woken(etcd.interrupted()) => Err(status),
+            ended = renewals => ended,
+            status = task::poll_when_woken(self.interrupted()) => Err(status),
         };
         let status = ended.err().unwrap_or_else(|| Status::new(Code::Ok, ""));
         let mut trailers = HeaderMap::new();
@@ -70,10 +68,9 @@ impl EtcdEndpoint {
         let _ = status.add_header(&mut trailers).map(|()| responses.send_trailers(trailers));
     }
 
-    async fn renew_all(
+    async fn renew_on_loop(
         &self,
         event_loop: &EventLoop,
-        caller: &Caller,
         mut requests: RequestStream,
         responses: &mut SendStream<Bytes>,
         slot: &SharedSlot,
@@ -81,7 +78,7 @@ impl EtcdEndpoint {
         let mut buffer = BytesMut::new();
         loop {
             while let Some(LeaseKeepAliveRequest { id }) = next_request(&mut buffer)? {
-                let answer = framed(&self.renew_one(event_loop, caller, id).await?);
+                let answer = framed(&self.renew_one(event_loop, id).await?);
                 let gone = |_| Status::cancelled("the client disconnected");
                 wait_for_capacity(responses, answer.len()).await.map_err(gone)?;
                 responses.send_data(slot.attach_to(answer), false).map_err(|e| gone(e.into()))?;
@@ -95,17 +92,12 @@ impl EtcdEndpoint {
         }
     }
 
-    async fn renew_one(
-        &self,
-        event_loop: &EventLoop,
-        caller: &Caller,
-        id: i64,
-    ) -> Result<LeaseKeepAliveResponse, Status> {
-        let (collection, query) = (self.etcd.collection.clone(), Query::Renew(vec![LeaseId(id)]));
+    async fn renew_one(&self, event_loop: &EventLoop, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        let (collection, query) = (self.collection.clone(), Query::Renew(vec![LeaseId(id)]));
         let query_request = Request::Query { collection, query };
-        if caller.authorize_request(&query_request).is_err() {
+        if self.api.handle().caller().authorize_request(&query_request).is_err() {
             // The caller may still have permission for all keys of this lease.
-            return self.etcd.on_behalf_of(caller.clone()).renew_lease(id).await;
+            return self.renew_lease(id).await;
         }
         // Renewals get priority: all of a client's leases queue behind this one, and expire if it is delayed.
         event_loop.wait_for_admission(&mut AdmissionTicket::with_priority()).await;
@@ -119,7 +111,8 @@ impl EtcdEndpoint {
             return Err(to_status(CollectionError::Closed(HandleError::NotAnswered)));
         };
         let (revision, ttl) = renewal_result(reply).map_err(to_status)?;
-        let header = self.etcd.header(revision).await?;
+        self.leadership.heard(revision);
+        let header = self.header(revision).await?;
         Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }
 }

@@ -42,8 +42,8 @@ fn single_op(op: Op) -> CollectionEdit {
     CollectionEdit::Txn(Txn::unconditional(op))
 }
 
-pub(super) fn put(r: &PutRequest) -> Result<PreparedEdit<PutResponse>, Status> {
-    request::check_length(r)?;
+pub(super) fn put(r: &PutRequest, bytes_max: usize) -> Result<PreparedEdit<PutResponse>, Status> {
+    request::check_length(r, bytes_max)?;
     let answer = |header, edited| match single_result(edited)? {
         TxnOpResult::Put { previous: before } => Ok(responses::put(header, before.as_ref())),
         TxnOpResult::Range(_) | TxnOpResult::Deleted { .. } | TxnOpResult::Txn(_) => {
@@ -63,8 +63,8 @@ pub(super) fn delete(r: &DeleteRangeRequest) -> Result<PreparedEdit<DeleteRangeR
     Ok(PreparedEdit { edit: single_op(request::delete(r)?), respond: answer })
 }
 
-pub(super) fn txn(r: &TxnRequest) -> Result<PreparedEdit<TxnResponse>, Status> {
-    request::check_length(r)?;
+pub(super) fn txn(r: &TxnRequest, bytes_max: usize) -> Result<PreparedEdit<TxnResponse>, Status> {
+    request::check_length(r, bytes_max)?;
     let answer = |header, edited: EditResult| {
         let revision = edited.revision;
         Ok(responses::txn(header, revision, &txn_result(edited)?))
@@ -79,7 +79,9 @@ impl Etcd {
     }
 
     pub(super) async fn edit(&self, edit: CollectionEdit) -> Result<EditResult, Status> {
-        self.collections().edit(&self.collection, edit).await.map_err(to_status)
+        let edited = self.collections().edit(&self.collection, edit).await.map_err(to_status)?;
+        self.leadership.heard(edited.revision);
+        Ok(edited)
     }
 
     /// Runs a transaction. Returns the revision after it, and its result.
@@ -102,11 +104,14 @@ impl Kv for Etcd {
         let range = request::range(r.get_ref())?;
         let collections = self.collections().clone().with_staleness(staleness(r.get_ref()));
         let ranged = collections.range(&self.collection, &range).await.map_err(to_status)?;
+        if !r.get_ref().serializable {
+            self.leadership.heard(ranged.revision);
+        }
         Ok(Response::new(responses::range(self.header(ranged.revision).await?, &ranged)))
     }
 
     async fn put(&self, r: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.change(put(r.get_ref())).await
+        self.change(put(r.get_ref(), self.request_bytes_max())).await
     }
 
     async fn delete_range(
@@ -117,7 +122,7 @@ impl Kv for Etcd {
     }
 
     async fn txn(&self, r: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.change(txn(r.get_ref())).await
+        self.change(txn(r.get_ref(), self.request_bytes_max())).await
     }
 
     async fn compact(&self, r: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {

@@ -26,6 +26,7 @@ impl Etcd {
     pub(super) async fn renew_lease(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let renewed = self.collections().renew(&self.collection, LeaseId(id)).await;
         let (revision, ttl) = renewed.map_err(to_status)?;
+        self.leadership.heard(revision);
         let header = self.header(revision).await?;
         Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }

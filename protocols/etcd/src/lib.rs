@@ -1,4 +1,4 @@
-//! The etcd v3 API, served from one collection of the ring.
+//! The etcd v3 API, served from collections of the ring. Each is a *key space*, which behaves like an etcd cluster of its own.
 //!
 //! Invariants:
 //! 1. Errors have etcd's texts and codes, because clients match on them.
@@ -15,13 +15,16 @@ mod errors;
 mod fast_path;
 mod gateway;
 mod health;
+mod interruption;
 mod keep_alive;
+mod key_space;
 mod kv;
 mod leadership;
 mod lease;
 mod limits;
 mod lock;
 mod maintenance;
+mod membership;
 mod outbox;
 mod port;
 mod queue;
@@ -34,9 +37,9 @@ pub use limits::admit;
 pub use port::protocol;
 
 use ::auth::Caller;
-use core::sync::atomic::AtomicUsize;
 use errors::NOT_SERVING;
-use leadership::Leadership;
+use key_space::{Binding, KeySpace};
+use leadership::{Leadership, Monitors};
 use messages::api::Phase;
 use messages::{Reply, Request};
 use proto::etcd::etcdserverpb::ResponseHeader;
@@ -56,8 +59,6 @@ use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// The largest request message, as in etcd.
-const MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// The reported Raft term. Clients expect one that is above 0 and never decreases.
 const TERM: u64 = 1;
 
@@ -75,7 +76,47 @@ impl MemberIdentity {
     }
 }
 
-/// Implements all etcd services. Clones share their state.
+/// What all etcd requests of a node share.
+#[derive(Debug)]
+struct EtcdNode {
+    api: Api,
+    /// Acts with the node's permissions.
+    node: NodeHandle,
+    default_collection: Key,
+    identity: Arc<OnceCell<MemberIdentity>>,
+    monitors: Arc<Monitors>,
+}
+
+impl EtcdNode {
+    fn new(api: &Api) -> EtcdNode {
+        let node = api.on_behalf_of(Caller::default()).handle().clone();
+        EtcdNode {
+            api: api.clone(),
+            monitors: Arc::new(Monitors::new(node.clone())),
+            node,
+            default_collection: Key::new(api.info().etcd_collection.as_bytes()),
+            identity: Arc::default(),
+        }
+    }
+
+    /// The services of a key space, with the permissions of `caller`.
+    fn serve(&self, caller: Caller, key_space: KeySpace) -> Etcd {
+        let (api, KeySpace { collection, binding, leadership }) = (self.api.on_behalf_of(caller), key_space);
+        Etcd {
+            collections: api.collections().clone(),
+            shutdown: api.info().shutdown.clone(),
+            api,
+            node: self.node.clone(),
+            collection,
+            binding,
+            identity: Arc::clone(&self.identity),
+            leadership,
+            requires_leader: false,
+        }
+    }
+}
+
+/// Implements all etcd services, for one caller in one key space. Clones share their state.
 #[derive(Clone, Debug)]
 struct Etcd {
     /// Acts with the caller's permissions.
@@ -84,39 +125,25 @@ struct Etcd {
     /// Acts with the node's permissions, for what every admitted client may see: members and IDs.
     node: NodeHandle,
     collection: Key,
+    /// What chose the collection.
+    binding: Binding,
     identity: Arc<OnceCell<MemberIdentity>>,
     /// Interrupts streams and waiting calls when the node stops.
     shutdown: CancellationToken,
     leadership: Arc<Leadership>,
     /// The request has `hasleader` metadata: it must fail rather than wait if the node has no leader.
     requires_leader: bool,
-    /// The bytes queued for all watch streams of this node.
-    watch_queued_bytes: Arc<AtomicUsize>,
 }
 
 impl Etcd {
-    fn new(api: &Api) -> Etcd {
-        let (node, shutdown) =
-            (api.on_behalf_of(Caller::default()).handle().clone(), api.info().shutdown.clone());
-        let collection = Key::new(api.info().etcd_collection.as_bytes());
-        let (identity, unsent_bytes) = Default::default();
-        Etcd {
-            api: api.clone(),
-            collections: api.collections().clone(),
-            leadership: Arc::new(Leadership::new(node.clone(), collection.clone())),
-            requires_leader: false,
-            node,
-            collection,
-            identity,
-            shutdown,
-            watch_queued_bytes: unsent_bytes,
-        }
+    /// The largest put or transaction.
+    fn request_bytes_max(&self) -> usize {
+        self.api.info().etcd_limits.request_bytes_max
     }
 
-    /// A handle that acts with the permissions of `caller`.
-    fn on_behalf_of(&self, caller: Caller) -> Etcd {
-        let api = self.api.on_behalf_of(caller);
-        Etcd { collections: api.collections().clone(), api, ..self.clone() }
+    /// The largest request message.
+    fn message_bytes_max(&self) -> usize {
+        self.api.info().etcd_limits.message_bytes_max()
     }
 
     fn collections(&self) -> &Collections {
@@ -143,7 +170,7 @@ impl Etcd {
 
     fn kv(&self) -> KvServer<Etcd> {
         KvServer::new(self.clone())
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_decoding_message_size(self.message_bytes_max())
             .max_encoding_message_size(usize::MAX)
     }
 

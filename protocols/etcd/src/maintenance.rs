@@ -6,7 +6,9 @@ use super::responses::{key_value, to_i64};
 use super::{Etcd, TERM};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use core::time::Duration;
 use messages::api::NodeStatus;
+use messages::collections::{CollectionSummary, Query, QueryData};
 use messages::stale::Staleness;
 use messages::{Reply, Request as CoreRequest};
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
@@ -25,6 +27,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use store::collection::CollectionItem;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -34,6 +37,8 @@ pub(super) const VERSION: &str = "3.5.24";
 /// Clients accept a snapshot as complete if it is a multiple of this size, followed by a checksum.
 const SNAPSHOT_BLOCK: usize = 512;
 const CHECKSUM_BYTES: u64 = 32;
+/// How long a node without a leader looks for a replica that tells it the revision.
+const STALE_REVISION_TIMEOUT: Duration = Duration::from_secs(2);
 
 type SnapshotSender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 
@@ -58,8 +63,26 @@ impl Etcd {
         }
     }
 
-    /// The node that leads the collection. A node without a replica names the live replica that is preferred as the leader.
-    async fn leader(&self) -> Result<u64, Status> {
+    /// The key space's size, quota and leader. There is none without a leader, or while the ring has a node of an older release.
+    pub(super) async fn summary(&self) -> Option<CollectionSummary> {
+        // Health checks need no login, so this is read on the node's own behalf.
+        let collections = Collections::new(self.node.clone());
+        let queried = tokio::select! {
+            biased;
+            () = self.leadership.missing() => return None,
+            queried = collections.query(&self.collection, Query::Summary) => queried.ok()?,
+        };
+        self.leadership.heard(queried.revision);
+        let QueryData::Summary(summary) = queried.data else { return None };
+        Some(CollectionSummary { revision: queried.revision, ..*summary })
+    }
+
+    /// The node that leads the collection. Without a summary, a node that has no replica names the live replica that is preferred as
+    /// the leader.
+    async fn leader(&self, summary: Option<&CollectionSummary>) -> Result<u64, Status> {
+        if let Some(leader) = summary.and_then(|summary| summary.leader) {
+            return Ok(leader.id.0);
+        }
         let location = self.location().await?;
         let Ok(Reply::Ring(partitions)) = self.node.request(CoreRequest::Ring).await else {
             return Err(Status::unavailable(NOT_SERVING));
@@ -74,36 +97,63 @@ impl Etcd {
     }
 
     /// The collection's revision and leader. Without a leader: the last revision that this node knows, and 0.
-    async fn revision_and_leader(&self) -> Result<(u64, u64), Status> {
-        // Any user may ask for the status, so this is read on the node's own behalf.
+    async fn revision_and_leader(&self, summary: Option<&CollectionSummary>) -> Result<(u64, u64), Status> {
+        if let Some(summary) = summary {
+            return Ok((summary.revision, self.leader(Some(summary)).await?));
+        }
         let collections = Collections::new(self.node.clone());
         tokio::select! {
             biased;
             () = self.leadership.missing() => {}
             revision = collections.revision(&self.collection) => {
-                return Ok((revision.map_err(to_status)?, self.leader().await?));
+                return Ok((revision.map_err(to_status)?, self.leader(None).await?));
             }
         }
-        let collections = collections.with_staleness(Some(Staleness::default()));
-        let stale = collections.revision(&self.collection).await.unwrap_or(0);
-        Ok((stale.max(self.leadership.last_revision()), 0))
+        Ok((self.revision_without_leader().await.unwrap_or(1), 0))
     }
 
-    /// A NOSPACE alarm for each member whose memory is full. A full disk raises one only if the collection's members
-    /// with space are no quorum, since writes go on until then.
-    pub(super) async fn alarms(&self) -> Result<Vec<AlarmMember>, Status> {
-        let mut members: Vec<MemberInfo> = self.members().await?.into_iter().map(|m| m.info).collect();
-        members.retain(|m| m.state == MemberState::Alive);
+    /// The last revision that this node has seen or that a reachable replica has, if there is either.
+    pub(super) async fn revision_without_leader(&self) -> Option<u64> {
+        let collections = Collections::new(self.node.clone()).with_staleness(Some(Staleness::default()));
+        let stale = timeout(STALE_REVISION_TIMEOUT, collections.revision(&self.collection)).await;
+        stale.ok().and_then(Result::ok).max(self.leadership.last_revision())
+    }
+
+    /// A NOSPACE alarm for each member whose memory is full; in a bound key space, only for those that hold it. A full disk raises
+    /// one only if the collection's members with space are no quorum, since writes go on until then. A key space at its quota raises
+    /// one for its leader.
+    pub(super) async fn alarms(
+        &self,
+        summary: Option<&CollectionSummary>,
+    ) -> Result<Vec<AlarmMember>, Status> {
         let holders: BTreeSet<NodeId> =
             self.location().await?.replicas.iter().filter_map(|(_, n)| Some((*n)?.id)).collect();
+        let mut members: Vec<MemberInfo> = self.members().await?.into_iter().map(|m| m.info).collect();
+        members
+            .retain(|m| m.state == MemberState::Alive && (!self.is_bound() || holders.contains(&m.node.id)));
         let with_space = members.iter().filter(|m| holders.contains(&m.node.id) && m.impairment().is_none());
         let lacks_space = with_space.count() <= holders.len() / 2;
-        let full = members
+        let mut full: BTreeSet<u64> = members
             .iter()
-            .filter(|m| m.is_full || lacks_space && m.impairment() == Some(Impairment::DiskFull));
-        Ok(full
-            .map(|m| AlarmMember { member_id: m.node.id.0, alarm: i32::from(AlarmType::Nospace) })
-            .collect())
+            .filter(|m| m.is_full || lacks_space && m.impairment() == Some(Impairment::DiskFull))
+            .map(|m| m.node.id.0)
+            .collect();
+        if summary.is_some_and(CollectionSummary::is_at_quota) {
+            full.insert(self.leader(summary).await?);
+        }
+        let alarm = i32::from(AlarmType::Nospace);
+        Ok(full.into_iter().map(|member_id| AlarmMember { member_id, alarm }).collect())
+    }
+
+    /// `dbSize` and `dbSizeInUse`. Clients divide by them, so an unknown size is 1.
+    async fn sizes(&self, summary: Option<&CollectionSummary>) -> Result<[i64; 2], Status> {
+        let sizes = if self.is_bound() {
+            summary.map_or([0; 2], |summary| [summary.bytes, summary.data_bytes])
+        } else {
+            let memory_bytes = self.node_status().await?.bytes;
+            [self.api.info().disk.as_ref().map_or(memory_bytes, |disk| disk.used_bytes()); 2]
+        };
+        Ok(sizes.map(|bytes| to_i64(bytes.max(1))))
     }
 
     async fn snapshot_into(self, chunks: &SnapshotSender) -> Result<(), Status> {
@@ -134,28 +184,30 @@ impl Etcd {
 impl Maintenance for Etcd {
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
 
-    /// The only alarm is NOSPACE, for full memory or a full disk, and it clears itself.
+    /// The only alarm is NOSPACE, for a quota, full memory or a full disk, and it clears itself.
     async fn alarm(&self, r: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         if r.get_ref().action == i32::from(AlarmAction::Activate) {
             return not_implemented("Alarm with ACTIVATE");
         }
+        self.check_status_permission()?;
         let is_get = r.get_ref().action == i32::from(AlarmAction::Get);
-        let alarms = if is_get { self.alarms().await? } else { Vec::new() };
+        let alarms = if is_get { self.alarms(self.summary().await.as_ref()).await? } else { Vec::new() };
         Ok(Response::new(AlarmResponse { header: self.header(0).await?, alarms }))
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let s = self.node_status().await?;
-        let (revision, leader) = self.revision_and_leader().await?;
-        let alarms =
-            self.alarms().await?.into_iter().map(|a| format!("memberID:{} alarm:NOSPACE ", a.member_id));
+        self.check_status_permission()?;
+        let summary = self.summary().await;
+        let (revision, leader) = self.revision_and_leader(summary.as_ref()).await?;
+        let alarms = self.alarms(summary.as_ref()).await?;
+        let alarms = alarms.into_iter().map(|a| format!("memberID:{} alarm:NOSPACE ", a.member_id));
         let errors = (leader == 0).then(|| NO_LEADER.to_owned()).into_iter().chain(alarms).collect();
-        let size = to_i64(self.api.info().disk.as_ref().map_or(s.bytes, |disk| disk.used_bytes()).max(1));
+        let [db_size, db_size_in_use] = self.sizes(summary.as_ref()).await?;
         Ok(Response::new(StatusResponse {
             header: self.header(revision).await?,
             version: VERSION.to_owned(),
-            db_size: size,
-            db_size_in_use: size,
+            db_size,
+            db_size_in_use,
             leader,
             raft_index: revision,
             raft_applied_index: revision,
@@ -200,7 +252,8 @@ impl Maintenance for Etcd {
         &self,
         r: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        if r.get_ref().target_id == self.leader().await? {
+        self.check_status_permission()?;
+        if r.get_ref().target_id == self.leader(self.summary().await.as_ref()).await? {
             return Ok(Response::new(MoveLeaderResponse { header: None }));
         }
         not_implemented("MoveLeader")

@@ -1,5 +1,6 @@
 //! Registers the API with the client port.
 
+use super::Etcd;
 use super::endpoint::EtcdEndpoint;
 use super::fast_path::EtcdKvMethod;
 use super::keep_alive::KEEP_ALIVE_PATH;
@@ -55,11 +56,13 @@ impl Protocol for EtcdProtocol {
             Ok(caller) => caller,
             Err(status) => return call.into_responder().send_status(status),
         };
-        let (endpoint, event_loop) = (Arc::clone(&self.0), call.event_loop.clone());
+        let event_loop = call.event_loop.clone();
         let requires_leader = requires_leader(call.request.headers());
+        let key_space = self.0.node.key_space(&caller, call.request.extensions());
         let StreamCall { body, slot, respond, quota, .. } = call;
+        let etcd = Etcd { requires_leader, ..self.0.node.serve(caller, key_space) };
         task::spawn_local(async move {
-            endpoint.serve_keep_alive(event_loop, caller, requires_leader, body, respond, slot).await;
+            etcd.serve_keep_alive(event_loop, body, respond, slot).await;
             drop(quota);
         });
     }

@@ -21,12 +21,10 @@ use tonic::Status;
 
 /// The most entries in each of a transaction's three lists.
 pub(super) const OPERATIONS_MAX: usize = 128;
-/// The largest write request.
-const CHANGE_BYTES_MAX: usize = 3 << 19;
 
 /// Rejects a write request that is too large.
-pub(super) fn check_length(message: &impl prost::Message) -> Result<(), Status> {
-    if message.encoded_len() > CHANGE_BYTES_MAX { Err(Status::invalid_argument(TOO_LARGE)) } else { Ok(()) }
+pub(super) fn check_length(message: &impl prost::Message, bytes_max: usize) -> Result<(), Status> {
+    if message.encoded_len() > bytes_max { Err(Status::invalid_argument(TOO_LARGE)) } else { Ok(()) }
 }
 
 /// Valid UTF-8 is stored as a string, so that other protocols show it as text.

@@ -11,11 +11,13 @@
 //! 3. A progress notification names a revision up to which every event was sent. None is sent while the node
 //!    cannot confirm that its view is current.
 //! 4. Live events are encoded once for all watchers of a node that receive the same ones.
+//! 5. A watcher without a start revision gets every event after the revision in its `created` response. Without a leader that is
+//!    the last revision that the node knows, as at an etcd member that is cut off.
 
-use super::errors::{COMPACTED, to_status};
+use super::errors::{COMPACTED, TIMED_OUT, to_status};
 use super::outbox::{Outbox, OutboxBody};
 use super::responses::{event, to_i64};
-use super::{Etcd, MESSAGE_BYTES_MAX as REQUEST_BYTES_MAX, MemberIdentity, request};
+use super::{Etcd, MemberIdentity, request};
 use ::auth::{Caller, Permission, Scope};
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -24,6 +26,7 @@ use core::task::Poll;
 use core::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, HeaderValue, Request, Response};
+use messages::Failure;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::codec::Codec;
@@ -32,20 +35,21 @@ use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use runtime::memory_budget::{ConnectionQuota, Reservation};
 use runtime::task;
-use service::collections::{CollectionError, WatchBatch, WatchCursor, WatchListener};
+use runtime::tenant::Tenant;
+use service::collections::{CollectionError, WatchBatch, WatchCursor, WatchHub, WatchListener};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::collection::{KeyEvent, KeyRange, RevisionEvents};
 use store::{Key, StoreError};
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tonic::body::Body;
 use tonic::codec::Codec as _;
 use tonic::{Code, Status, Streaming};
 
 /// The path of the `Watch` method.
 pub(crate) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
-/// How often an idle watcher with `progress_notify` gets a progress notification.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between attempts to reach the leader for watchers that were created without one.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The leader responds to the hub every three seconds even if nothing changes. After this silence the hub may be stale.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The approximate size limit of a response. A single revision may exceed it, or a single event if the
@@ -169,6 +173,18 @@ struct WatcherState {
     _memory: Reservation,
 }
 
+/// A watcher that was created without a leader. It gets its cursor when the leader has told the current revision.
+struct WaitingWatcher {
+    watcher: Arc<Watcher>,
+    from: u64,
+    memory: Reservation,
+}
+
+/// A collection's hub and its current revision.
+type Subscription = (Arc<WatchHub>, u64);
+/// The attempts to get a subscription for the waiting watchers.
+type Subscribing = Pin<Box<dyn Future<Output = Result<Subscription, Status>> + Send>>;
+
 /// A history read in progress. It yields the revision after which it read, and the result.
 type HistoryRead = Pin<Box<dyn Future<Output = (u64, Result<WatchBatch, CollectionError>)> + Send>>;
 
@@ -178,6 +194,9 @@ struct WatchStreamTask {
     watchers: BTreeMap<i64, WatcherState>,
     /// The watchers that must catch up from history.
     behind: BTreeSet<i64>,
+    waiting: BTreeMap<i64, WaitingWatcher>,
+    /// Began after the last of the waiting watchers was created, so its revision is current for all of them.
+    subscribing: Option<Subscribing>,
     id_next: i64,
     /// The part of the memory budget that the watchers use.
     memory: ConnectionQuota,
@@ -207,8 +226,9 @@ impl WatchStreamTask {
     async fn serve(&mut self, mut requests: Streaming<WatchRequest>) -> Result<(), Status> {
         let client = Arc::clone(&self.client);
         let outbox = &client.outbox;
-        let has_users = client.etcd.api.info().access.has_users();
-        let mut idle = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        let info = client.etcd.api.info();
+        let (mut reloads, interval) = (info.access.reloads(), info.etcd_limits.progress_interval);
+        let mut idle = interval_at(Instant::now() + interval, interval);
         idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut is_receiving, mut reading): (_, Option<HistoryRead>) = (true, None);
         while !outbox.is_closed() {
@@ -218,6 +238,10 @@ impl WatchStreamTask {
             }
             let read = poll_fn(|context| match &mut reading {
                 Some(reading) => reading.as_mut().poll(context),
+                None => Poll::Pending,
+            });
+            let subscribed = poll_fn(|context| match &mut self.subscribing {
+                Some(subscribing) => subscribing.as_mut().poll(context),
                 None => Poll::Pending,
             });
             let done = tokio::select! {
@@ -235,8 +259,10 @@ impl WatchStreamTask {
                     reading = None;
                     self.send_history(after, read)
                 }
+                subscribed = subscribed => subscribed.map(|subscription| self.start_waiting(&subscription)),
+                Ok(()) = reloads.changed() => self.check_permissions(),
                 () = outbox.changed() => Ok(()),
-                _ = idle.tick(), if self.sends_progress || has_users => {
+                _ = idle.tick(), if self.sends_progress => {
                     self.check_permissions().map(|()| self.send_periodic_progress())
                 }
             };
@@ -251,6 +277,7 @@ impl WatchStreamTask {
         if etcd.api.handle().caller().may(Permission::ReadIn(&etcd.collection, Scope::All)) {
             return Ok(());
         }
+        self.waiting.values().try_for_each(|waiting| waiting.watcher.check_permission())?;
         self.watchers.values().try_for_each(|watched| watched.watcher.check_permission())
     }
 
@@ -268,7 +295,11 @@ impl WatchStreamTask {
         self.client.outbox.push(answer, Bytes::new());
     }
 
-    async fn refuse(&self, reason: &str) -> Result<(), Status> {
+    fn has_watcher(&self, id: i64) -> bool {
+        self.watchers.contains_key(&id) || self.waiting.contains_key(&id)
+    }
+
+    async fn refuse(&mut self, reason: &str) -> Result<(), Status> {
         let header = self.client.etcd.header(0).await?;
         let cancel_reason = reason.to_owned();
         let (created, canceled, watch_id) = (true, true, NO_WATCHER);
@@ -282,7 +313,7 @@ impl WatchStreamTask {
         let Ok(from) = u64::try_from(r.start_revision) else { return self.refuse(COMPACTED).await };
         if span.is_empty() {
             return self.refuse("mvcc: watcher range is empty").await;
-        } else if r.watch_id != 0 && self.watchers.contains_key(&r.watch_id) {
+        } else if r.watch_id != 0 && self.has_watcher(r.watch_id) {
             return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
         let memory = self.memory.new_reservation();
@@ -292,22 +323,22 @@ impl WatchStreamTask {
         }
         let mut id = r.watch_id;
         if id == 0 {
-            while self.watchers.contains_key(&self.id_next) {
+            while self.has_watcher(self.id_next) {
                 self.id_next += 1;
             }
             id = self.id_next;
             self.id_next += 1;
         }
-        let etcd = &self.client.etcd;
-        let (hub, created_at) =
-            match etcd.collections().subscribe_to(&etcd.collection, &span).await.map_err(to_status) {
-                Err(status) if status.code() == Code::PermissionDenied => {
-                    return self
-                        .refuse(&format!("rpc error: code = PermissionDenied desc = {}", status.message()))
-                        .await;
-                }
-                followed => followed?,
-            };
+        let client = Arc::clone(&self.client);
+        let etcd = &client.etcd;
+        let subscription = match etcd.subscribe_if_led(&span).await {
+            Err(status) if status.code() == Code::PermissionDenied => {
+                return self
+                    .refuse(&format!("rpc error: code = PermissionDenied desc = {}", status.message()))
+                    .await;
+            }
+            subscription => subscription?,
+        };
         let hides = |f: FilterType| r.filters.contains(&i32::from(f));
         let watcher = Arc::new(Watcher {
             client: Arc::clone(&self.client),
@@ -321,22 +352,51 @@ impl WatchStreamTask {
             wants_progress: r.progress_notify,
         });
         self.sends_progress |= r.progress_notify;
-        self.send(WatchResponse { created: true, ..watcher.response(created_at) });
-        let Some(cursor) = WatchCursor::new(hub, created_at, (from > 0).then_some(from)) else {
-            // Clients respond to a compaction by listing again.
-            self.send(WatchResponse {
-                canceled: true,
-                compact_revision: to_i64(created_at),
-                ..watcher.response(0)
-            });
+        if let Some(subscription) = subscription {
+            self.send(WatchResponse { created: true, ..watcher.response(subscription.1) });
+            self.start(watcher, (from > 0).then_some(from), memory, &subscription);
             return Ok(());
-        };
-        self.watchers.insert(id, WatcherState { watcher, cursor, _memory: memory });
-        self.behind.insert(id);
+        }
+        // Without any revision to start from, the watcher could miss events. Its client tries another endpoint.
+        let known = etcd.revision_without_leader().await.or((from > 0).then_some(1));
+        let known = known.ok_or_else(|| Status::unavailable(TIMED_OUT))?;
+        self.send(WatchResponse { created: true, ..watcher.response(known) });
+        let from = if from > 0 { from } else { known + 1 };
+        self.waiting.insert(id, WaitingWatcher { watcher, from, memory });
+        self.subscribing = Some(Box::pin(etcd.clone().subscribe_when_led()));
         Ok(())
     }
 
+    /// Gives its cursor to a watcher whose `created` response has been sent.
+    fn start(
+        &mut self,
+        watcher: Arc<Watcher>,
+        from: Option<u64>,
+        memory: Reservation,
+        (hub, now): &Subscription,
+    ) {
+        self.client.etcd.leadership.listen_to(hub);
+        let Some(cursor) = WatchCursor::new(Arc::clone(hub), *now, from) else {
+            // Clients respond to a compaction by listing again.
+            let compact_revision = to_i64(*now);
+            return self.send(WatchResponse { canceled: true, compact_revision, ..watcher.response(0) });
+        };
+        self.behind.insert(watcher.id);
+        self.watchers.insert(watcher.id, WatcherState { watcher, cursor, _memory: memory });
+    }
+
+    fn start_waiting(&mut self, subscription: &Subscription) {
+        self.subscribing = None;
+        for WaitingWatcher { watcher, from, memory } in core::mem::take(&mut self.waiting).into_values() {
+            self.start(watcher, Some(from), memory, subscription);
+        }
+    }
+
     fn cancel(&mut self, id: i64) {
+        if let Some(waiting) = self.waiting.remove(&id) {
+            let revision = self.client.etcd.leadership.last_revision().unwrap_or(1);
+            return self.send(WatchResponse { canceled: true, ..waiting.watcher.response(revision) });
+        }
         let Some(mut watched) = self.watchers.remove(&id) else { return };
         watched.cursor.unsubscribe();
         let sent_up_to = watched.cursor.delivered_up_to().max(watched.cursor.created_at());
@@ -422,7 +482,8 @@ impl WatchStreamTask {
     /// Calls `notify`, with delivery paused, with each watcher and the revision up to which it has everything.
     /// Does nothing while a watcher is behind or this node's view may be stale.
     fn when_synced(&self, notify: impl FnOnce(&mut dyn Iterator<Item = (&WatcherState, u64)>)) {
-        let Some(any) = self.watchers.values().next().filter(|_| self.behind.is_empty()) else { return };
+        let is_synced = self.behind.is_empty() && self.waiting.is_empty();
+        let Some(any) = self.watchers.values().next().filter(|_| is_synced) else { return };
         if self.client.etcd.leadership.is_missing() || any.cursor.hub().since_last_response() > SILENCE_MAX {
             return;
         }
@@ -476,19 +537,57 @@ fn fragments<'a, 'e>(mut events: &'a [&'e KeyEvent]) -> Vec<&'a [&'e KeyEvent]> 
 }
 
 impl Etcd {
+    /// Subscribes to the hub for a watcher of `span`. Returns `None` if the node has no leader.
+    async fn subscribe_if_led(&self, span: &KeyRange) -> Result<Option<Subscription>, Status> {
+        self.collections().check_range_permission(&self.collection, span).map_err(|e| to_status(e.into()))?;
+        tokio::select! {
+            biased;
+            () = self.leadership.missing() => Ok(None),
+            subscribed = self.collections().subscribe_to(&self.collection, span) => match subscribed {
+                Err(CollectionError::Failure(Failure::Unavailable { .. })) => Ok(None),
+                subscribed => subscribed.map(Some).map_err(to_status),
+            },
+        }
+    }
+
+    /// Subscribes to the hub as soon as a leader responds. The watchers' permissions are checked before they get events.
+    async fn subscribe_when_led(self) -> Result<Subscription, Status> {
+        let collections = self.collections().on_behalf_of(Caller::default());
+        loop {
+            match collections.subscribe(&self.collection).await {
+                Err(CollectionError::Failure(Failure::Unavailable { .. } | Failure::Busy)) => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                subscribed => return subscribed.map_err(to_status),
+            }
+        }
+    }
+
     /// Opens a watch stream.
     pub(super) fn watch(&self, request: Request<Body>) -> Response<Body> {
         let decoder = Codec::<WatchResponse, WatchRequest>::default().decoder();
-        let requests = Streaming::new_request(decoder, request.into_body(), None, Some(REQUEST_BYTES_MAX));
-        let outbox = Arc::new(Outbox::new(&self.watch_queued_bytes));
+        let requests =
+            Streaming::new_request(decoder, request.into_body(), None, Some(self.message_bytes_max()));
+        let tenant = Tenant::new(self.api.handle().caller(), Some(&self.collection));
+        let outbox = Arc::new(Outbox::for_tenant(self.api.info().memory_budget.watch_queues(tenant)));
         let client = Arc::new(WatchClient {
             etcd: self.clone(),
             outbox: Arc::clone(&outbox),
             fallen_behind: Mutex::default(),
         });
-        let (watchers, behind) = Default::default();
+        let (watchers, behind, waiting, subscribing) = Default::default();
         let memory = ConnectionQuota::new(&self.api.info().memory_budget);
-        let stream = WatchStreamTask { client, watchers, behind, id_next: 0, memory, sends_progress: false };
+        memory.charge_to(Some(tenant));
+        let stream = WatchStreamTask {
+            client,
+            watchers,
+            behind,
+            waiting,
+            subscribing,
+            id_next: 0,
+            memory,
+            sends_progress: false,
+        };
         task::spawn(stream.run(requests));
         let mut response = Response::new(Body::new(OutboxBody(outbox)));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -66,6 +66,12 @@ impl Caller {
         if let Principal::User { token, .. } = &self.0 { token.as_deref() } else { None }
     }
 
+    /// The collection to which the users file now binds the caller's etcd requests.
+    pub fn etcd_key_space(&self) -> Option<Key> {
+        let Principal::User { user, .. } = &self.0 else { return None };
+        user.entry().as_deref()?.etcd_key_space.as_ref().map(|name| Key::new(name.as_bytes()))
+    }
+
     /// Checks the caller's current permissions; long-lived streams must check again. The error names the missing
     /// permission.
     pub fn authorize(&self, permission: Permission<'_>) -> Result<(), Diagnostic> {

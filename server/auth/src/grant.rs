@@ -105,11 +105,12 @@ impl UserEntry {
         all
     }
 
-    /// Replaces the user's permissions, and keeps its credentials.
+    /// Replaces the user's permissions, and keeps its credentials and its key space.
     pub fn set_grants(&mut self, grants: &[Grant]) {
         let (tokens, certificates) =
             (core::mem::take(&mut self.tokens), core::mem::take(&mut self.certificates));
-        *self = UserEntry { tokens, certificates, ..UserEntry::default() };
+        let etcd_key_space = self.etcd_key_space.take();
+        *self = UserEntry { tokens, certificates, etcd_key_space, ..UserEntry::default() };
         for grant in grants {
             match grant {
                 Grant::Keys { collection, access, prefix } => {

@@ -34,6 +34,7 @@ use identity::CertificateNames;
 use parking_lot::RwLock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trusted_hosts::TrustedHosts;
 use users::Users;
@@ -48,6 +49,7 @@ pub struct AccessControl {
     trusted_hosts: TrustedHosts,
     /// `None` if authentication is off.
     users: Option<LoadedUsers>,
+    reloads: watch::Sender<()>,
 }
 
 /// The last valid version of the users file.
@@ -70,7 +72,17 @@ impl AccessControl {
                 error: RwLock::default(),
             })
         };
-        Ok(AccessControl { trusted_hosts: TrustedHosts::new(names), users: users.map(loaded).transpose()? })
+        let users = users.map(loaded).transpose()?;
+        Ok(AccessControl {
+            trusted_hosts: TrustedHosts::new(names),
+            users,
+            reloads: watch::Sender::default(),
+        })
+    }
+
+    /// Changes whenever a new version of the users file is in force, so that idle streams need not poll their permissions.
+    pub fn reloads(&self) -> watch::Receiver<()> {
+        self.reloads.subscribe()
     }
 
     /// Whether authentication is on.
@@ -158,7 +170,10 @@ impl AccessControl {
                 continue;
             }
             match &read {
-                Ok(file) => loaded.replace(file.clone(), last.is_some()),
+                Ok(file) => {
+                    loaded.replace(file.clone(), last.is_some());
+                    self.reloads.send_replace(());
+                }
                 Err(report) => {
                     tracing::warn!(
                         cause = report.cause,

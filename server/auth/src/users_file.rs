@@ -56,6 +56,10 @@ pub struct UserEntry {
     /// Whether the user may register checks that the nodes run. Releases before 0.4 refuse a file that has this key.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub checks: bool,
+    /// The collection that the user's etcd requests are served from. It grants nothing. Releases before 0.4 refuse a file that has
+    /// this key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_key_space: Option<String>,
     /// Permissions inside single collections, by their exact names. Releases before 0.4 refuse a file that has this key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub collections: BTreeMap<String, KeyPrefixes>,
@@ -152,6 +156,9 @@ impl UsersFile {
             if let Some(index) = entry.tokens.iter().position(|t| !is_hash(t)) {
                 return Err(format!("entry {} in the tokens of user {name} is not a token hash", index + 1));
             }
+            if entry.etcd_key_space.as_deref() == Some("") {
+                return Err(format!("the etcd_key_space of user {name} is empty"));
+            }
             if (name == ANONYMOUS) != (entry.tokens.is_empty() && entry.certificates.is_empty()) {
                 return Err(match name == ANONYMOUS {
                     true => {
@@ -205,6 +212,7 @@ mod tests {
             ("[users.a]\nread = [\"\"]\n".to_owned(), "neither a token nor"),
             (format!("[users.anonymous]\ntokens = [\"{hash}\"]\n"), "must not have"),
             (format!("[users.a]\ntokens = [\"{hash}\"]\n[users.b]\ntokens = [\"{hash}\"]\n"), "a and b"),
+            ("[users.anonymous]\netcd_key_space = \"\"\n".to_owned(), "is empty"),
             (format!("[users.nodes]\ntokens = [\"{hash}\"]\n"), "not a valid user name"),
         ] {
             let report = UsersFile::parse(text.as_bytes(), "f").expect_err(&text);
@@ -222,7 +230,7 @@ mod tests {
         }
     }
 
-    /// Releases 0.2 and 0.3 read and write the first file. Never regenerate either.
+    /// Releases 0.2 and 0.3 read and write the first file. Never regenerate any of them.
     #[test]
     fn the_golden_files_keep_their_meaning_and_their_bytes() {
         let shop = ["--read prices/", "--write carts/", "--monitor"];
@@ -234,6 +242,7 @@ mod tests {
         for (golden, expected) in [
             (include_str!("golden/users-0.3.toml"), shop.to_vec()),
             (include_str!("golden/users-0.4.toml"), [&shop[..2], &inside[..], &shop[2..]].concat()),
+            (include_str!("golden/users-0.4-key-space.toml"), vec!["--collection shop --write \"\""]),
         ] {
             let mut file = UsersFile::parse(golden.as_bytes(), "f").unwrap();
             let entry = file.users.get_mut("shop").unwrap();

@@ -10,6 +10,7 @@ pub mod discovery;
 mod effective;
 mod environment;
 pub mod erlang;
+pub mod etcd;
 mod file;
 pub mod log_filter;
 mod memory;
@@ -63,6 +64,9 @@ pub struct Setting {
 
 /// Settings that apply to both the server and client commands.
 pub const SHARED_SETTINGS: [&str; 3] = ["ca-file", "cert-file", "key-file"];
+
+/// Settings whose flag can be repeated. The values are joined with commas, as in a variable.
+pub const REPEATABLE_SETTINGS: [&str; 1] = ["etcd-listen"];
 
 /// Every setting of the server.
 pub const SETTINGS: &[Setting] = &[
@@ -167,16 +171,31 @@ pub const SETTINGS: &[Setting] = &[
     setting(
         "etcd-listen",
         &["KVNODE_ETCD_LISTEN"],
-        "ADDR[:PORT]",
+        "ADDR[:PORT][=COLLECTION]",
         "",
-        "Additional client address for etcd clients (port 2379 unless given); --http-listen also serves the etcd API",
+        "Additional client address for etcd clients (port 2379 unless given), which serves COLLECTION as its key space if one is \
+         named; can be repeated or separated by commas; --http-listen also serves the etcd API",
     ),
     setting(
         "etcd-collection",
         &["KVNODE_ETCD_COLLECTION"],
         "NAME",
         "etcd",
-        "Collection that the etcd API serves",
+        "Collection that the etcd API serves unless the listener or the user is bound to another",
+    ),
+    setting(
+        "etcd-request-bytes-max",
+        &["KVNODE_ETCD_REQUEST_BYTES_MAX"],
+        "SIZE",
+        "1536KiB",
+        "Maximum size of an etcd put or transaction, like etcd's --max-request-bytes; --value-bytes-max applies too",
+    ),
+    setting(
+        "etcd-progress-interval",
+        &["KVNODE_ETCD_PROGRESS_INTERVAL"],
+        "TIME",
+        "5s",
+        "Interval between progress notifications for idle etcd watchers that ask for them",
     ),
     setting(
         "consul-collection",

@@ -1,8 +1,9 @@
 //! Parsed and validated server settings.
 
-use super::{CLIENT_PORT, DNS_PORT, ETCD_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
+use super::{CLIENT_PORT, DNS_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
 use crate::discovery::DiscoverySettings;
 use crate::erlang::ErlangSettings;
+use crate::etcd::{self, EtcdLimits, EtcdListen};
 use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
 use crate::validation::{checked, invalid};
@@ -43,9 +44,11 @@ pub struct Settings {
     pub http_names: Vec<String>,
     /// The path of the users file.
     pub users: Option<PathBuf>,
-    /// An additional client address, for etcd clients.
-    pub etcd_listen: Option<SocketAddr>,
-    /// The collection that the etcd API serves.
+    /// Additional client addresses, for etcd clients.
+    pub etcd_listen: Vec<EtcdListen>,
+    /// The limits of the etcd API.
+    pub etcd_limits: EtcdLimits,
+    /// The etcd API's default key space.
     pub etcd_collection: String,
     /// The collection of Consul's keys and sessions.
     pub consul_collection: String,
@@ -134,10 +137,6 @@ impl Settings {
                 t => parse::socket_addr(t, port).map(Some),
             }
         };
-        let collection = |t: &str| match t {
-            "" => Err("the collection name must not be empty".to_owned()),
-            t => Ok(t.to_owned()),
-        };
         let log = |t: &str| filter(t, *layers.get("log").1 == Origin::Env("RUST_LOG"));
         let advertised = |t: &str| match t {
             "" => Ok(None),
@@ -176,7 +175,8 @@ impl Settings {
             discovery: DiscoverySettings::from_layers(layers)?,
             http_names: checked(layers, "http-names", names)?,
             users: path("users"),
-            etcd_listen: checked(layers, "etcd-listen", client(ETCD_PORT))?,
+            etcd_listen: checked(layers, "etcd-listen", etcd::listeners)?,
+            etcd_limits: EtcdLimits::from_layers(layers)?,
             etcd_collection: checked(layers, "etcd-collection", collection)?,
             consul_collection: checked(layers, "consul-collection", collection)?,
             erlang: ErlangSettings::from_layers(layers, security(layers)?.is_some())?,
@@ -312,6 +312,14 @@ fn security(layers: &Layers) -> Result<Option<TlsSettings>, Diagnostic> {
     Ok(Some(TlsSettings { files, mode: accepts }))
 }
 
+fn collection(name: &str) -> Result<String, String> {
+    if name.is_empty() {
+        Err("the collection name must not be empty".to_owned())
+    } else {
+        Ok(name.to_owned())
+    }
+}
+
 fn link_local_error(ip: Ipv6Addr) -> String {
     format!(
         "{ip} is a link-local address, which other machines cannot reach without their own zone; use a global or \
@@ -404,6 +412,9 @@ mod tests {
             ("otlp-endpoint", "https://127.0.0.1:4317"),
             ("trace-ratio", "2"),
             ("value-bytes-max", "31MiB"),
+            ("etcd-listen", "10.2.1.3="),
+            ("etcd-request-bytes-max", "31MiB"),
+            ("etcd-progress-interval", "0"),
             ("log", "inof"),
             ("tls", "maybe"),
             ("listen", "fe80::3%lo"),

@@ -4,7 +4,8 @@ use auth::identity::CertificateNames;
 use errors::Diagnostic;
 use http::Request;
 use runtime::node_tls::NodeTls;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use tls::MaybeTlsStream;
 use tokio::net::TcpStream;
 
@@ -12,22 +13,38 @@ use tokio::net::TcpStream;
 #[derive(Clone, Copy, Debug)]
 pub struct ClientAddress(pub IpAddr);
 
+/// The etcd key space that a listener is bound to. It is in the extensions of every request that arrives there, as an `Arc`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ListenerBinding {
+    /// The name of the collection.
+    pub key_space: String,
+    /// The address at which the connection was accepted.
+    pub address: SocketAddr,
+}
+
 /// The identity that applies to all requests on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientIdentity {
-    /// No certificate was presented, and none was required.
-    Anonymous,
-    /// A verified certificate with these names.
-    Certificate(CertificateNames),
+    /// A connection that is served.
+    Accepted {
+        /// The names in the verified certificate, if one was presented.
+        certificate: Option<CertificateNames>,
+        /// The binding of the listener, if it has one.
+        listener: Option<Arc<ListenerBinding>>,
+    },
     /// A plaintext connection to a port that requires TLS.
     RejectedPlaintext,
 }
 
 impl ClientIdentity {
-    /// Adds the certificate's names to the request's extensions.
+    /// Adds the certificate's names and the listener's binding to the request's extensions.
     pub fn attach_to<B>(&self, request: &mut Request<B>) {
-        if let ClientIdentity::Certificate(names) = self {
+        let ClientIdentity::Accepted { certificate, listener } = self else { return };
+        if let Some(names) = certificate {
             request.extensions_mut().insert(names.clone());
+        }
+        if let Some(binding) = listener {
+            request.extensions_mut().insert(Arc::clone(binding));
         }
     }
 }
@@ -39,13 +56,15 @@ pub(crate) async fn identify(
 ) -> Option<(MaybeTlsStream, ClientIdentity)> {
     Some(match node_tls {
         Some(secure) if tls::speaks_tls(&socket).await.ok()? => {
-            let (socket, names) = secure.accept_client(socket).await.ok()?;
-            (socket, names.map_or(ClientIdentity::Anonymous, ClientIdentity::Certificate))
+            let (socket, certificate) = secure.accept_client(socket).await.ok()?;
+            (socket, ClientIdentity::Accepted { certificate, listener: None })
         }
         Some(secure) if !secure.accepts_plain() => {
             (MaybeTlsStream::Plain(socket), ClientIdentity::RejectedPlaintext)
         }
-        Some(_) | None => (MaybeTlsStream::Plain(socket), ClientIdentity::Anonymous),
+        Some(_) | None => {
+            (MaybeTlsStream::Plain(socket), ClientIdentity::Accepted { certificate: None, listener: None })
+        }
     })
 }
 

@@ -28,8 +28,10 @@ pub mod stream;
 pub mod unary;
 
 use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};
-use client_identity::{ClientAddress, ClientIdentity};
+use client_identity::{ClientAddress, ClientIdentity, ListenerBinding};
+use core::future::poll_fn;
 use core::pin::pin;
+use core::task::Poll;
 use http2::Http2Connection;
 use idle_connections::IdleConnections;
 use protocol::{Constructor, Http1Connection, ProtocolSetup};
@@ -43,7 +45,6 @@ use service::info::ServerInfo;
 use service::readiness::Readiness;
 use service::sampler::sample_periodically;
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,8 +88,8 @@ pub struct ClientServer {
     admission: ConnectionAdmission,
     /// Connections that have not sent anything yet.
     idle: IdleConnections,
-    /// A second listener, not yet registered with a runtime.
-    second_listener: Option<std::net::TcpListener>,
+    /// Further listeners, not yet registered with a runtime, each with the etcd key space that it is bound to.
+    etcd_listeners: Vec<(std::net::TcpListener, Option<String>)>,
     /// No connection is accepted before this is cancelled.
     opened: Option<CancellationToken>,
     readiness: Readiness,
@@ -131,7 +132,7 @@ impl ClientServer {
             runtime,
             admission,
             idle: silent,
-            second_listener: None,
+            etcd_listeners: Vec::new(),
             opened: None,
             readiness,
             shutdown,
@@ -144,9 +145,14 @@ impl ClientServer {
         &self.api
     }
 
-    /// Also serves clients on a second listener.
-    pub fn with_second_listener(self, listener: Option<TcpListener>) -> io::Result<ClientServer> {
-        Ok(ClientServer { second_listener: listener.map(TcpListener::into_std).transpose()?, ..self })
+    /// Also serves clients on these listeners. Each may be bound to an etcd key space.
+    pub fn with_etcd_listeners(
+        self,
+        listeners: Vec<(TcpListener, Option<String>)>,
+    ) -> io::Result<ClientServer> {
+        let listeners =
+            listeners.into_iter().map(|(listener, key_space)| Ok((listener.into_std()?, key_space)));
+        Ok(ClientServer { etcd_listeners: listeners.collect::<io::Result<_>>()?, ..self })
     }
 
     /// Completes after the node's first successful quorum read.
@@ -189,26 +195,27 @@ impl ClientServer {
         if let Some(opened) = self.opened.take() {
             opened.cancelled().await;
         }
-        let also = self.second_listener.take().and_then(|l| match TcpListener::from_std(l) {
-            Ok(listener) => Some(listener),
-            Err(e) => {
-                tracing::error!(error = %e, "cannot serve clients at the second address");
-                None
+        let mut listeners = vec![(listener, None)];
+        for (listener, key_space) in core::mem::take(&mut self.etcd_listeners) {
+            match TcpListener::from_std(listener) {
+                Ok(listener) => listeners.push((listener, key_space)),
+                Err(e) => tracing::error!(error = %e, "cannot serve clients at an address of --etcd-listen"),
             }
-        });
+        }
+        let mut turn = 0;
         let served = Arc::new(self.served.clone().drop_guard());
         let this = Rc::new(self);
         let mut end = pin!(async {
             this.shutdown.cancelled().await;
-            [Some(&listener), also.as_ref()].into_iter().flatten().for_each(drop_new_connections);
+            listeners.iter().for_each(|(listener, _)| drop_new_connections(listener));
             tokio::time::sleep(ACCEPT_GRACE).await;
         });
         loop {
-            let stream = tokio::select! {
+            let (stream, key_space) = tokio::select! {
                 // Accept pending connections before closing the listener.
                 biased;
-                accepted = accept_either(&listener, also.as_ref()) => match accepted {
-                    Ok((stream, _)) => stream,
+                accepted = accept_any(&listeners, &mut turn) => match accepted {
+                    Ok(accepted) => accepted,
                     Err(e) => {
                         // Out of file descriptors, or the connection was aborted: neither stops the server.
                         tracing::warn!(error = %e, "cannot accept a client connection");
@@ -222,11 +229,17 @@ impl ClientServer {
                 tracing::debug!(error = %e, "cannot set a socket option on a client connection");
             }
             let (this, event_loop, served) = (Rc::clone(&this), event_loop.clone(), Arc::clone(&served));
-            task::spawn_local(this.connection(stream, event_loop, served));
+            task::spawn_local(this.connection(stream, key_space, event_loop, served));
         }
     }
 
-    async fn connection(self: Rc<Self>, stream: TcpStream, event_loop: EventLoop, served: Arc<DropGuard>) {
+    async fn connection(
+        self: Rc<Self>,
+        stream: TcpStream,
+        key_space: Option<String>,
+        event_loop: EventLoop,
+        served: Arc<DropGuard>,
+    ) {
         let opened_at = Instant::now();
         let client_address =
             stream.peer_addr().ok().map(|address| ClientAddress(address.ip().to_canonical()));
@@ -239,7 +252,7 @@ impl ClientServer {
         let detected_stream = tokio::select! {
             () = too_late => None,
             _ = evicted => None,
-            detected_stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream)) => detected_stream.ok().flatten(),
+            detected_stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream, key_space)) => detected_stream.ok().flatten(),
         };
         let Some((detected_stream, identity)) = detected_stream else { return };
         // Only a connection that has sent something takes a slot.
@@ -289,9 +302,17 @@ impl ClientServer {
     }
 
     /// Performs the TLS handshake if the client starts one, then detects the protocol.
-    async fn negotiate(&self, socket: TcpStream) -> Option<((HttpVersion, ClientStream), ClientIdentity)> {
-        let (socket, identity) =
+    async fn negotiate(
+        &self,
+        socket: TcpStream,
+        key_space: Option<String>,
+    ) -> Option<((HttpVersion, ClientStream), ClientIdentity)> {
+        let address = socket.local_addr().ok()?;
+        let (socket, mut identity) =
             client_identity::identify(socket, self.api.info().tls().map(Arc::as_ref)).await?;
+        if let (ClientIdentity::Accepted { listener, .. }, Some(key_space)) = (&mut identity, key_space) {
+            *listener = Some(Arc::new(ListenerBinding { key_space, address }));
+        }
         let (protocol, mut stream) = ClientStream::detect(socket).await?;
         if protocol == HttpVersion::Http2 && self.api.info().drain.is_exiting() {
             refuse_unless_used(&mut stream).await?;
@@ -378,16 +399,22 @@ fn drop_new_connections(listener: &TcpListener) {
     }
 }
 
-/// Accepts the next connection on either listener.
-async fn accept_either(
-    listener: &TcpListener,
-    also: Option<&TcpListener>,
-) -> io::Result<(TcpStream, SocketAddr)> {
-    let Some(also) = also else { return listener.accept().await };
-    tokio::select! {
-        accepted = listener.accept() => accepted,
-        accepted = also.accept() => accepted,
-    }
+/// Accepts the next connection, and returns it with its listener's key space. The listeners take turns, so that none is starved.
+async fn accept_any(
+    listeners: &[(TcpListener, Option<String>)],
+    turn: &mut usize,
+) -> io::Result<(TcpStream, Option<String>)> {
+    poll_fn(|context| {
+        let in_turn = listeners.iter().enumerate().cycle().skip(*turn).take(listeners.len());
+        for (index, (listener, key_space)) in in_turn {
+            if let Poll::Ready(accepted) = listener.poll_accept(context) {
+                *turn = index + 1;
+                return Poll::Ready(accepted.map(|(stream, _)| (stream, key_space.clone())));
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {

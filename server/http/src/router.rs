@@ -67,7 +67,7 @@ impl Router {
             pages: Arc::new(ProbePages::new(readiness)),
             quota: ConnectionQuota::default(),
             exceeded_connection_limit: None,
-            identity: ClientIdentity::Anonymous,
+            identity: ClientIdentity::Accepted { certificate: None, listener: None },
             client_address: None,
             opened_at: Instant::now(),
         }

@@ -6,6 +6,7 @@ use crate::virtual_nodes::VirtualNodes;
 use auth::AccessControl;
 use config::EffectiveSetting;
 use config::discovery::Networks;
+use config::etcd::EtcdLimits;
 use messages::api::Phase;
 use runtime::memory_budget::MemoryBudget;
 use runtime::node_tls::NodeTls;
@@ -80,8 +81,10 @@ pub struct ServerInfo {
     pub log: LogTail,
     /// Whether the dashboard may start benchmarks.
     pub allows_bench: bool,
-    /// The collection that the etcd API serves.
+    /// The collection that the etcd API serves unless the listener or the user is bound to another.
     pub etcd_collection: String,
+    /// The limits of the etcd API.
+    pub etcd_limits: EtcdLimits,
     /// The collection of Consul's keys and sessions.
     pub consul_collection: String,
     /// The ring's name in Consul's API and in DNS names.
@@ -129,6 +132,7 @@ impl ServerInfo {
             log: LogTail::default(),
             allows_bench: false,
             etcd_collection: "etcd".to_owned(),
+            etcd_limits: EtcdLimits::default(),
             consul_collection: "consul".to_owned(),
             datacenter: config::discovery::DATACENTER.to_owned(),
             trusted_proxies: Networks::default(),

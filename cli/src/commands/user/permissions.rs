@@ -69,10 +69,10 @@ impl UserPermissions {
         })
     }
 
-    /// Replaces the user's permissions with these.
-    pub(super) fn set(&self, entry: &mut UserEntry) -> Output {
-        let (before, mut output) = (entry.grants(), replace(entry, &self.grants()));
-        let lost = before.iter().find(|old| !self.grants().iter().any(|new| new.includes(old)));
+    /// Replaces the user's permissions with `grants`.
+    pub(super) fn set(&self, entry: &mut UserEntry, grants: &[Grant]) -> Output {
+        let (before, mut output) = (entry.grants(), replace(entry, grants));
+        let lost = before.iter().find(|old| !grants.iter().any(|new| new.includes(old)));
         output.notes.extend(lost.map(|grant| {
             format!("'set' replaces all permissions; to add one back: {}", grant_command(&self.name, grant))
         }));

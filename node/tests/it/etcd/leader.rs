@@ -11,7 +11,7 @@ use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, MemberListRequest, PutRequest, RangeRequest, StatusRequest,
-    StatusResponse, WatchCreateRequest, WatchProgressRequest,
+    StatusResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
 };
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -70,8 +70,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
     for path in ["/livez/serializable_read", "/readyz/serializable_read", "/readyz/non_learner"] {
         assert_eq!(node.http_get(path).unwrap().status, 200, "{path}");
     }
-    let (read, watch) = tokio::join!(kv.range(everything()), Watch::open(node, watch_everything(), &[]));
-    for status in [read.unwrap_err(), watch.err().unwrap(), write.await.unwrap()] {
+    for status in [kv.range(everything()).await.unwrap_err(), write.await.unwrap()] {
         assert_unavailable(&status, "etcdserver: request timed out");
     }
     let members = ClusterClient::new(channel(node)).member_list(MemberListRequest::default()).await;
@@ -89,6 +88,41 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
         if response.events.last().expect("a progress notification").kv.as_ref().unwrap().value == "after" {
             break;
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: cargo xtask test runs it"]
+async fn a_watch_that_is_created_without_a_quorum_gets_every_later_event_once() {
+    let nodes = launch::ring::<3>();
+    let (node, mut kv) = (&nodes[0], kv(&nodes[0]));
+    let first = put(&mut kv, "k", "first").await;
+    let second = put(&mut kv, "k", "second").await;
+    nodes[1..].iter().for_each(|other| other.signal("STOP").unwrap());
+    let (from_now, created) = Watch::open(node, watch_everything(), &[]).await.unwrap();
+    assert_eq!((created.canceled, created.header.unwrap().revision), (false, second));
+    let resumed = WatchCreateRequest { start_revision: first, ..watch_everything() };
+    let (from_first, _) = Watch::open(node, resumed, &[]).await.unwrap();
+    let (mut canceled, created) = Watch::open(node, watch_everything(), &[]).await.unwrap();
+    canceled.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: created.watch_id })).await;
+    assert!(canceled.next().await.unwrap().canceled);
+    assert_eq!(status(node).await.leader, 0, "the quorum is still missing");
+
+    nodes[1..].iter().for_each(|other| other.signal("CONT").unwrap());
+    let deadline = Instant::now() + TIMEOUT;
+    while kv.range(everything()).await.is_err() {
+        assert!(Instant::now() < deadline, "the leader does not come back");
+        sleep(Duration::from_millis(100)).await;
+    }
+    let later = [put(&mut kv, "k", "third").await, put(&mut kv, "k", "fourth").await];
+    for (mut watch, expected) in [(from_now, later.to_vec()), (from_first, [[first, second], later].concat())]
+    {
+        let mut seen = Vec::new();
+        while seen.last() != expected.last() {
+            let events = watch.next().await.unwrap().events;
+            seen.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+        }
+        assert_eq!(seen, expected);
     }
 }
 
