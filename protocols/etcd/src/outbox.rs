@@ -2,12 +2,11 @@
 //!
 //! Invariants:
 //! 1. Messages are sent in FIFO order, and the final status after all of them.
-//! 2. Queued bytes are bounded, per stream and per node.
+//! 2. Queued bytes are bounded, per stream, per tenant and per node.
 //! 3. Large events are shared, not copied, however many clients receive them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use core::pin::Pin;
-use core::sync::atomic::{AtomicUsize, Ordering};
 use core::task::{Context, Poll, Waker, ready};
 use http::HeaderMap;
 use hyper::body::{Body, Frame};
@@ -15,6 +14,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use proto::etcd::etcdserverpb::WatchResponse;
 use proto::framing::put_prefix;
+use runtime::memory_budget::WatchQueues;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -23,8 +23,8 @@ use tonic::Status;
 
 /// A stream with this much queued accepts no further revision.
 const STREAM_BYTES_MAX: usize = 1 << 20;
-/// While this much is queued for all streams of the node, only an empty queue accepts a revision.
-const NODE_BYTES_MAX: usize = 64 << 20;
+/// While a tenant's streams have half of what the other tenants leave of this, only an empty queue of that tenant accepts a revision.
+const NODE_BYTES_MAX: usize = 128 << 20;
 /// Encoded events above this size are shared instead of copied.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The approximate size of one body frame.
@@ -88,26 +88,25 @@ impl OutboxState {
 #[derive(Debug)]
 pub(super) struct Outbox {
     state: Mutex<OutboxState>,
-    /// The bytes queued for all streams of the node.
-    all_bytes: Arc<AtomicUsize>,
+    /// The bytes queued for all streams of the tenant and of the node.
+    queues: WatchQueues,
     changed: Notify,
 }
 
 impl Outbox {
-    pub(super) fn new(all_bytes: &Arc<AtomicUsize>) -> Outbox {
-        Outbox { state: Mutex::default(), all_bytes: Arc::clone(all_bytes), changed: Notify::new() }
+    pub(super) fn for_tenant(queues: WatchQueues) -> Outbox {
+        Outbox { state: Mutex::default(), queues, changed: Notify::new() }
     }
 
     fn is_full(&self, state: &OutboxState) -> bool {
-        state.bytes >= STREAM_BYTES_MAX
-            || state.bytes > 0 && self.all_bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX
+        state.bytes >= STREAM_BYTES_MAX || state.bytes > 0 && self.queues.has_used_share_of(NODE_BYTES_MAX)
     }
 
     fn add(&self, state: &mut OutboxState, head: WatchResponse, events: Bytes) {
         if !state.is_closed {
             let message = QueuedResponse { head, events };
             state.bytes += message.size_bytes();
-            self.all_bytes.fetch_add(message.size_bytes(), Ordering::Relaxed);
+            self.queues.add(message.size_bytes());
             state.messages.push_back(message);
         }
     }
@@ -190,7 +189,7 @@ impl Body for OutboxBody {
         let state = &mut *outbox.state.lock();
         let before = state.bytes;
         if let Some(bytes) = state.next_frame() {
-            outbox.all_bytes.fetch_sub(before - state.bytes, Ordering::Relaxed);
+            outbox.queues.remove(before - state.bytes);
             if state.messages.is_empty() && core::mem::take(&mut state.wants_space) {
                 outbox.changed.notify_one();
             }
@@ -213,7 +212,7 @@ impl Body for OutboxBody {
 impl Drop for OutboxBody {
     fn drop(&mut self) {
         let state = &mut *self.0.state.lock();
-        self.0.all_bytes.fetch_sub(state.bytes, Ordering::Relaxed);
+        self.0.queues.remove(state.bytes);
         *state = OutboxState { is_closed: true, ..OutboxState::default() };
         self.0.changed.notify_one();
     }
@@ -224,10 +223,12 @@ mod tests {
     use super::*;
     use http::Response;
     use proto::etcd::mvccpb::{Event, KeyValue};
+    use runtime::memory_budget::MemoryBudget;
+    use runtime::tenant::Tenant;
     use transcoder::ResponseReader;
 
-    fn outbox(all: &Arc<AtomicUsize>) -> (Arc<Outbox>, OutboxBody) {
-        let outbox = Arc::new(Outbox::new(all));
+    fn outbox(all: &WatchQueues) -> (Arc<Outbox>, OutboxBody) {
+        let outbox = Arc::new(Outbox::for_tenant(all.clone()));
         (Arc::clone(&outbox), OutboxBody(outbox))
     }
 
@@ -243,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn messages_arrive_complete_and_in_order_before_the_status() {
-        let all = Arc::default();
+        let all = WatchQueues::default();
         let (outbox, body) = outbox(&all);
         let sent = [(1, 10), (2, COPIED_BYTES_MAX), (3, 1 << 20), (4, FRAME_BYTES), (5, 1), (6, 2)];
         for (id, value_bytes) in sent {
@@ -258,12 +259,28 @@ mod tests {
             assert_eq!((message.watch_id, value), (id, Some(value_bytes)));
         }
         assert_eq!(messages.next().await.expect_err("it has ended").message(), "over");
-        assert_eq!(all.load(Ordering::Relaxed), 0);
+        assert_eq!(all.own_bytes(), 0);
+    }
+
+    #[test]
+    fn stalled_watchers_of_one_tenant_leave_room_for_those_of_another() {
+        let (budget, shared) = (MemoryBudget::default(), events(100 << 10));
+        let queues = |name: &[u8]| {
+            budget.watch_queues(Tenant::new(&::auth::Caller::UNAUTHENTICATED, Some(&store::Key::new(name))))
+        };
+        let fill = |outbox: &Outbox| {
+            (1..100).take_while(|revision| outbox.offer(*revision, head(1), shared.clone())).count()
+        };
+        let stalled: Vec<_> = (0..100).map(|_| outbox(&queues(b"stalled"))).collect();
+        let accepted: Vec<usize> = stalled.iter().map(|(outbox, _)| fill(outbox)).collect();
+        assert_eq!((accepted[0], accepted[99]), (11, 1));
+        let (other, _body) = outbox(&queues(b"other"));
+        assert_eq!(fill(&other), 11);
     }
 
     #[test]
     fn the_queue_is_bounded_and_never_splits_a_revision() {
-        let all = Arc::default();
+        let all = WatchQueues::default();
         let (outbox, body) = self::outbox(&all);
         let shared = events(100 << 10);
         let offer = |outbox: &Outbox, revision| outbox.offer(revision, head(1), shared.clone());
@@ -272,15 +289,12 @@ mod tests {
         assert!(!outbox.has_space() && !offer(&outbox, 12));
         let (other, other_taken) = self::outbox(&all);
         assert!((0..1000).all(|_| offer(&other, 12)), "a revision is never split");
-        assert!(all.load(Ordering::Relaxed) > NODE_BYTES_MAX);
+        assert!(all.own_bytes() > NODE_BYTES_MAX / 2);
         let (third, _third_taken) = self::outbox(&all);
         assert!(offer(&third, 12) && !offer(&third, 13), "an empty queue accepts one revision");
         drop((body, other_taken));
         assert!(outbox.is_closed() && offer(&third, 14), "a disconnect frees space for others");
         drop(third);
-        assert!(
-            offer(&outbox, 15) && all.load(Ordering::Relaxed) < STREAM_BYTES_MAX,
-            "a closed outbox queues nothing"
-        );
+        assert!(offer(&outbox, 15) && all.own_bytes() < STREAM_BYTES_MAX, "a closed outbox queues nothing");
     }
 }

@@ -17,6 +17,7 @@ use proto::error::ApiError;
 use proto::v1::{BatchRequest, BatchResponse, GetResponse, Staleness};
 use runtime::event_loop::{DeadlineExpired, EventLoop};
 use runtime::memory_budget::Reservation;
+use runtime::tenant::Tenant;
 use runtime::{offload, request_budget};
 use service::error::deadline_exceeded;
 use service::limits::VALUES_BYTES_MAX;
@@ -117,6 +118,8 @@ impl KvCall<'_> {
             Ok(prepared) => prepared,
             Err(error) => return responder.send_status(error.into()),
         };
+        let tenant = Tenant::of_request(&context.caller, &request);
+        responder.charge_to(tenant);
         let answer = move |reply: Result<Reply, DeadlineExpired>| {
             let Ok(reply) = reply else {
                 return responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into());
@@ -140,7 +143,7 @@ impl KvCall<'_> {
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
         };
-        event_loop.submit(request, context.parent, context.timeout, Box::new(answer));
+        event_loop.submit_for(tenant, request, context.parent, context.timeout, Box::new(answer));
     }
 
     fn batch(self, message: Bytes) {
@@ -154,6 +157,8 @@ impl KvCall<'_> {
         if n == 0 {
             return responder.send_message(&BatchResponse::default());
         }
+        let tenant = Some(Tenant::new(&context.caller, None));
+        responder.charge_to(tenant);
         let batch = Rc::new(RefCell::new(PendingBatch::new(n, responder)));
         for (i, operation) in operations.into_iter().enumerate() {
             let allowed = |o: PreparedOperation| {
@@ -166,7 +171,7 @@ impl KvCall<'_> {
                         Ok(reply) => PendingBatch::set(&batch, i, BatchSlot::Reply(finish, reply)),
                         Err(DeadlineExpired) => batch.borrow_mut().on_deadline(timeout.unwrap_or_default()),
                     };
-                    event_loop.submit(request, context.parent, context.timeout, Box::new(answer));
+                    event_loop.submit_for(tenant, request, context.parent, context.timeout, Box::new(answer));
                 }
                 Err(error) => PendingBatch::set(&batch, i, BatchSlot::Failed(error)),
             }

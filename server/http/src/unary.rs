@@ -18,6 +18,7 @@ use proto::framing::framed;
 use runtime::allocator::reclaim_freed_blocks;
 use runtime::event_loop::EventLoop;
 use runtime::memory_budget::{ConnectionQuota, Reservation};
+use runtime::tenant::Tenant;
 use telemetry::traces::TraceParent;
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -76,6 +77,12 @@ impl Responder {
         quota: ConnectionQuota,
     ) -> Responder {
         Responder { respond, slot, runtime, quota, reservation: None, request: None }
+    }
+
+    /// Counts the response, and the connection's further reservations, to a tenant.
+    #[inline]
+    pub fn charge_to(&self, tenant: Option<Tenant>) {
+        self.quota.charge_to(tenant);
     }
 
     /// Counts the decoded request towards the node's memory until it is answered.

@@ -12,23 +12,29 @@
 //! 4. Each iteration bounds the number of client requests and the time spent on them, so peers never starve.
 //! 5. Outgoing peer messages never wait for a socket or a timer. At most they wait for the iterations that
 //!    start within `BATCH_TIME_MAX`, plus one.
+//! 6. While several tenants are active, their operations reach the core through `fair_queue`.
 
 mod admission;
+mod fair_queue;
 mod thread;
 mod waiter;
+mod window;
 
 use crate::memory_budget::MemoryBudget;
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
+use crate::tenant::Tenant;
 use crate::wal::{BatchSender, WalInput};
 use admission::RequestAdmission;
+use auth::Caller;
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::ops::RangeInclusive;
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use dht::Core;
+use fair_queue::{FairQueue, Turn};
 use messages::counters::MessageKind;
-use messages::{Effect, Event, Message, Reply, Request, RequestId, Trace};
+use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId, Trace};
 use platform::Alarm;
 use ring::{NodeRef, Time};
 use rustc_hash::FxHashMap;
@@ -41,7 +47,7 @@ use telemetry::traces::{TraceParent, Tracer};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::warn;
-use waiter::{ReplyHandler, ReplyWaiter, operation_kind};
+use waiter::{ReplyHandler, ReplyWaiter, operation_kind, request_bytes, takes_turns};
 
 pub use admission::AdmissionTicket;
 pub use thread::{ClientListener, LoopSetup, LoopThread, run, start};
@@ -86,6 +92,9 @@ struct LoopState {
     /// How many of the waiters wait for an operation, as opposed to a watch or an administrative request.
     operations: usize,
     deadlines: BTreeSet<(Time, RequestId)>,
+    fair_queue: FairQueue<Request>,
+    /// Operations that found their tenant's queue full. The next iteration answers them.
+    refused: Vec<RequestId>,
     tracer: Option<Tracer>,
     request_last: u64,
     to_self: VecDeque<(Message, Option<Trace>)>,
@@ -129,6 +138,7 @@ impl EventLoop {
                     EventLoop(inner).on_peer_input(input);
                 }
             });
+            let limits = (dht::Config::default().operations_max, dht::Config::default().operation_deadline);
             let state = LoopState {
                 core,
                 transport: Transport::new(Arc::clone(peers), on_input),
@@ -137,6 +147,8 @@ impl EventLoop {
                 waiters: FxHashMap::default(),
                 operations: 0,
                 deadlines: BTreeSet::new(),
+                fair_queue: FairQueue::new(limits),
+                refused: Vec::new(),
                 tracer,
                 request_last: 0,
                 to_self: VecDeque::new(),
@@ -234,7 +246,7 @@ impl EventLoop {
         .await;
     }
 
-    /// Submits a request. `callback` gets the reply, or an error if none arrives within `timeout`.
+    /// Submits a request of an unauthenticated client. `callback` gets the reply, or an error if none arrives within `timeout`.
     #[inline]
     pub fn submit(
         &self,
@@ -243,16 +255,37 @@ impl EventLoop {
         timeout: Option<Duration>,
         callback: ReplyCallback,
     ) {
-        self.begin_request(request, parent, timeout, ReplyHandler::Plain(callback));
+        self.submit_for(
+            Tenant::of_request(&Caller::UNAUTHENTICATED, &request),
+            request,
+            parent,
+            timeout,
+            callback,
+        );
     }
 
-    /// Submits a request without a deadline. `callback` also gets the times of the request and the reply.
+    /// Like [`EventLoop::submit`], for a tenant or for the node itself.
+    #[inline]
+    pub fn submit_for(
+        &self,
+        tenant: Option<Tenant>,
+        request: Request,
+        parent: Option<TraceParent>,
+        timeout: Option<Duration>,
+        callback: ReplyCallback,
+    ) {
+        self.begin_request(tenant, request, parent, timeout, ReplyHandler::Plain(callback));
+    }
+
+    /// Submits an unauthenticated client's request without a deadline. `callback` also gets the times of the request and the reply.
     pub fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
-        self.begin_request(request, None, None, ReplyHandler::Timed(Box::new(callback)));
+        let tenant = Tenant::of_request(&Caller::UNAUTHENTICATED, &request);
+        self.begin_request(tenant, request, None, None, ReplyHandler::Timed(Box::new(callback)));
     }
 
     fn begin_request(
         &self,
+        tenant: Option<Tenant>,
         request: Request,
         parent: Option<TraceParent>,
         timeout: Option<Duration>,
@@ -269,7 +302,7 @@ impl EventLoop {
         let id = RequestId(state.request_last);
         let tracer = state.tracer.as_mut();
         let span = tracer.zip(operation).and_then(|(t, kind)| t.begin_operation(kind, parent, now));
-        state.core.set_trace(span.map(|s| s.trace()));
+        let trace = span.map(|s| s.trace());
         let deadline = timeout.map(|d| now + d);
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
@@ -279,8 +312,41 @@ impl EventLoop {
             id,
             ReplyWaiter { handler: callback, began: now, operation, deadline, span: span.map(Box::new) },
         );
-        state.core.handle_request(now, id, request);
+        let tenant = tenant.filter(|_| takes_turns(&request, operation));
+        match tenant {
+            Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
+                if !state.fair_queue.push(now, tenant, id, request_bytes(&request), request) {
+                    state.refused.push(id);
+                }
+            }
+            _ => state.start_request(now, tenant, id, request, trace),
+        }
         self.schedule_iteration();
+    }
+
+    /// Starts the waiting operations whose turn it is, within the iteration's budget. Returns whether it did anything.
+    fn start_waiting(&self) -> bool {
+        let state = &mut *self.0.state.borrow_mut();
+        if state.fair_queue.next_timeout().is_none() {
+            return false;
+        }
+        let began = self.now();
+        let mut turns = 0;
+        while admission::is_within_budget(turns, self.now().since(began))
+            && let Some(turn) = state.fair_queue.pop(self.cached_now())
+        {
+            turns += 1;
+            match turn {
+                Turn::Start(id, tenant, request) => {
+                    // Without a waiter, the client's deadline has passed.
+                    let Some(waiter) = state.waiters.get(&id) else { continue };
+                    let trace = waiter.span.as_ref().map(|span| span.trace());
+                    state.start_request(self.cached_now(), Some(tenant), id, request, trace);
+                }
+                Turn::Refuse(id) => state.refused.push(id),
+            }
+        }
+        turns > 0
     }
 
     /// Records the request's keys in the hot-key statistics.
@@ -363,6 +429,8 @@ impl EventLoop {
         inner.is_due.set(false);
 
         let mut replies = inner.replies.borrow_mut();
+        replies
+            .extend(inner.state.borrow_mut().refused.drain(..).map(|id| (id, Reply::Failed(Failure::Busy))));
         loop {
             let effect = inner.state.borrow_mut().core.poll_effect();
             match effect {
@@ -383,6 +451,7 @@ impl EventLoop {
             replies.drain(..).for_each(|(id, reply)| self.complete(now, id, reply));
         }
         self.expire_deadlines(now);
+        let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
         inner.memory_budget.set_data_bytes(state.core.data_bytes());
         state.core.set_external_bytes(inner.memory_budget.external_bytes());
@@ -390,7 +459,7 @@ impl EventLoop {
             inner.recent.record(&report);
         }
 
-        if inner.admission.borrow_mut().end_iteration() || !state.to_self.is_empty() {
+        if inner.admission.borrow_mut().end_iteration() || has_started || !state.to_self.is_empty() {
             inner.is_due.set(true);
         }
     }
@@ -409,6 +478,7 @@ impl EventLoop {
     }
 
     fn complete(&self, now: Time, id: RequestId, reply: Reply) {
+        self.0.state.borrow_mut().fair_queue.record_reply(now, id);
         let Some(waiter) = self.0.state.borrow_mut().remove(id) else { return };
         if let Some(kind) = waiter.operation {
             self.0.traffic.record_operation(kind, &reply, now.since(waiter.began));
@@ -454,7 +524,22 @@ impl EventLoop {
 
 impl LoopState {
     fn next_timeout(&self) -> Option<Time> {
-        self.core.next_timeout().into_iter().chain(self.deadlines.first().map(|(at, _)| *at)).min()
+        let deadline = self.deadlines.first().map(|(at, _)| *at);
+        [self.core.next_timeout(), deadline, self.fair_queue.next_timeout()].into_iter().flatten().min()
+    }
+
+    #[inline]
+    fn start_request(
+        &mut self,
+        now: Time,
+        tenant: Option<Tenant>,
+        id: RequestId,
+        request: Request,
+        trace: Option<Trace>,
+    ) {
+        self.fair_queue.record_start(now, tenant, id);
+        self.core.set_trace(trace);
+        self.core.handle_request(now, id, request);
     }
 
     /// Hands the core's next batch to the WAL's writer.

@@ -6,6 +6,7 @@
 //! 2. A request that its caller is not authorized to make is never submitted.
 //! 3. Dropping a waiting future never cancels an operation: the core finishes it and the reply is discarded.
 
+use crate::tenant::Tenant;
 use crate::{offload, request_budget};
 use auth::Caller;
 use errors::Diagnostic;
@@ -25,6 +26,8 @@ pub struct NodeHandle {
 pub struct QueuedRequest {
     /// The request.
     pub request: Request,
+    /// The tenant that it counts to; `None` for the node's own requests.
+    pub tenant: Option<Tenant>,
     /// The client's span, if the request is traced.
     pub parent: Option<TraceParent>,
     /// Receives the reply; the caller may have stopped waiting.
@@ -91,9 +94,11 @@ impl NodeHandle {
         request: Request,
     ) -> Result<PendingReply, HandleError> {
         self.caller.authorize_request(&request).map_err(|r| HandleError::Refused(Box::new(r)))?;
+        let tenant = Tenant::of_request(&self.caller, &request);
+        request_budget::charge_to(tenant);
         let (reply, answer) = oneshot::channel();
         self.calls
-            .send(QueuedRequest { request, parent, reply })
+            .send(QueuedRequest { request, tenant, parent, reply })
             .await
             .map_err(|_| HandleError::NotSubmitted)?;
         Ok(PendingReply(answer))

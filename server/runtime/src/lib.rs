@@ -17,4 +17,5 @@ pub mod peer;
 pub mod request_budget;
 pub mod signals;
 pub mod task;
+pub mod tenant;
 pub mod wal;

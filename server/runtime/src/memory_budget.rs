@@ -7,11 +7,14 @@
 //! 1. A connection holds at most half of what the others leave, so something always remains for one more. A
 //!    connection that holds nothing may take all that is left.
 //! 2. Reads are still served when data fills the memory, because data may not use the client reserve.
+//! 3. A tenant that holds more than an eighth of what the other tenants leave gets at most three quarters of it, however many
+//!    connections it has. A reservation counts to the tenant that used its connection last.
 
+use crate::tenant::{PerTenant, Tenant};
 use bytes::Bytes;
-use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use errors::{Diagnostic, rounded_size_text};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Shorter messages are not counted.
 const SMALL_BYTES: usize = 1 << 10;
@@ -25,6 +28,41 @@ pub struct MemoryBudget {
     client_reserve: AtomicUsize,
     data: AtomicUsize,
     held: AtomicUsize,
+    held_by_tenants: PerTenant<AtomicUsize>,
+    /// The bytes that are queued for watchers.
+    watch_bytes: Arc<AtomicUsize>,
+    watch_bytes_of_tenants: PerTenant<AtomicUsize>,
+}
+
+/// The bytes that are queued for the watchers of one tenant, and for all watchers of the node.
+#[derive(Clone, Debug, Default)]
+pub struct WatchQueues {
+    own: Arc<AtomicUsize>,
+    all: Arc<AtomicUsize>,
+}
+
+impl WatchQueues {
+    /// Counts bytes that were queued.
+    pub fn add(&self, bytes: usize) {
+        self.own.fetch_add(bytes, Ordering::Relaxed);
+        self.all.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts bytes that were sent or dropped.
+    pub fn remove(&self, bytes: usize) {
+        self.own.fetch_sub(bytes, Ordering::Relaxed);
+        self.all.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes that are queued for this tenant.
+    pub fn own_bytes(&self) -> usize {
+        self.own.load(Ordering::Relaxed)
+    }
+
+    /// Whether the tenant has half of what the others leave of `bytes_max`.
+    pub fn has_used_share_of(&self, bytes_max: usize) -> bool {
+        self.own_bytes() + self.all.load(Ordering::Relaxed) >= bytes_max
+    }
 }
 
 impl Default for MemoryBudget {
@@ -35,6 +73,9 @@ impl Default for MemoryBudget {
             client_reserve: atomic(0),
             data: atomic(0),
             held: atomic(0),
+            held_by_tenants: PerTenant::default(),
+            watch_bytes: Arc::default(),
+            watch_bytes_of_tenants: PerTenant::default(),
         }
     }
 }
@@ -66,6 +107,12 @@ impl MemoryBudget {
         self.capacity().saturating_sub(self.held())
     }
 
+    /// The counters of a tenant's watch queues.
+    pub fn watch_queues(&self, tenant: Tenant) -> WatchQueues {
+        let own = self.watch_bytes_of_tenants.get_or_create(tenant, AtomicUsize::default);
+        WatchQueues { own, all: Arc::clone(&self.watch_bytes) }
+    }
+
     fn capacity(&self) -> usize {
         let non_data_bytes =
             self.limit.load(Ordering::Relaxed).saturating_sub(self.data.load(Ordering::Relaxed));
@@ -83,6 +130,8 @@ struct QuotaState {
     held: AtomicUsize,
     /// A call has started since the last idle check.
     is_used: AtomicBool,
+    /// The tenant that used the connection last, or zero.
+    tenant: AtomicU64,
 }
 
 impl ConnectionQuota {
@@ -91,13 +140,41 @@ impl ConnectionQuota {
         ConnectionQuota(Arc::new(QuotaState { budget: Arc::clone(budget), ..QuotaState::default() }))
     }
 
+    /// Counts further reservations to a tenant. `None` changes nothing.
+    #[inline]
+    pub fn charge_to(&self, tenant: Option<Tenant>) {
+        if let Some(Tenant(tenant)) = tenant {
+            self.0.tenant.store(tenant, Ordering::Relaxed);
+        }
+    }
+
+    fn tenant(&self) -> Option<Tenant> {
+        Some(self.0.tenant.load(Ordering::Relaxed)).filter(|tenant| *tenant != 0).map(Tenant)
+    }
+
+    /// Checks the share of a tenant that holds `own_bytes`.
+    fn check_tenant(&self, own_bytes: usize, bytes: usize) -> Result<(), QuotaExceeded> {
+        let budget = &self.0.budget;
+        let left = budget.capacity().saturating_sub(budget.held().saturating_sub(own_bytes));
+        let most = left - left / 4;
+        if own_bytes > left / 8 && own_bytes.saturating_add(bytes) > most {
+            return Err(QuotaExceeded {
+                holder: "user, on all its connections to this collection,",
+                own_bytes,
+                bytes,
+                most,
+            });
+        }
+        Ok(())
+    }
+
     fn take(&self, bytes: usize) -> Result<(), QuotaExceeded> {
         let QuotaState { budget, held, .. } = &*self.0;
         let own_bytes = held.load(Ordering::Relaxed);
         let left = budget.capacity().saturating_sub(budget.held().saturating_sub(own_bytes));
         let most = if own_bytes == 0 { left } else { left / 2 };
         if own_bytes.saturating_add(bytes) > most {
-            return Err(QuotaExceeded { own_bytes, bytes, most });
+            return Err(QuotaExceeded { holder: "connection", own_bytes, bytes, most });
         }
         self.add(bytes);
         Ok(())
@@ -115,7 +192,12 @@ impl ConnectionQuota {
 
     /// An empty reservation that can grow.
     pub fn new_reservation(&self) -> Reservation {
-        Reservation(Arc::new(ReservationState { quota: self.for_call(), bytes: AtomicUsize::new(0) }))
+        Reservation(Arc::new(ReservationState {
+            quota: self.for_call(),
+            bytes: AtomicUsize::new(0),
+            tenant_bytes: AtomicUsize::new(0),
+            tenant_held: OnceLock::new(),
+        }))
     }
 
     /// A clone for one call. The connection counts as busy while it exists.
@@ -167,9 +249,33 @@ pub struct Reservation(Arc<ReservationState>);
 struct ReservationState {
     quota: ConnectionQuota,
     bytes: AtomicUsize,
+    /// The part of `bytes` that was reserved after the tenant was known, and the tenant's total.
+    tenant_bytes: AtomicUsize,
+    tenant_held: OnceLock<Arc<AtomicUsize>>,
+}
+
+impl ReservationState {
+    fn release(&self, bytes: usize) {
+        let subtract = |count: &AtomicUsize| {
+            count.update(Ordering::Relaxed, Ordering::Relaxed, |held| held.saturating_sub(bytes)).min(bytes)
+        };
+        self.quota.release(subtract(&self.bytes));
+        if let Some(held) = self.tenant_held.get() {
+            held.fetch_sub(subtract(&self.tenant_bytes), Ordering::Relaxed);
+        }
+    }
 }
 
 impl Reservation {
+    /// Counts further reservations of its connection to a tenant.
+    pub(crate) fn charge_to(&self, tenant: Option<Tenant>) {
+        self.0.quota.charge_to(tenant);
+    }
+
+    pub(crate) fn tenant(&self) -> Option<Tenant> {
+        self.0.quota.tenant()
+    }
+
     /// Reserves more memory for a request, if the quota allows it.
     pub fn grow(&self, bytes: usize) -> Result<(), Diagnostic> {
         self.take(bytes).map_err(|full| full.request_error())
@@ -177,9 +283,7 @@ impl Reservation {
 
     /// Returns a part of the reservation to the quota.
     pub fn shrink(&self, bytes: usize) {
-        let before =
-            self.0.bytes.update(Ordering::Relaxed, Ordering::Relaxed, |held| held.saturating_sub(bytes));
-        self.0.quota.release(before.min(bytes));
+        self.0.release(bytes);
     }
 
     /// Reserves more memory for building a response, if the quota allows it.
@@ -193,7 +297,15 @@ impl Reservation {
     }
 
     fn take(&self, bytes: usize) -> Result<(), QuotaExceeded> {
-        self.0.quota.take(bytes)?;
+        let ReservationState { quota, tenant_bytes, tenant_held, .. } = &*self.0;
+        let look_up = |tenant| quota.0.budget.held_by_tenants.get_or_create(tenant, AtomicUsize::default);
+        let held = quota.tenant().map(|tenant| tenant_held.get_or_init(|| look_up(tenant)));
+        held.map_or(Ok(()), |held| quota.check_tenant(held.load(Ordering::Relaxed), bytes))?;
+        quota.take(bytes)?;
+        if let Some(held) = held {
+            held.fetch_add(bytes, Ordering::Relaxed);
+            tenant_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
         self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -201,7 +313,7 @@ impl Reservation {
 
 impl Drop for ReservationState {
     fn drop(&mut self) {
-        self.quota.release(self.bytes.load(Ordering::Relaxed));
+        self.release(usize::MAX);
     }
 }
 
@@ -216,8 +328,9 @@ impl AsRef<[u8]> for AccountedBytes {
     }
 }
 
-/// A reservation would exceed the connection's quota.
+/// A reservation would exceed the quota of its connection or its tenant.
 struct QuotaExceeded {
+    holder: &'static str,
     own_bytes: usize,
     bytes: usize,
     most: usize,
@@ -228,7 +341,8 @@ impl QuotaExceeded {
         let text = |n: usize| rounded_size_text(u64::try_from(n).unwrap_or(u64::MAX));
         let (own_bytes, bytes, most) = (text(self.own_bytes), text(self.bytes), text(self.most));
         format!(
-            "the connection holds {own_bytes} in requests and responses, and {bytes} more would exceed its quota of {most}"
+            "the {} holds {own_bytes} in requests and responses, and {bytes} more would exceed its quota of {most}",
+            self.holder
         )
     }
 
@@ -279,6 +393,26 @@ mod tests {
             quotas[0].account(Bytes::from(vec![0; 1 << 20])).is_ok(),
             "a single connection may use the whole budget"
         );
+    }
+
+    #[test]
+    fn a_tenant_with_many_connections_leaves_memory_for_the_others() {
+        let budget = budget_of(1 << 20, 0);
+        let fill = |tenant| {
+            let quota = ConnectionQuota::new(&budget);
+            quota.charge_to(Some(tenant));
+            core::iter::from_fn(move || quota.reserve(2048).ok().flatten())
+        };
+        let noisy: Vec<Reservation> = (0..1000).flat_map(|_| fill(Tenant(1))).collect();
+        assert_eq!(budget.held(), 768 << 10);
+        assert_eq!(fill(Tenant(2)).collect::<Vec<_>>().len(), 64, "a connection gets half of the rest");
+        noisy.iter().for_each(|reservation| reservation.shrink(1024));
+        assert_eq!(
+            budget.held_by_tenants.get_or_create(Tenant(1), AtomicUsize::default).load(Ordering::Relaxed),
+            384 << 10
+        );
+        drop(noisy);
+        assert_eq!(budget.held(), 0);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use crate::json_scan::{self, Array};
 use crate::memory_budget::{ConnectionQuota, MemoryBudget, Reservation};
+use crate::tenant::Tenant;
 use errors::Diagnostic;
 use messages::Reply;
 use messages::collections::QueryData;
@@ -46,6 +47,12 @@ pub fn with_limit<T>(bytes: usize, decode: impl FnOnce() -> T) -> T {
     CALL.sync_scope(CallBudget { reservation, builds_value_trees: false }, decode)
 }
 
+/// Counts what the current call's connection reserves from now on to a tenant.
+pub fn charge_to(tenant: Option<Tenant>) {
+    // The node's own requests run outside of any call.
+    let _ = CALL.try_with(|call| call.reservation.charge_to(tenant));
+}
+
 /// Reserves memory for decoding the current call's request.
 pub fn reserve(bytes: usize) -> Result<(), Diagnostic> {
     if bytes == 0 {
@@ -64,6 +71,7 @@ pub fn reserve_wait() -> Result<(), Diagnostic> {
 pub fn reserve_stream(budget: &Arc<MemoryBudget>) -> Result<Reservation, Diagnostic> {
     // On its connection's quota, one open stream would halve the largest request and response of that connection.
     let reservation = ConnectionQuota::new(budget).new_reservation();
+    reservation.charge_to(CALL.try_with(|call| call.reservation.tenant()).ok().flatten());
     reservation.grow(WAITING_CALL_BYTES).map(|()| reservation)
 }
 

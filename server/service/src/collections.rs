@@ -11,6 +11,7 @@ mod hub;
 mod list;
 mod lock_queue;
 mod range;
+mod range_permits;
 mod stale;
 mod watch;
 
@@ -28,20 +29,20 @@ use hub::WatchHubs;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::stale::Staleness;
 use messages::{Failure, Reply};
+use range_permits::RangePermits;
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::memory_budget::MemoryBudget;
+use runtime::request_budget;
+use runtime::tenant::Tenant;
 use stale::OldestAge;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
 use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
-use tokio::sync::Semaphore;
 
 /// The most work that one page of a range may cause at the leader.
 const PAGE_BUDGET: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
 /// The largest page of a range with a limit. A range without a limit may always be this large.
 pub const RANGE_BYTES_MAX: usize = 64 << 20;
-/// How many large responses are assembled at once. Others wait for a permit.
-const LARGE_RANGES_MAX: usize = 2;
 /// Attempts to read a range whose revision is compacted during the read.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -128,7 +129,7 @@ impl From<StoreError> for CollectionError {
 pub struct Collections {
     handle: NodeHandle,
     hubs: Arc<WatchHubs>,
-    large_ranges: Arc<Semaphore>,
+    large_ranges: Arc<RangePermits>,
     /// The node's memory budget, which determines how large a response may be.
     memory: Arc<MemoryBudget>,
     unlimited_bytes_max: usize,
@@ -150,7 +151,7 @@ impl Collections {
         Collections {
             handle,
             hubs: Arc::default(),
-            large_ranges: Arc::new(Semaphore::new(LARGE_RANGES_MAX)),
+            large_ranges: Arc::default(),
             memory,
             unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
             page_bytes_max: RANGE_BYTES_MAX,
@@ -177,6 +178,10 @@ impl Collections {
     /// A handle that acts with the permissions of `caller`.
     pub fn on_behalf_of(&self, caller: Caller) -> Collections {
         Collections { handle: self.handle.on_behalf_of(caller), ..self.clone() }
+    }
+
+    fn tenant(&self, collection: &Key) -> Tenant {
+        Tenant::new(self.handle.caller(), Some(collection))
     }
 
     /// Changes a collection.
@@ -290,6 +295,7 @@ impl Collections {
         span: &KeyRange,
     ) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         self.check_range_permission(collection, span)?;
+        request_budget::charge_to(Some(self.tenant(collection)));
         self.on_behalf_of(Caller::default()).subscribe(collection).await
     }
 

@@ -15,6 +15,11 @@ const REQUESTS_PER_ITERATION_MAX: usize = 512;
 /// Admission stops after this time, because the core's output, including ping replies, is waiting.
 const ITERATION_TIME_MAX: Duration = Duration::from_millis(5);
 
+/// Whether an iteration that has spent `elapsed` on `admitted` requests may take another.
+pub(super) fn is_within_budget(admitted: usize, elapsed: Duration) -> bool {
+    admitted == 0 || admitted < REQUESTS_PER_ITERATION_MAX && elapsed <= ITERATION_TIME_MAX
+}
+
 /// A connection's position in admission control.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AdmissionTicket {
@@ -47,8 +52,7 @@ pub(super) struct RequestAdmission {
 impl RequestAdmission {
     /// Ready if this connection may submit now. Otherwise it is queued and woken later.
     pub(super) fn poll_admit(&mut self, now: Time, ticket: &mut AdmissionTicket, waker: &Waker) -> Poll<()> {
-        let has_budget = self.admitted == 0
-            || self.admitted < REQUESTS_PER_ITERATION_MAX && now.since(self.since) <= ITERATION_TIME_MAX;
+        let has_budget = is_within_budget(self.admitted, now.since(self.since));
         let is_woken =
             |last| ticket.iteration == Some(self.iteration) || ticket.number.is_some_and(|n| n <= last);
         if has_budget && (ticket.has_priority || self.woken_up_to.is_none_or(is_woken)) {

@@ -135,7 +135,7 @@ pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()>
 /// Forwards requests from other threads to the core until all senders are dropped.
 async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, event_loop: EventLoop) {
     let mut ticket = AdmissionTicket::with_priority();
-    while let Some(QueuedRequest { request, parent, reply }) = calls.recv().await {
+    while let Some(QueuedRequest { request, tenant, parent, reply }) = calls.recv().await {
         event_loop.wait_for_admission(&mut ticket).await;
         let answer = move |answered| {
             if let Ok(answered) = answered {
@@ -143,6 +143,6 @@ async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, event_loop: Eve
                 let _ = reply.send(answered);
             }
         };
-        event_loop.submit(request, parent, None, Box::new(answer));
+        event_loop.submit_for(tenant, request, parent, None, Box::new(answer));
     }
 }

@@ -5,6 +5,7 @@ use messages::keys::KeyQuery;
 use messages::stale::StaleTarget;
 use messages::{Reply, Request};
 use ring::Time;
+use store::Change;
 use telemetry::metrics::OperationKind;
 use telemetry::traces::OpenSpan;
 
@@ -32,6 +33,36 @@ pub(super) struct ReplyWaiter {
     pub(super) operation: Option<OperationKind>,
     pub(super) deadline: Option<Time>,
     pub(super) span: Option<Box<OpenSpan>>,
+}
+
+/// Whether a request waits for its tenant's turn. A renewal does not, because its lease would expire meanwhile.
+pub(super) fn takes_turns(request: &Request, kind: Option<OperationKind>) -> bool {
+    kind.is_some_and(|kind| kind != OperationKind::Probe)
+        && !matches!(request, Request::Query { query: Query::Renew(_), .. })
+}
+
+/// The approximate size of an operation's keys and values.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other requests are small or never wait")]
+pub(super) fn request_bytes(request: &Request) -> usize {
+    match request {
+        Request::Get { key } => key.as_bytes().len(),
+        Request::Change { key, change } => key.as_bytes().len() + change.size_bytes(),
+        Request::Edit { edit, .. } => edit.size_bytes(),
+        Request::Query { query: Query::Page(range, _), .. } => range.span.size_bytes(),
+        Request::Keys(query) => query.size_bytes(),
+        Request::ReadStale { target, .. } => target.size_bytes(),
+        Request::Transact(transaction) => {
+            let steps = transaction
+                .steps
+                .iter()
+                .map(|step| (&step.key, step.change.as_ref().map_or(0, Change::size_bytes)));
+            let logged = transaction.log.entries.iter().map(|(key, entry)| {
+                (key, entry.write.iter().flatten().map(|value| value.as_bytes().len()).sum())
+            });
+            steps.chain(logged).map(|(key, bytes)| key.as_bytes().len() + bytes).sum()
+        }
+        _ => 0,
+    }
 }
 
 /// The operation kind under which metrics count a request, if any.

@@ -68,8 +68,7 @@ impl Collections {
             }
             let Some(from) = page.next else { return Ok(listed) };
             if permit.is_none() && bytes > LARGE_BYTES {
-                // The semaphore is never closed.
-                permit = self.large_ranges.acquire().await.ok();
+                permit = Some(self.large_ranges.acquire(self.tenant(collection)).await);
             }
             next.span.from = from;
         }

@@ -18,7 +18,7 @@ use store::{CollectionEdit, EditResult, Key, StoreError};
 pub(super) const LARGE_BYTES: usize = 2 << 20;
 /// The largest response to a range without a limit. gRPC clients accept messages below 2 GiB.
 pub(super) const UNLIMITED_BYTES_MAX: usize = 1792 << 20;
-/// One response may use this fraction of the free memory: it exists twice while it is encoded, and two are assembled at once.
+/// One response may use this fraction of the free memory: it exists twice while it is encoded, and a tenant assembles two at once.
 const MEMORY_DIVISOR: usize = 4;
 
 /// How large the response to a range may be.
@@ -118,8 +118,7 @@ impl Collections {
             }
             let Some(from) = all.next.take() else { return Ok(range.sort_and_limit(all)) };
             if permit.is_none() && bytes > LARGE_BYTES {
-                // The semaphore is never closed.
-                permit = self.large_ranges.acquire().await.ok();
+                permit = Some(self.large_ranges.acquire(self.tenant(collection)).await);
             }
             next.span.from = from;
             if limit > 0 && range.order == RangeOrder::default() {
