@@ -135,7 +135,7 @@ def quorum(urls, pids):
         outcome(json.loads(patient.readline()), lambda a: a["events"][0]["kv"]["version"]) for _, patient in watches
     ]
     # For a write, etcd 3.4 reports its timeout as UNKNOWN, "context deadline exceeded".
-    differences = dict.fromkeys(("watch", "keepalive", "timetolive", "put", "grant"), TIMED_OUT)
+    differences = dict.fromkeys(("keepalive", "timetolive", "put", "grant"), TIMED_OUT)
     compare(outcomes, differences | {"alarm": OK})
 
 
