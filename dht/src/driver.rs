@@ -1,6 +1,8 @@
 //! The interface through which the event loop and the simulator drive a core.
 
+use crate::config::Config;
 use crate::node::DhtNode;
+use core::time::Duration;
 use messages::api::AddressReport;
 use messages::storage::WriteBatch;
 use messages::tx_report::TxReport;
@@ -12,6 +14,12 @@ use std::net::SocketAddr;
 ///
 /// Tests substitute other cores. Methods that a core without peers does not need have default implementations.
 pub trait Core {
+    /// How many operations may be in flight, and how long each may take.
+    fn operation_limits(&self) -> (usize, Duration) {
+        let config = Config::default();
+        (config.operations_max, config.operation_deadline)
+    }
+
     /// Handles a request from a client or from the process itself.
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request);
 
@@ -89,6 +97,10 @@ pub trait Core {
 }
 
 impl Core for DhtNode {
+    fn operation_limits(&self) -> (usize, Duration) {
+        (self.ctx.config.operations_max, self.ctx.config.operation_deadline)
+    }
+
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         DhtNode::handle_request(self, now, id, request);
     }

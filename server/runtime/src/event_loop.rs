@@ -138,7 +138,7 @@ impl EventLoop {
                     EventLoop(inner).on_peer_input(input);
                 }
             });
-            let limits = (dht::Config::default().operations_max, dht::Config::default().operation_deadline);
+            let limits = core.operation_limits();
             let state = LoopState {
                 core,
                 transport: Transport::new(Arc::clone(peers), on_input),
