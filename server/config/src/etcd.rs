@@ -1,7 +1,7 @@
 //! The settings of the etcd API.
 
-use crate::validation::checked;
-use crate::{ETCD_PORT, Layers, VALUE_BYTES_CEILING, parse};
+use crate::validation::{VALUE_BYTES_CEILING, checked};
+use crate::{ETCD_PORT, Layers, parse};
 use core::time::Duration;
 use errors::Diagnostic;
 use std::net::SocketAddr;

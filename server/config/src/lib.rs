@@ -27,7 +27,8 @@ pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};
 pub use scalaris_file::parse as parse_scalaris_file;
 pub use settings::Settings;
-pub use settings::{VALUE_BYTES_CEILING, files};
+pub use settings::files;
+pub use validation::VALUE_BYTES_CEILING;
 
 use core::fmt;
 use environment::image_default;

@@ -6,6 +6,7 @@ use crate::erlang::ErlangSettings;
 use crate::etcd::{self, EtcdLimits, EtcdListen};
 use crate::log_filter::{LogSettings, filter};
 use crate::security::{TlsMode, TlsSettings};
+use crate::validation::VALUE_BYTES_CEILING;
 use crate::validation::{checked, invalid};
 use errors::Diagnostic;
 use ring::Zone;
@@ -14,10 +15,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 use text::trimmed;
 use tls::Files;
-
-/// The upper bound of `--value-bytes-max`. A record that a transaction has locked holds both its current and
-/// its pending value, and must fit in one peer message.
-pub const VALUE_BYTES_CEILING: usize = 30 << 20;
 
 /// The server's complete configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,10 @@
 use super::{Layers, SETTINGS};
 use errors::{Diagnostic, SETTING_INVALID};
 
+/// The upper bound of `--value-bytes-max`. A record that a transaction has locked holds both its current and
+/// its pending value, and must fit in one peer message.
+pub const VALUE_BYTES_CEILING: usize = 30 << 20;
+
 pub(crate) fn checked<T>(
     layers: &Layers,
     name: &str,

@@ -6,8 +6,8 @@
 mod checker;
 
 use crate::rng::{RngStream, SimRng};
-use crate::settings::Settings;
 use checker::{Call, Observed, RESTORED_KEYS, TenantHistory};
+use dht::Config;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::{Reply, Request};
@@ -56,14 +56,14 @@ impl TenantClients {
     /// Their keys are deleted so often that they stay below this.
     pub(crate) const DATA_BYTES_MAX: usize = 20_000;
 
-    pub(crate) fn new(settings: &Settings) -> TenantClients {
-        let space = Space::new(settings.config.replication_factor).expect("the settings are valid");
-        let partitions = Partitions::new(space, settings.config.partitions).expect("the settings are valid");
+    pub(crate) fn new(seed: u64, config: &Config) -> TenantClients {
+        let space = Space::new(config.replication_factor).expect("the settings are valid");
+        let partitions = Partitions::new(space, config.partitions).expect("the settings are valid");
         let partition = |name: &str| partitions.locate(name.as_bytes()).0;
         let name =
             (0..).map(|n| format!("tenant-{n}")).find(|name| partition(name) == partition("collection-0"));
         TenantClients {
-            draw: SimRng::new(settings.seed, RngStream::KeySpaces),
+            draw: SimRng::new(seed, RngStream::KeySpaces),
             name: Key::new(name.expect("the names are endless").as_bytes()),
             last_number: 0,
             restore: None,

@@ -171,7 +171,7 @@ impl<M: Machine> Run<M> {
             open_collection_calls: BTreeMap::new(),
             locks: LockClients::new(settings),
             open_lock_calls: BTreeMap::new(),
-            tenant: TenantClients::new(settings),
+            tenant: TenantClients::new(seed, &settings.config),
             open_tenant_calls: BTreeMap::new(),
             stale_reader: StaleReader::new(seed),
             awaited: BTreeMap::new(),
