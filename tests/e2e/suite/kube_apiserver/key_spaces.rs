@@ -111,7 +111,7 @@ pub(crate) fn four_control_planes() -> Res<()> {
         is_restored(&ring, &victim).and_then(|()| others_write())
     };
     steps().map_err(|e| victim.server.explain(&e))?;
-    // It would write its lease again, which creates the key space anew.
+    // It would write its lease again, which recreates the key space.
     drop(victim);
     is_deleted(&ring).and_then(|()| others_write())?;
 
