@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn bars_are_proportional_to_the_figures_of_the_selected_workloads() {
-        let figures = |cpu_us| Figures { per_second: 1.0, p50_ms: 1.0, p99_ms: 1.0, cpu_us };
+        let figures =
+            |cpu_us| Figures { per_second: 1.0, p50_ms: 1.0, p99_ms: 1.0, cpu_us, busiest_thread_us: 1.0 };
         let mut report = Report::default();
         report.add("write", "kvnode", figures(50.0));
         report.add("write", "etcd", figures(200.0));

@@ -146,6 +146,23 @@ impl LoadResult {
         Duration::from_micros(sorted.get(at).copied().map_or(0, u64::from))
     }
 
+    /// Awaits a call, and adds its result. Returns whether it has succeeded.
+    pub async fn record(&mut self, call: impl Future<Output = Result<(), String>>) -> bool {
+        let began = Instant::now();
+        match call.await {
+            Ok(()) => {
+                self.done += 1;
+                self.micros.push(u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX));
+                true
+            }
+            Err(reason) => {
+                self.failed += 1;
+                self.reason.get_or_insert(reason);
+                false
+            }
+        }
+    }
+
     /// Adds another client's results.
     pub fn merge(&mut self, other: LoadResult) {
         self.done += other.done;
@@ -305,23 +322,11 @@ where
     F: Future<Output = Result<(), String>>,
 {
     let mut outcome = LoadResult::default();
-    let mut now = Instant::now();
-    while now < until {
-        let answer = call().await;
-        let after = Instant::now();
-        match answer {
-            Ok(()) => {
-                outcome.done += 1;
-                outcome.micros.push(u32::try_from((after - now).as_micros()).unwrap_or(u32::MAX));
-            }
-            Err(reason) => {
-                outcome.failed += 1;
-                outcome.reason.get_or_insert(reason);
-                // Back off, so that immediate failures do not cause a busy loop.
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+    while Instant::now() < until {
+        if !outcome.record(call()).await {
+            // Back off, so that immediate failures do not cause a busy loop.
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        now = after;
     }
     outcome
 }

@@ -10,14 +10,18 @@ use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::etcdserverpb::request_op::Request;
+use proto::etcd::etcdserverpb::watch_client::WatchClient;
+use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
@@ -32,6 +36,8 @@ pub enum EtcdWorkload {
     RangeHundred,
     /// Writes a key if it exists.
     Txn,
+    /// The same with a value of 2 KiB, and a read as the other branch, as kube-apiserver updates an object.
+    ObjectUpdate,
     /// Writes [`BATCH`] keys in one transaction.
     BatchPut,
     /// Reads [`BATCH`] keys in one transaction.
@@ -68,6 +74,9 @@ pub async fn run(work: EtcdWorkload, shape: LoadShape, servers: &Servers, time: 
             }
             EtcdWorkload::Txn => {
                 clients.spawn(repeat(until, move || commit(channel.clone(), swap(keys.draw()))))
+            }
+            EtcdWorkload::ObjectUpdate => {
+                clients.spawn(repeat(until, move || commit(channel.clone(), update_object(keys.draw()))))
             }
             EtcdWorkload::BatchPut | EtcdWorkload::BatchRange => clients.spawn(repeat(until, move || {
                 let request = |key| {
@@ -145,6 +154,36 @@ fn swap(key: String) -> TxnRequest {
     };
     let success = vec![RequestOp { request: Some(Request::RequestPut(put(key))) }];
     TxnRequest { compare: vec![key_exists], success, failure: Vec::new() }
+}
+
+fn update_object(key: String) -> TxnRequest {
+    static OBJECT: [u8; 2 << 10] = [b'v'; 2 << 10];
+    let write = PutRequest { value: OBJECT[..].into(), ..put(key.clone()) };
+    let [success, failure] = [Request::RequestPut(write), Request::RequestRange(one(key.clone()))]
+        .map(|request| vec![RequestOp { request: Some(request) }]);
+    TxnRequest { success, failure, ..swap(key) }
+}
+
+/// Watches the hundred keys around each of `keys` with their previous values, as kube-apiserver watches a resource. Each watch has a stream,
+/// and reads its events until the set is dropped. A task ends only with an error.
+pub async fn watch_resources(servers: &Servers, keys: impl Iterator<Item = String>) -> Res<JoinSet<String>> {
+    let mut watching = JoinSet::new();
+    for (key, channel) in keys.zip(servers.channels().iter().cycle()) {
+        let RangeRequest { key, range_end, .. } = hundred(key);
+        let create = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+        let mut events = WatchClient::new(channel.clone()).watch(requests).await.map_err(text)?.into_inner();
+        watching.spawn(async move {
+            loop {
+                match events.message().await {
+                    Ok(Some(answer)) if !answer.canceled => {}
+                    ended => return format!("a watch ended: {ended:?}"),
+                }
+            }
+        });
+    }
+    Ok(watching)
 }
 
 async fn found(channel: Channel, request: RangeRequest, keys: usize) -> Res<()> {

@@ -12,13 +12,17 @@ mod commands {
     pub(crate) mod durability;
     pub(crate) mod echo;
     pub(crate) mod etcd;
+    pub(crate) mod key_spaces;
+    pub(crate) mod noisy_neighbour;
     pub(crate) mod overload;
     pub(crate) mod scale;
+    pub(crate) mod threads;
 }
 
 use clap::Parser;
 use commands::{
-    backup, compare, consul, consul_checks, contention, dns, durability, echo, etcd, overload, scale,
+    backup, compare, consul, consul_checks, contention, dns, durability, echo, etcd, key_spaces,
+    noisy_neighbour, overload, scale, threads,
 };
 use std::process::ExitCode;
 
@@ -31,6 +35,12 @@ enum Command {
     Etcd(etcd::Settings),
     /// A durable ring compared with etcd on the same disk: throughput, restart time and checkpoints
     Durability(durability::Settings),
+    /// CPU time of a durable ring and of its busiest thread, with and without IO threads; needs `ulimit -n 20000`
+    Threads(threads::Settings),
+    /// A hundred etcd key spaces on a ring that grows from three nodes to nine, and their idle cost compared with etcd's
+    KeySpaces(key_spaces::Settings),
+    /// A quiet tenant's latency while another saturates the ring, compared with an etcd cluster that both share
+    NoisyNeighbour(noisy_neighbour::Settings),
     /// Backup and restore compared with etcd's snapshots
     Backup(backup::Settings),
     /// Writes and reads of Consul's keys on a durable ring, compared with Consul on the same disk
@@ -55,6 +65,9 @@ fn main() -> ExitCode {
         Command::Compare(settings) => compare::run(&settings),
         Command::Etcd(settings) => etcd::run(&settings),
         Command::Durability(settings) => durability::run(settings),
+        Command::Threads(settings) => threads::run(&settings),
+        Command::KeySpaces(settings) => key_spaces::run(&settings),
+        Command::NoisyNeighbour(settings) => noisy_neighbour::run(&settings),
         Command::Backup(settings) => backup::run(settings),
         Command::Consul(settings) => consul::run(&settings),
         Command::ConsulChecks(settings) => consul_checks::run(&settings),

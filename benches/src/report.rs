@@ -1,7 +1,7 @@
 //! Measurements, and the table that compares kvnode's with those of other systems.
 
 use crate::closed_loop::LoadResult;
-use crate::usage::CpuClock;
+use crate::usage::{CpuClock, ThreadTimes};
 use harness::Res;
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ pub struct Figures {
     pub p99_ms: f64,
     /// User and system time of all servers per successful operation.
     pub cpu_us: f64,
+    /// The same of the busiest thread, which limits the throughput on a machine with enough cores.
+    pub busiest_thread_us: f64,
 }
 
 /// Runs `load` for a quarter of `time` to warm up, and then measures it. Each call has `operations` operations.
@@ -27,20 +29,24 @@ pub async fn measure(
 ) -> Res<Figures> {
     let clock = CpuClock::new()?;
     load(time / 4).await;
-    let before = clock.cpu_time(pids)?;
+    let (before, threads_before) = (clock.cpu_time(pids)?, ThreadTimes::read(pids)?);
     let result = load(time).await;
     let used = clock.cpu_time(pids)?.saturating_sub(before);
+    let busiest = ThreadTimes::read(pids)?.since(&threads_before).max().unwrap_or_default();
     if let Some(reason) = &result.reason {
         eprintln!("{} calls failed, for example: {reason}", result.failed);
     }
     if result.done == 0 {
         return Err("no call succeeded".to_owned());
     }
+    let micros_each =
+        |time: Duration| time.as_secs_f64() * 1e6 / f64::from(result.done) / f64::from(operations);
     Ok(Figures {
         per_second: result.per_second() * f64::from(operations),
         p50_ms: result.latency(500).as_secs_f64() * 1e3,
         p99_ms: result.latency(990).as_secs_f64() * 1e3,
-        cpu_us: used.as_secs_f64() * 1e6 / f64::from(result.done) / f64::from(operations),
+        cpu_us: micros_each(used),
+        busiest_thread_us: micros_each(busiest),
     })
 }
 
@@ -73,6 +79,7 @@ impl Report {
             p50_ms: of(|f| f.p50_ms),
             p99_ms: of(|f| f.p99_ms),
             cpu_us: of(|f| f.cpu_us),
+            busiest_thread_us: of(|f| f.busiest_thread_us),
         })
     }
 
@@ -141,7 +148,13 @@ mod tests {
 
     #[test]
     fn the_table_has_the_medians_of_the_systems_side_by_side() {
-        let figures = |cpu_us| Figures { per_second: 1_234_567.0, p50_ms: 0.254, p99_ms: 999.7, cpu_us };
+        let figures = |cpu_us| Figures {
+            per_second: 1_234_567.0,
+            p50_ms: 0.254,
+            p99_ms: 999.7,
+            cpu_us,
+            busiest_thread_us: 1.0,
+        };
         let mut report = Report::default();
         for cpu_us in [90.0, 10.0, 20.0] {
             report.add("write", "kvnode", figures(cpu_us));

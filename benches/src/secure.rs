@@ -34,6 +34,18 @@ pub fn make(folder: &Path, names: &[String]) -> Res<Files> {
     Ok(files(folder))
 }
 
+/// The variables that make a node use these files. It also accepts plaintext, because the readiness checks connect without TLS.
+pub fn environment(files: &Files) -> Vec<(&'static str, String)> {
+    let named = [
+        ("KVNODE_CA_FILE", &files.ca),
+        ("KVNODE_CERT_FILE", &files.certificate),
+        ("KVNODE_KEY_FILE", &files.key),
+    ];
+    let paths =
+        named.into_iter().filter_map(|(name, path)| Some((name, path.as_ref()?.display().to_string())));
+    paths.chain([("KVNODE_TLS", "optional".to_owned())]).collect()
+}
+
 /// The clients' TLS configuration.
 pub fn config(files: &Files) -> Res<Arc<ClientConfig>> {
     files.load().and_then(|c| c.to_server(&[])).map_err(|e| e.to_string())

@@ -1,5 +1,7 @@
 //! CPU time and memory of other processes, from `/proc`.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -35,6 +37,34 @@ fn ticks_of(stat: &str) -> Option<u32> {
     let mut after = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let (user, system): (u32, u32) = (after.next()?.parse().ok()?, after.next()?.parse().ok()?);
     Some(user + system)
+}
+
+/// The CPU time of each thread of some processes, to the nanosecond.
+#[derive(Debug)]
+pub struct ThreadTimes(BTreeMap<PathBuf, Duration>);
+
+impl ThreadTimes {
+    /// Reads the scheduler's statistics.
+    pub fn read(pids: &[u32]) -> Result<ThreadTimes, String> {
+        let mut times = BTreeMap::new();
+        for pid in pids {
+            let path = format!("/proc/{pid}/task");
+            for thread in std::fs::read_dir(&path).map_err(|e| format!("{path}: {e}"))?.flatten() {
+                // A thread may have ended since it was listed.
+                let stat = std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
+                let nanos = stat.split(' ').next().and_then(|nanos| nanos.parse().ok());
+                times.extend(nanos.map(|nanos| (thread.path(), Duration::from_nanos(nanos))));
+            }
+        }
+        Ok(ThreadTimes(times))
+    }
+
+    /// What each thread that still runs has used since `before`.
+    pub fn since(&self, before: &ThreadTimes) -> impl Iterator<Item = Duration> {
+        self.0
+            .iter()
+            .map(|(thread, time)| time.saturating_sub(before.0.get(thread).copied().unwrap_or_default()))
+    }
 }
 
 /// Resident memory of these processes in bytes.

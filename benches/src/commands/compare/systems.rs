@@ -136,17 +136,7 @@ impl Systems {
 }
 
 fn environment(system: &str, tls: Option<&Files>) -> Vec<(&'static str, String)> {
-    let mut env = Vec::new();
-    if let Some(files) = tls.cloned() {
-        // The readiness checks connect without TLS.
-        env.push(("KVNODE_TLS", "optional".to_owned()));
-        let named = [
-            ("KVNODE_CA_FILE", files.ca),
-            ("KVNODE_CERT_FILE", files.certificate),
-            ("KVNODE_KEY_FILE", files.key),
-        ];
-        env.extend(named.map(|(name, path)| (name, path.unwrap_or_default().display().to_string())));
-    }
+    let mut env = tls.map(secure::environment).unwrap_or_default();
     // The other program may be older than these settings.
     if system == KVNODE {
         let erlang = [
