@@ -187,6 +187,7 @@ impl NodeProcess {
             wal,
             overlay: Some(overlay),
             clients: Some(listeners),
+            io_threads: settings.io_threads,
         })
         .map_err(internal)?;
         let mut tasks = JoinSet::new();

@@ -137,6 +137,7 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
         replication_factor: s.replication_factor_is_given.then_some(s.replication_factor),
         core,
         connections_max: s.connections_max,
+        io_threads: s.io_threads,
         jsonrpc_bytes_max: s.jsonrpc_bytes_max,
         join_timeout: s.join_timeout,
         security: s.security,

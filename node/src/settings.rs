@@ -73,6 +73,8 @@ pub struct RunSettings {
     pub security: Option<TlsSettings>,
     /// The maximum number of client connections.
     pub connections_max: usize,
+    /// The number of threads that serve client connections. With 0, the event loop's thread serves them.
+    pub io_threads: usize,
     /// How long joining may take; `None` retries forever.
     pub join_timeout: Option<Duration>,
     /// How long the handover may take at shutdown.
@@ -111,6 +113,7 @@ impl Default for RunSettings {
             peers: PeerOptions::default(),
             security: None,
             connections_max: 10_000,
+            io_threads: 0,
             join_timeout: Some(Duration::from_secs(60)),
             leave_timeout: Duration::from_secs(9),
             traces: None,

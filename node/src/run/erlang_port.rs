@@ -56,5 +56,5 @@ pub(super) fn listen_beside(
         shutdown: ports.shutdown.clone(),
     });
     ports.tasks.spawn(ended);
-    Box::new(move |event_loop| listen(event_loop.clone()).and_then(|()| http(event_loop)))
+    Box::new(move |threads| listen(threads.clone()).and_then(|()| http(threads)))
 }

@@ -29,6 +29,7 @@ async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
         wal: None,
         overlay: None,
         clients: None,
+        io_threads: 0,
     })
     .unwrap();
     // More requests than the channel holds, which proves that the loop drains it.

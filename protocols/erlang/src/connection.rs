@@ -1,4 +1,4 @@
-//! Reads an authenticated client's frames and starts their calls, on the event loop's thread.
+//! Reads an authenticated client's frames and starts their calls, on the connection's thread.
 //!
 //! Invariants:
 //! 1. A call that has started is answered before the connection closes, so a client that resends after a graceful close does
@@ -19,7 +19,7 @@ use core::time::Duration;
 use outbox::Outbox;
 use proto::error::ApiError;
 use runtime::buffer::rewind;
-use runtime::event_loop::{AdmissionTicket, EventLoop};
+use runtime::event_loop::{AdmissionTicket, CoreHandle};
 use runtime::memory_budget::ConnectionQuota;
 use runtime::offload::INLINE_PARSE_BYTES_MAX;
 use runtime::task::poll_when_woken;
@@ -42,7 +42,7 @@ const LINGER: Duration = Duration::from_secs(10);
 /// The sending side of a connection, and what its calls share. It closes when the reader and all calls have dropped it.
 struct Connection {
     server: Arc<ServerState>,
-    event_loop: EventLoop,
+    core: CoreHandle,
     node: LocalNode,
     quota: ConnectionQuota,
     outbox: Rc<Outbox>,
@@ -59,19 +59,14 @@ pub(crate) async fn serve(
     stream: TcpStream,
     node: LocalNode,
     server: Arc<ServerState>,
-    event_loop: EventLoop,
+    core: CoreHandle,
     slot: OwnedSemaphorePermit,
 ) -> io::Result<()> {
     let (socket, sending) = stream.into_split();
     let info = server.api.info_shared();
     let outbox = Outbox::new(sending, slot, info.drain.guard());
-    let connection = Rc::new(Connection {
-        server,
-        event_loop,
-        node,
-        quota: ConnectionQuota::new(&info.memory_budget),
-        outbox,
-    });
+    let connection =
+        Rc::new(Connection { server, core, node, quota: ConnectionQuota::new(&info.memory_budget), outbox });
     let mut frames = Frames { socket, buffer: BytesMut::with_capacity(READ_BYTES) };
     let ending = info.shutdown.run_until_cancelled(info.drain.expired(Instant::now()));
     // A frame that is dropped here has not started, so its client may send it to another node.
@@ -96,7 +91,7 @@ impl Frames {
                 continue;
             }
             self.fill(length.min(INLINE_PARSE_BYTES_MAX)).await?;
-            connection.event_loop.wait_for_admission(&mut AdmissionTicket::default()).await;
+            connection.core.wait_for_admission(&mut AdmissionTicket::default()).await;
             if length <= INLINE_PARSE_BYTES_MAX {
                 connection.dispatch_small(&self.buffer[..length]);
                 self.buffer.advance(length);

@@ -9,7 +9,7 @@ use crate::{connection, handshake};
 use config::erlang::Cookie;
 use core::time::Duration;
 use futures_util::future::join_all;
-use runtime::event_loop::{ClientListener, EventLoop};
+use runtime::event_loop::{ClientListener, ClientThreads, CoreHandle};
 use runtime::{listener, task};
 use rustix::process::{Resource, getrlimit};
 use scalaris_api::latencies::Latencies;
@@ -119,11 +119,11 @@ impl Server {
             slots: Arc::clone(&slots),
         });
         let (listeners, mappers, closing) = (self.listeners, self.mappers, shutdown.clone());
-        let listen = move |event_loop: EventLoop| {
+        let listen = move |threads: ClientThreads| {
             for listener in listeners {
                 let serving = Arc::clone(&state).serve(
                     TcpListener::from_std(listener)?,
-                    event_loop.clone(),
+                    threads.clone(),
                     opened.clone(),
                 );
                 let closing = closing.clone();
@@ -141,7 +141,12 @@ impl Server {
 }
 
 impl ServerState {
-    async fn serve(self: Arc<Self>, listener: TcpListener, event_loop: EventLoop, opened: CancellationToken) {
+    async fn serve(
+        self: Arc<Self>,
+        listener: TcpListener,
+        threads: ClientThreads,
+        opened: CancellationToken,
+    ) {
         opened.cancelled().await;
         loop {
             let stream = accept(&listener).await;
@@ -151,19 +156,20 @@ impl ServerState {
                 warn!(fix, "closed an Erlang client's connection: connection limit reached");
                 continue;
             };
-            let connection = Arc::clone(&self).connection(stream, event_loop.clone(), slot);
-            task::spawn_local(async move {
-                if let Err(error) = connection.await {
+            let this = Arc::clone(&self);
+            let serve = move |stream, core| async move {
+                if let Err(error) = this.connection(stream, core, slot).await {
                     debug!(%error, "Erlang connection closed");
                 }
-            });
+            };
+            threads.assign(stream, serve).await;
         }
     }
 
     async fn connection(
         self: Arc<Self>,
         mut stream: TcpStream,
-        event_loop: EventLoop,
+        core: CoreHandle,
         slot: OwnedSemaphorePermit,
     ) -> io::Result<()> {
         let from = stream.peer_addr()?;
@@ -181,7 +187,7 @@ impl ServerState {
                 warn!(%from, cause = %error, "an Erlang client failed to connect");
             }
         })?;
-        connection::serve(stream, node, self, event_loop, slot).await
+        connection::serve(stream, node, self, core, slot).await
     }
 }
 

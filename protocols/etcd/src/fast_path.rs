@@ -1,4 +1,4 @@
-//! The fast path for `etcdserverpb.KV`: calls are decoded, submitted and answered on the event loop's thread.
+//! The fast path for `etcdserverpb.KV`: calls are decoded, submitted and answered on the connection's thread.
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
@@ -16,7 +16,7 @@ use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
-use runtime::event_loop::{DeadlineExpired, EventLoop};
+use runtime::event_loop::{CoreHandle, DeadlineExpired};
 use runtime::handle::HandleError;
 use runtime::tenant::Tenant;
 use runtime::{offload, task};
@@ -57,7 +57,7 @@ const STRUCTURED_COST_FACTOR: usize = 16;
 impl EtcdEndpoint {
     /// Submits the request to the core, and sends the result to the client.
     pub(crate) fn serve_fast_path(self: &Arc<EtcdEndpoint>, call: UnaryCall<'_>) {
-        let UnaryCall { event_loop, request, message, parent, timeout, responder } = call;
+        let UnaryCall { core, request, message, parent, timeout, responder } = call;
         let Some(method) = EtcdKvMethod::from_path(request.uri().path()) else {
             return responder.send_status(Status::unimplemented(request.uri().path()));
         };
@@ -70,10 +70,10 @@ impl EtcdEndpoint {
         };
         let key_space = self.node.key_space(&context.caller, request.extensions());
         if key_space.leadership.is_present() || !requires_leader(request.headers()) {
-            let call = EtcdCall { endpoint: self, key_space, identity, event_loop, context, responder };
+            let call = EtcdCall { endpoint: self, key_space, identity, core, context, responder };
             return call.serve(method, message);
         }
-        let (endpoint, event_loop, mut responder) = (Arc::clone(self), event_loop.clone(), responder);
+        let (endpoint, core, mut responder) = (Arc::clone(self), core.clone(), responder);
         // The request stays in memory while it waits.
         let reservation = responder.new_reservation();
         if let Err(report) = reservation.grow(message.len()) {
@@ -86,8 +86,8 @@ impl EtcdEndpoint {
                 return responder.send_status(status);
             }
             drop(reservation);
-            let (endpoint, event_loop) = (&endpoint, &event_loop);
-            EtcdCall { endpoint, key_space, identity, event_loop, context, responder }.serve(method, message);
+            let (endpoint, core) = (&endpoint, &core);
+            EtcdCall { endpoint, key_space, identity, core, context, responder }.serve(method, message);
         });
     }
 }
@@ -96,7 +96,7 @@ struct EtcdCall<'a> {
     endpoint: &'a Arc<EtcdEndpoint>,
     key_space: KeySpace,
     identity: MemberIdentity,
-    event_loop: &'a EventLoop,
+    core: &'a CoreHandle,
     context: RequestContext,
     responder: Responder,
 }
@@ -232,7 +232,7 @@ impl EtcdCall<'_> {
 
     /// Submits a request that has been authorized.
     fn submit(self, request: Request, answer: impl FnOnce(Reply, KeySpace, Responder) + 'static) {
-        let EtcdCall { event_loop, key_space, context, responder, .. } = self;
+        let EtcdCall { core, key_space, context, responder, .. } = self;
         let tenant = Tenant::of_request(&context.caller, &request);
         responder.charge_to(tenant);
         let done = move |reply: Result<Reply, DeadlineExpired>| match reply {
@@ -246,7 +246,7 @@ impl EtcdCall<'_> {
                 responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into())
             }
         };
-        event_loop.submit_for(tenant, request, context.parent, context.timeout, Box::new(done));
+        core.submit(tenant, request, context.parent, context.timeout, Box::new(done));
     }
 }
 
@@ -261,7 +261,7 @@ fn confirmed_revision(reply: &Reply) -> Option<u64> {
     }
 }
 
-/// Whether items are too expensive to convert on the event loop's thread.
+/// Whether items are too expensive to convert on the connection's thread.
 fn are_items_expensive(items: &[CollectionItem]) -> bool {
     let weight = |item: &CollectionItem| {
         let is_plain = item.value.as_ref().is_none_or(|v| matches!(v.type_name(), "string" | "bytes"));

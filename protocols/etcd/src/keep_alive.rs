@@ -1,4 +1,4 @@
-//! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the event loop's thread.
+//! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the connection's thread.
 
 use super::Etcd;
 use super::errors::{TOO_LARGE, to_status};
@@ -17,7 +17,7 @@ use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use proto::framing::{Prefix, framed, take_message};
-use runtime::event_loop::{AdmissionTicket, EventLoop};
+use runtime::event_loop::{AdmissionTicket, CoreHandle};
 use runtime::handle::HandleError;
 use runtime::task;
 use service::collections::{CollectionError, renewal_result};
@@ -45,7 +45,7 @@ impl Etcd {
     /// Renews leases until the client closes its side of the stream.
     pub(crate) async fn serve_keep_alive(
         self,
-        event_loop: EventLoop,
+        core: CoreHandle,
         requests: RequestStream,
         mut respond: SendResponse<Bytes>,
         slot: SharedSlot,
@@ -55,7 +55,7 @@ impl Etcd {
         let Ok(mut responses) = respond.send_response(head, false) else { return };
         let renewals = async {
             self.check_leader().await?;
-            self.renew_on_loop(&event_loop, requests, &mut responses, &slot).await
+            self.renew_on_loop(&core, requests, &mut responses, &slot).await
         };
         let ended = tokio::select! {
             biased;
@@ -70,7 +70,7 @@ impl Etcd {
 
     async fn renew_on_loop(
         &self,
-        event_loop: &EventLoop,
+        core: &CoreHandle,
         mut requests: RequestStream,
         responses: &mut SendStream<Bytes>,
         slot: &SharedSlot,
@@ -78,7 +78,7 @@ impl Etcd {
         let mut buffer = BytesMut::new();
         loop {
             while let Some(LeaseKeepAliveRequest { id }) = next_request(&mut buffer)? {
-                let answer = framed(&self.renew_one(event_loop, id).await?);
+                let answer = framed(&self.renew_one(core, id).await?);
                 let gone = |_| Status::cancelled("the client disconnected");
                 wait_for_capacity(responses, answer.len()).await.map_err(gone)?;
                 responses.send_data(slot.attach_to(answer), false).map_err(|e| gone(e.into()))?;
@@ -92,7 +92,7 @@ impl Etcd {
         }
     }
 
-    async fn renew_one(&self, event_loop: &EventLoop, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    async fn renew_one(&self, core: &CoreHandle, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let (collection, query) = (self.collection.clone(), Query::Renew(vec![LeaseId(id)]));
         let query_request = Request::Query { collection, query };
         if self.api.handle().caller().authorize_request(&query_request).is_err() {
@@ -100,13 +100,13 @@ impl Etcd {
             return self.renew_lease(id).await;
         }
         // Renewals get priority: all of a client's leases queue behind this one, and expire if it is delayed.
-        event_loop.wait_for_admission(&mut AdmissionTicket::with_priority()).await;
+        core.wait_for_admission(&mut AdmissionTicket::with_priority()).await;
         let (sender, reply) = oneshot::channel();
         let answer = move |reply| {
             // This fails only if the stream has ended.
             let _ = sender.send(reply);
         };
-        event_loop.submit(query_request, None, None, Box::new(answer));
+        core.submit(None, query_request, None, None, Box::new(answer));
         let Ok(Ok(reply)) = reply.await else {
             return Err(to_status(CollectionError::Closed(HandleError::NotAnswered)));
         };

@@ -56,13 +56,13 @@ impl Protocol for EtcdProtocol {
             Ok(caller) => caller,
             Err(status) => return call.into_responder().send_status(status),
         };
-        let event_loop = call.event_loop.clone();
+        let core = call.core.clone();
         let requires_leader = requires_leader(call.request.headers());
         let key_space = self.0.node.key_space(&caller, call.request.extensions());
         let StreamCall { body, slot, respond, quota, .. } = call;
         let etcd = Etcd { requires_leader, ..self.0.node.serve(caller, key_space) };
         task::spawn_local(async move {
-            etcd.serve_keep_alive(event_loop, body, respond, slot).await;
+            etcd.serve_keep_alive(core, body, respond, slot).await;
             drop(quota);
         });
     }

@@ -1,4 +1,4 @@
-//! The fast path for `kvnode.v1.Kv`: calls are decoded, submitted and answered on the event loop's thread.
+//! The fast path for `kvnode.v1.Kv`: calls are decoded, submitted and answered on the connection's thread.
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
@@ -15,7 +15,7 @@ use prost::Message;
 use proto::codec;
 use proto::error::ApiError;
 use proto::v1::{BatchRequest, BatchResponse, GetResponse, Staleness};
-use runtime::event_loop::{DeadlineExpired, EventLoop};
+use runtime::event_loop::{CoreHandle, DeadlineExpired};
 use runtime::memory_budget::Reservation;
 use runtime::tenant::Tenant;
 use runtime::{offload, request_budget};
@@ -57,7 +57,7 @@ impl KvMethod {
 /// The state that every method needs to handle one call.
 struct KvCall<'a> {
     api: &'a GrpcApi,
-    event_loop: &'a EventLoop,
+    core: &'a CoreHandle,
     context: RequestContext,
     responder: Responder,
 }
@@ -65,7 +65,7 @@ struct KvCall<'a> {
 impl GrpcApi {
     /// Submits the request to the core, and sends the result to the client.
     pub(crate) fn serve_fast_path(&self, call: UnaryCall<'_>) {
-        let UnaryCall { event_loop, request, message, parent, timeout, responder } = call;
+        let UnaryCall { core, request, message, parent, timeout, responder } = call;
         let Some(method) = KvMethod::from_path(request.uri().path()) else {
             return responder.send_status(Status::unimplemented(request.uri().path()));
         };
@@ -73,7 +73,7 @@ impl GrpcApi {
             Ok(caller) => RequestContext { caller, parent, timeout },
             Err(report) => return responder.refuse(report),
         };
-        let call = KvCall { api: self, event_loop, context, responder };
+        let call = KvCall { api: self, core, context, responder };
         match method {
             KvMethod::Get => call.unary(message, GrpcApi::prepare_get),
             KvMethod::Put => call.unary(message, GrpcApi::prepare_put),
@@ -111,7 +111,7 @@ impl KvCall<'_> {
     }
 
     fn submit<T: Message + 'static>(self, prepared: Result<Prepared<T>, ApiError>) {
-        let KvCall { event_loop, context, responder, .. } = self;
+        let KvCall { core, context, responder, .. } = self;
         let allowed =
             |p: Prepared<T>| context.caller.authorize_request(&p.request).map(|()| p).map_err(ApiError::from);
         let Prepared { request, finish } = match prepared.and_then(allowed) {
@@ -143,11 +143,11 @@ impl KvCall<'_> {
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
         };
-        event_loop.submit_for(tenant, request, context.parent, context.timeout, Box::new(answer));
+        core.submit(tenant, request, context.parent, context.timeout, Box::new(answer));
     }
 
     fn batch(self, message: Bytes) {
-        let KvCall { api, event_loop, context, responder } = self;
+        let KvCall { api, core, context, responder } = self;
         // The whole batch is decoded before the first operation starts.
         let operations = match api.operations(message) {
             Ok(operations) => operations,
@@ -171,7 +171,7 @@ impl KvCall<'_> {
                         Ok(reply) => PendingBatch::set(&batch, i, BatchSlot::Reply(finish, reply)),
                         Err(DeadlineExpired) => batch.borrow_mut().on_deadline(timeout.unwrap_or_default()),
                     };
-                    event_loop.submit_for(tenant, request, context.parent, context.timeout, Box::new(answer));
+                    core.submit(tenant, request, context.parent, context.timeout, Box::new(answer));
                 }
                 Err(error) => PendingBatch::set(&batch, i, BatchSlot::Failed(error)),
             }

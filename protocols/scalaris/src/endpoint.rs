@@ -100,7 +100,7 @@ impl JsonRpc {
         JsonRpc(self.0.with(ScalarisNode { handle: handle.on_behalf_of(caller), info: Arc::clone(info) }))
     }
 
-    /// Parses a body posted to `page`, on the event loop's thread. Expensive work moves to `runtime`.
+    /// Parses a body posted to `page`, on the connection's thread. Expensive work moves to `runtime`.
     pub(crate) fn dispatch<'a>(
         self: &Arc<Self>,
         runtime: &'a Handle,

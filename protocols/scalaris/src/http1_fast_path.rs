@@ -1,4 +1,4 @@
-//! The HTTP/1.1 fast path for JSON-RPC, on the event loop's thread.
+//! The HTTP/1.1 fast path for JSON-RPC, on the connection's thread.
 //!
 //! A typical call is a small POST that arrives at once. It costs one read and one write, and builds no header
 //! map. At the first request of any other kind, the connection and its unanswered bytes move to the slow path
@@ -139,7 +139,7 @@ impl JsonRpcConnection<'_> {
         let (socket, buffer) =
             (Rc::new(SharedSocket::new(stream).await), BytesMut::with_capacity(READ_BYTES));
         let mut reader = Reader { socket, buffer, cached_head: (Vec::new(), None), half_closed: None };
-        let used_at = Cell::new(self.http.event_loop.now());
+        let used_at = Cell::new(self.http.core.now());
         let (mut ending, mut is_ending) = (poll_when_woken(self.should_close(&used_at)), false);
         let mut poll_ending = |context: &mut Context<'_>| {
             is_ending = is_ending || pin!(&mut ending).poll(context).is_ready();
@@ -159,9 +159,9 @@ impl JsonRpcConnection<'_> {
             let Some(mut post) = self.read_request(&mut reader).await else {
                 return Ok(Some(reader.into_stream()));
             };
-            used_at.set(self.http.event_loop.cached_now());
+            used_at.set(self.http.core.cached_now());
             // Backpressure: under overload, clients wait here at little cost.
-            self.http.event_loop.wait_for_admission(&mut AdmissionTicket::default()).await;
+            self.http.core.wait_for_admission(&mut AdmissionTicket::default()).await;
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
             post.head.is_last |= self.endpoint.info().drain.has_expired(self.http.opened_at);
             if !self.answer(&mut reader, post, &used_at).await? {
@@ -174,7 +174,7 @@ impl JsonRpcConnection<'_> {
     /// Completes when the connection must close or has been idle too long.
     async fn should_close(&self, used_at: &Cell<Time>) {
         let silence = async {
-            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.http.event_loop.now().since(used_at.get())) {
+            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.http.core.now().since(used_at.get())) {
                 sleep(left.max(Duration::from_millis(1))).await;
             }
         };
@@ -191,7 +191,7 @@ impl JsonRpcConnection<'_> {
         let answer = match taken {
             JsonRpcDispatch::General(answer) => {
                 // Refresh the clock, so that parsing time counts against the iteration's budget.
-                used_at.set(self.http.event_loop.now());
+                used_at.set(self.http.core.now());
                 let _held = post.held;
                 reader.answered(answer).await
             }
@@ -220,15 +220,15 @@ impl JsonRpcConnection<'_> {
             }
         };
         let is_last = head.is_last || self.http.closing.is_cancelled();
-        reader.socket.answer(self.http.event_loop.now(), answer.as_bytes(), is_last).await?;
-        used_at.set(self.http.event_loop.cached_now());
+        reader.socket.answer(self.http.core.now(), answer.as_bytes(), is_last).await?;
+        used_at.set(self.http.core.cached_now());
         Ok(!is_last)
     }
 
     /// Submits a request to the core. The reply goes to the shared socket.
     fn submit(&self, socket: &Rc<SharedSocket>, post: FastRequest, call: FastPathCall, request: Request) {
         let (socket, FastRequest { pages, held, .. }) = (Rc::downgrade(socket), post);
-        self.http.event_loop.submit_timed(request, move |reply, began, now| {
+        self.http.core.submit_timed(request, move |reply, began, now| {
             drop(held);
             if let Some(socket) = socket.upgrade() {
                 socket.on_reply(now, pages, CompletedCall { call, reply, took: now.since(began) });

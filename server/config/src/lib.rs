@@ -12,6 +12,7 @@ mod environment;
 pub mod erlang;
 pub mod etcd;
 mod file;
+mod io_threads;
 pub mod log_filter;
 mod memory;
 mod parse;
@@ -324,6 +325,14 @@ pub const SETTINGS: &[Setting] = &[
         "N",
         "10000",
         "Maximum number of client connections; further ones get an error and are closed",
+    ),
+    setting(
+        "io-threads",
+        &["KVNODE_IO_THREADS"],
+        "N",
+        "auto",
+        "Threads that serve client connections, or 0 to serve them on the thread that runs consensus. auto is 0 on up to two CPUs, \
+         and otherwise one less than the CPUs, at most 8",
     ),
     setting(
         "requests-max",

@@ -71,6 +71,8 @@ pub struct Settings {
     pub operation_deadline: Duration,
     /// The maximum number of client connections.
     pub connections_max: usize,
+    /// The number of threads that serve client connections. With 0, the event loop's thread serves them.
+    pub io_threads: usize,
     /// The maximum number of client operations in flight.
     pub requests_max: usize,
     /// The interval between failure detector pings.
@@ -187,6 +189,7 @@ impl Settings {
             jsonrpc_bytes_max: bytes("jsonrpc-bytes-max")?,
             operation_deadline: time("operation-deadline")?,
             connections_max: checked(layers, "connections-max", count)?,
+            io_threads: checked(layers, "io-threads", crate::io_threads::parse)?,
             requests_max: checked(layers, "requests-max", count)?,
             ping_interval: time("ping-interval")?,
             suspect_after: time("suspect-after")?,

@@ -1,4 +1,4 @@
-//! HTTP/1 connections that hyper serves, off the event loop's thread.
+//! HTTP/1 connections that hyper serves, on the runtime of the slow path.
 
 use super::router::Router;
 use super::stream::ClientStream;

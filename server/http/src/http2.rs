@@ -1,4 +1,4 @@
-//! HTTP/2 connections, served on the event loop's thread.
+//! HTTP/2 connections, served on the event loop's thread or on an IO thread.
 //!
 //! Fast path: a typical call's whole message arrives in one packet. It is read when the stream is accepted,
 //! submitted to the core directly, and answered when the core replies, without a task or a channel. Large or
@@ -33,11 +33,12 @@ use h2::server::{Builder, SendResponse};
 use http::{Request, Response, StatusCode, Uri};
 use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, Prefix};
-use runtime::event_loop::{AdmissionTicket, EventLoop};
+use runtime::event_loop::{AdmissionTicket, CoreHandle};
 use runtime::memory_budget::Reservation;
 use runtime::task;
 use service::drain::DrainGuard;
 use std::rc::Rc;
+use std::sync::Arc;
 use telemetry::traces::parent_from_headers;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -65,9 +66,9 @@ type StreamingCall = Pin<Box<dyn Future<Output = ()>>>;
 
 /// State shared by all calls on a connection.
 pub(super) struct Http2Connection {
-    clients: Rc<ClientServer>,
+    clients: Arc<ClientServer>,
     router: Router,
-    event_loop: EventLoop,
+    core: CoreHandle,
     /// Cancelled to close the connection after its calls in flight.
     closing: CancellationToken,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
@@ -106,7 +107,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
         loop {
             while let Poll::Ready(Some(())) = calls.pumps.borrow_mut().poll_next_unpin(context) {}
             // Backpressure: under overload the socket is not read, so waiting clients cost nothing.
-            if calls.event_loop.poll_admission(&mut ticket, context).is_pending() {
+            if calls.core.poll_admission(&mut ticket, context).is_pending() {
                 return Poll::Pending;
             }
             while let Poll::Ready(Some(())) = calls.streaming.borrow_mut().poll_next_unpin(context) {}
@@ -215,9 +216,9 @@ fn detach_uri(uri: &mut Uri) {
 
 impl Http2Connection {
     pub(super) fn new(
-        clients: Rc<ClientServer>,
+        clients: Arc<ClientServer>,
         router: Router,
-        event_loop: EventLoop,
+        core: CoreHandle,
         closing: CancellationToken,
     ) -> Http2Connection {
         Http2Connection {
@@ -225,7 +226,7 @@ impl Http2Connection {
             pumps: RefCell::default(),
             clients,
             router,
-            event_loop,
+            core,
             closing,
             streaming: RefCell::default(),
             drain_guard: RefCell::default(),
@@ -253,7 +254,7 @@ impl Http2Connection {
         let api = &self.clients.api;
         let parent = if api.info().is_tracing { parent_from_headers(request.headers()) } else { None };
         self.router.protocols[protocol].serve_unary(UnaryCall {
-            event_loop: &self.event_loop,
+            core: &self.core,
             request: &request,
             message,
             parent,
@@ -264,7 +265,7 @@ impl Http2Connection {
 
     fn serve_stream(&self, protocol: usize, Call { request, respond, slot }: Call, body: RecvStream) {
         self.router.protocols[protocol].serve_stream(StreamCall {
-            event_loop: &self.event_loop,
+            core: &self.core,
             request: &request,
             body: self.buffer(body, self.router.quota.new_reservation()),
             slot: slot.shared(),

@@ -3,26 +3,26 @@
 //! They take no slots from active connections, but may use free ones: thousands of clients connect at once
 //! when another node fails. If there are too many, the oldest is closed.
 
-use core::cell::RefCell;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
 /// Idle connections, oldest first. Some may have become active since.
 #[derive(Debug)]
 pub(super) struct IdleConnections {
-    all: RefCell<VecDeque<oneshot::Sender<()>>>,
+    all: Mutex<VecDeque<oneshot::Sender<()>>>,
     max: usize,
 }
 
 impl IdleConnections {
     pub(super) fn new(max: usize) -> IdleConnections {
-        IdleConnections { all: RefCell::default(), max }
+        IdleConnections { all: Mutex::default(), max }
     }
 
     /// Registers a connection while `free` slots are unused. The receiver completes when the connection must
     /// close; drop it when the connection becomes active.
     pub(super) fn enter(&self, free: usize) -> oneshot::Receiver<()> {
-        let (all, max) = (&mut *self.all.borrow_mut(), self.max.saturating_add(free));
+        let (all, max) = (&mut *self.all.lock(), self.max.saturating_add(free));
         if all.len() >= max {
             all.retain(|s| !s.is_closed());
         }

@@ -1,7 +1,7 @@
 //! The client port: one listener for HTTP/1.1 and HTTP/2, shared by all protocols that implement [`protocol::Protocol`].
 //!
-//! A connection's first byte shows whether it uses TLS, and the next bytes identify the HTTP version. HTTP/2 connections stay on the
-//! event loop's thread, where a protocol may answer a call on its fast path. So do HTTP/1 connections that a protocol claims. `Router`
+//! A connection's first byte shows whether it uses TLS, and the next bytes identify the HTTP version. HTTP/2 connections stay on their
+//! client thread (`runtime::event_loop::ClientThreads`), where a protocol may answer a call on its fast path. So do HTTP/1 connections that a protocol claims. `Router`
 //! serves everything else on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
 
 mod accounted_body;
@@ -36,7 +36,7 @@ use http2::Http2Connection;
 use idle_connections::IdleConnections;
 use protocol::{Constructor, Http1Connection, ProtocolSetup};
 use router::Router;
-use runtime::event_loop::{ClientListener, EventLoop};
+use runtime::event_loop::{ClientListener, ClientThreads, CoreHandle};
 use runtime::handle::NodeHandle;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::task;
@@ -45,7 +45,6 @@ use service::info::ServerInfo;
 use service::readiness::Readiness;
 use service::sampler::sample_periodically;
 use std::io;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use stream::{ClientStream, HttpVersion};
@@ -184,14 +183,14 @@ impl ClientServer {
     pub fn listen_on(self, listener: TcpListener) -> io::Result<ClientListener> {
         // A tokio listener is tied to the runtime that created it.
         let listener = listener.into_std()?;
-        Ok(Box::new(move |event_loop| {
-            task::spawn_local(self.serve(TcpListener::from_std(listener)?, event_loop));
+        Ok(Box::new(move |threads| {
+            task::spawn_local(self.serve(TcpListener::from_std(listener)?, threads));
             Ok(())
         }))
     }
 
-    /// Serves clients until the shutdown, on the thread of the event loop.
-    async fn serve(mut self, listener: TcpListener, event_loop: EventLoop) {
+    /// Accepts clients until the shutdown, on the thread of the event loop.
+    async fn serve(mut self, listener: TcpListener, threads: ClientThreads) {
         if let Some(opened) = self.opened.take() {
             opened.cancelled().await;
         }
@@ -204,7 +203,7 @@ impl ClientServer {
         }
         let mut turn = 0;
         let served = Arc::new(self.served.clone().drop_guard());
-        let this = Rc::new(self);
+        let this = Arc::new(self);
         let mut end = pin!(async {
             this.shutdown.cancelled().await;
             listeners.iter().for_each(|(listener, _)| drop_new_connections(listener));
@@ -228,16 +227,18 @@ impl ClientServer {
             if let Err(e) = prepare(&stream) {
                 tracing::debug!(error = %e, "cannot set a socket option on a client connection");
             }
-            let (this, event_loop, served) = (Rc::clone(&this), event_loop.clone(), Arc::clone(&served));
-            task::spawn_local(this.connection(stream, key_space, event_loop, served));
+            let (this, served) = (Arc::clone(&this), Arc::clone(&served));
+            threads
+                .assign(stream, move |stream, core| this.connection(stream, key_space, core, served))
+                .await;
         }
     }
 
     async fn connection(
-        self: Rc<Self>,
+        self: Arc<Self>,
         stream: TcpStream,
         key_space: Option<String>,
-        event_loop: EventLoop,
+        core: CoreHandle,
         served: Arc<DropGuard>,
     ) {
         let opened_at = Instant::now();
@@ -277,7 +278,7 @@ impl ClientServer {
                     return self.spawn_http1(stream, router, closing, (admitted, served));
                 };
                 let connection = Http1Connection {
-                    event_loop: &event_loop,
+                    core: &core,
                     runtime: &self.runtime,
                     identity: &router.identity,
                     quota: &router.quota,
@@ -291,7 +292,7 @@ impl ClientServer {
                 }
             }
             (HttpVersion::Http2, stream) => {
-                let calls = Http2Connection::new(Rc::clone(&self), router, event_loop, closing.clone());
+                let calls = Http2Connection::new(Arc::clone(&self), router, core, closing.clone());
                 let connection = async { http2::serve(stream, calls).await.map_err(io::Error::other) };
                 with_close_deadline(&admitted, &self.shutdown, &closing, connection).await
             }
@@ -320,7 +321,7 @@ impl ClientServer {
         Some(((protocol, stream), identity))
     }
 
-    /// Moves an HTTP/1.1 connection off the event loop's thread.
+    /// Moves an HTTP/1.1 connection off its client thread.
     fn spawn_http1(
         &self,
         stream: ClientStream,

@@ -1,7 +1,7 @@
 //! What a client protocol implements in order to be served on the client port.
 //!
-//! A protocol claims paths with [`Protocol::route`] and answers them with [`Protocol::call`], off the event loop's thread. That is all
-//! that it needs. It may also serve its most frequent calls on the loop's thread, where nothing may block.
+//! A protocol claims paths with [`Protocol::route`] and answers them with [`Protocol::call`], off the connection's thread. That is all
+//! that it needs. It may also serve its most frequent calls on the connection's thread, where nothing may block.
 
 use crate::body::ClientBody;
 use crate::call_slots::SharedSlot;
@@ -17,7 +17,7 @@ use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use h2::server::SendResponse;
 use http::{Request, Response};
-use runtime::event_loop::EventLoop;
+use runtime::event_loop::CoreHandle;
 use runtime::memory_budget::ConnectionQuota;
 use service::Api;
 use service::readiness::Readiness;
@@ -56,7 +56,7 @@ pub trait Protocol: Send + Sync {
         pages::error_response(report)
     }
 
-    /// Whether an uncompressed gRPC call of `path` can be served on the event loop's thread now.
+    /// Whether an uncompressed gRPC call of `path` can be served on the connection's thread now.
     fn fast_path(&self, _path: &str) -> Option<FastPath> {
         None
     }
@@ -77,7 +77,7 @@ pub trait Protocol: Send + Sync {
         false
     }
 
-    /// Serves a connection on the event loop's thread until it ends, or returns it at the first request for the slow path.
+    /// Serves a connection on its thread until it ends, or returns it at the first request for the slow path.
     fn serve_http1<'a>(
         &'a self,
         _connection: Http1Connection<'a>,
@@ -122,7 +122,7 @@ pub enum Draining {
     Keep,
 }
 
-/// The kinds of gRPC call that are served on the event loop's thread.
+/// The kinds of gRPC call that are served on the connection's thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FastPath {
     /// One request and one response. A large request takes the slow path anyway.
@@ -133,8 +133,8 @@ pub enum FastPath {
 
 /// A streaming gRPC call on the fast path.
 pub struct StreamCall<'a> {
-    /// The loop on whose thread the call runs.
-    pub event_loop: &'a EventLoop,
+    /// Submits requests.
+    pub core: &'a CoreHandle,
     /// The path, headers and client certificate.
     pub request: &'a Request<()>,
     /// The client's messages.
@@ -157,8 +157,8 @@ impl StreamCall<'_> {
 
 /// An HTTP/1 connection on the fast path.
 pub struct Http1Connection<'a> {
-    /// The loop on whose thread the connection runs.
-    pub event_loop: &'a EventLoop,
+    /// Submits requests.
+    pub core: &'a CoreHandle,
     /// The runtime for expensive work.
     pub runtime: &'a Handle,
     /// The client's certificate, if it presented one.

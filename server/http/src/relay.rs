@@ -1,4 +1,4 @@
-//! Relays HTTP/2 calls between the event loop's thread, which owns the connection, and the slow-path runtime.
+//! Relays HTTP/2 calls between the thread that owns the connection and the slow-path runtime.
 
 use super::router::Router;
 use crate::BoxError;

@@ -1,4 +1,4 @@
-//! gRPC calls that are answered on the event loop's thread, directly on their HTTP/2 stream.
+//! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream.
 
 use crate::BoxError;
 use crate::call_slots::CallSlot;
@@ -16,7 +16,7 @@ use prost::Message;
 use proto::error::ApiError;
 use proto::framing::framed;
 use runtime::allocator::reclaim_freed_blocks;
-use runtime::event_loop::EventLoop;
+use runtime::event_loop::CoreHandle;
 use runtime::memory_budget::{ConnectionQuota, Reservation};
 use runtime::tenant::Tenant;
 use telemetry::traces::TraceParent;
@@ -40,8 +40,8 @@ pub struct RequestContext {
 
 /// A unary gRPC call on the fast path, whose message has arrived.
 pub struct UnaryCall<'a> {
-    /// The loop on whose thread the call runs.
-    pub event_loop: &'a EventLoop,
+    /// Submits requests.
+    pub core: &'a CoreHandle,
     /// The path, headers and client certificate.
     pub request: &'a Request<()>,
     /// The encoded message, without its frame prefix.

@@ -1,4 +1,5 @@
-//! The event loop: owns a node's core, on the thread that also serves peer sockets and fast-path requests.
+//! The event loop: owns a node's core, on the thread that also serves the peer sockets, and the client connections unless
+//! there are IO threads (`client_threads`).
 //!
 //! A task that reads from a socket passes its input straight to the core, without a channel or a thread hop.
 //! After all runnable tasks have run, the loop runs one iteration and executes every pending effect. Inputs
@@ -15,7 +16,11 @@
 //! 6. While several tenants are active, their operations reach the core through `fair_queue`.
 
 mod admission;
+mod client_threads;
+mod clock;
+mod core_handle;
 mod fair_queue;
+mod io_loop;
 mod thread;
 mod waiter;
 mod window;
@@ -25,14 +30,15 @@ use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
 use crate::tenant::Tenant;
 use crate::wal::{BatchSender, WalInput};
 use admission::RequestAdmission;
-use auth::Caller;
+use clock::CachedClock;
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::ops::RangeInclusive;
-use core::task::{Context, Poll, Waker};
+use core::task::{Poll, Waker};
 use core::time::Duration;
 use dht::Core;
 use fair_queue::{FairQueue, Turn};
+use io_loop::ReplySender;
 use messages::counters::MessageKind;
 use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId, Trace};
 use platform::Alarm;
@@ -43,13 +49,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use telemetry::metrics::{OperationKind, Traffic, outcome};
 use telemetry::recent::RecentActivity;
-use telemetry::traces::{TraceParent, Tracer};
+use telemetry::traces::Tracer;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use tracing::warn;
-use waiter::{ReplyHandler, ReplyWaiter, operation_kind, request_bytes, takes_turns};
+use waiter::{ReplyHandler, ReplyWaiter, Submission, operation_kind, request_bytes, takes_turns};
 
 pub use admission::AdmissionTicket;
+pub use client_threads::ClientThreads;
+pub use clock::Clock;
+pub use core_handle::CoreHandle;
 pub use thread::{ClientListener, LoopSetup, LoopThread, run, start};
 pub use waiter::{DeadlineExpired, PROBE_KEY, ReplyCallback};
 
@@ -65,23 +73,6 @@ const EARLY_MIN: Duration = Duration::from_millis(10);
 const REARMS_MAX: usize = 4;
 /// Messages from the node to itself that are handled per iteration.
 const SELF_MESSAGES_PER_ITERATION_MAX: usize = 512;
-
-/// The core's clock: microseconds since it was started.
-#[derive(Clone, Copy, Debug)]
-pub struct Clock(Instant);
-
-impl Clock {
-    /// A clock that starts now.
-    pub fn start() -> Clock {
-        Clock(Instant::now())
-    }
-
-    /// The core's time.
-    #[inline]
-    pub fn now(&self) -> Time {
-        Time::from_micros(u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX))
-    }
-}
 
 struct LoopState {
     core: Box<dyn Core>,
@@ -101,8 +92,7 @@ struct LoopState {
 }
 
 struct Inner {
-    clock: Clock,
-    cached_now: Cell<Time>,
+    clock: CachedClock,
     me: NodeRef,
     traffic: Arc<Traffic>,
     memory_budget: Arc<MemoryBudget>,
@@ -115,11 +105,12 @@ struct Inner {
     /// Wakes the task that runs the iterations.
     driver: RefCell<Option<Waker>>,
     admission: RefCell<RequestAdmission>,
+    io_threads: RefCell<Vec<ReplySender>>,
 }
 
 /// A handle to the event loop for tasks on its thread. Clones share the loop.
 #[derive(Clone)]
-pub struct EventLoop(Rc<Inner>);
+struct EventLoop(Rc<Inner>);
 
 impl EventLoop {
     fn new(
@@ -154,8 +145,7 @@ impl EventLoop {
                 to_self: VecDeque::new(),
             };
             Inner {
-                clock,
-                cached_now: Cell::new(clock.now()),
+                clock: CachedClock::new(clock),
                 replies: RefCell::default(),
                 me: peers.me(),
                 traffic: Arc::clone(peers.traffic()),
@@ -165,21 +155,20 @@ impl EventLoop {
                 is_due: Cell::new(true),
                 driver: RefCell::new(None),
                 admission: RefCell::default(),
+                io_threads: RefCell::default(),
             }
         }))
     }
 
-    /// The core's time.
     #[inline]
-    pub fn now(&self) -> Time {
-        self.0.cached_now.set(self.0.clock.now());
-        self.cached_now()
+    fn now(&self) -> Time {
+        self.0.clock.now()
     }
 
     /// The time of the latest input or iteration. Does not read the clock.
     #[inline]
-    pub fn cached_now(&self) -> Time {
-        self.0.cached_now.get()
+    fn cached_now(&self) -> Time {
+        self.0.clock.cached()
     }
 
     /// Schedules an iteration for after the runnable tasks have run.
@@ -192,7 +181,7 @@ impl EventLoop {
     }
 
     /// Passes input from the peer transport to the core.
-    pub(crate) fn on_peer_input(&self, input: PeerInput) {
+    fn on_peer_input(&self, input: PeerInput) {
         let now = self.now();
         let state = &mut *self.0.state.borrow_mut();
         match input {
@@ -232,67 +221,10 @@ impl EventLoop {
         self.schedule_iteration();
     }
 
-    /// Ready if this connection may submit more in this iteration. Otherwise it is woken in FIFO order.
-    pub fn poll_admission(&self, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
-        self.0.admission.borrow_mut().poll_admit(self.now(), ticket, context.waker())
-    }
-
-    /// Waits until a request may be submitted. This uses [`EventLoop::cached_now`], so a caller that then
-    /// submits nothing must refresh it with [`EventLoop::now`].
-    pub async fn wait_for_admission(&self, ticket: &mut AdmissionTicket) {
-        poll_fn(|context| {
-            self.0.admission.borrow_mut().poll_admit(self.cached_now(), ticket, context.waker())
-        })
-        .await;
-    }
-
-    /// Submits a request of an unauthenticated client. `callback` gets the reply, or an error if none arrives within `timeout`.
-    #[inline]
-    pub fn submit(
-        &self,
-        request: Request,
-        parent: Option<TraceParent>,
-        timeout: Option<Duration>,
-        callback: ReplyCallback,
-    ) {
-        self.submit_for(
-            Tenant::of_request(&Caller::UNAUTHENTICATED, &request),
-            request,
-            parent,
-            timeout,
-            callback,
-        );
-    }
-
-    /// Like [`EventLoop::submit`], for a tenant or for the node itself.
-    #[inline]
-    pub fn submit_for(
-        &self,
-        tenant: Option<Tenant>,
-        request: Request,
-        parent: Option<TraceParent>,
-        timeout: Option<Duration>,
-        callback: ReplyCallback,
-    ) {
-        self.begin_request(tenant, request, parent, timeout, ReplyHandler::Plain(callback));
-    }
-
-    /// Submits an unauthenticated client's request without a deadline. `callback` also gets the times of the request and the reply.
-    pub fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
-        let tenant = Tenant::of_request(&Caller::UNAUTHENTICATED, &request);
-        self.begin_request(tenant, request, None, None, ReplyHandler::Timed(Box::new(callback)));
-    }
-
-    fn begin_request(
-        &self,
-        tenant: Option<Tenant>,
-        request: Request,
-        parent: Option<TraceParent>,
-        timeout: Option<Duration>,
-        callback: ReplyHandler,
-    ) {
-        let now = self.now();
-        self.0.admission.borrow_mut().record_request(now);
+    /// Takes a request. The caller has just read the clock.
+    fn submit(&self, submission: Submission, handler: ReplyHandler) {
+        let (Submission { request, tenant, parent, began, timeout }, now) = (submission, self.cached_now());
+        self.0.admission.borrow_mut().record_requests(now, 1);
         let operation = operation_kind(&request);
         if operation.is_some_and(|kind| kind != OperationKind::Probe) {
             self.record_hot_keys(&request);
@@ -301,17 +233,16 @@ impl EventLoop {
         state.request_last += 1;
         let id = RequestId(state.request_last);
         let tracer = state.tracer.as_mut();
-        let span = tracer.zip(operation).and_then(|(t, kind)| t.begin_operation(kind, parent, now));
+        let span = tracer.zip(operation).and_then(|(t, kind)| t.begin_operation(kind, parent, began));
         let trace = span.map(|s| s.trace());
-        let deadline = timeout.map(|d| now + d);
+        let deadline = timeout.map(|d| began + d);
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
         state.operations += usize::from(operation.is_some());
-        state.waiters.insert(
-            id,
-            ReplyWaiter { handler: callback, began: now, operation, deadline, span: span.map(Box::new) },
-        );
+        state
+            .waiters
+            .insert(id, ReplyWaiter { handler, began, operation, deadline, span: span.map(Box::new) });
         let tenant = tenant.filter(|_| takes_turns(&request, operation));
         match tenant {
             Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
@@ -451,6 +382,7 @@ impl EventLoop {
             replies.drain(..).for_each(|(id, reply)| self.complete(now, id, reply));
         }
         self.expire_deadlines(now);
+        inner.io_threads.borrow_mut().iter_mut().for_each(ReplySender::flush);
         let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
         inner.memory_budget.set_data_bytes(state.core.data_bytes());
@@ -486,10 +418,22 @@ impl EventLoop {
                 tracer.end_operation(*span, outcome(&reply), now);
             }
         }
-        match waiter.handler {
-            ReplyHandler::Plain(callback) => callback(Ok(reply)),
-            ReplyHandler::Timed(callback) => callback(reply, waiter.began, now),
+        self.deliver(waiter.handler, Ok(reply));
+    }
+
+    fn deliver(&self, handler: ReplyHandler, reply: Result<Reply, DeadlineExpired>) {
+        match handler {
+            ReplyHandler::Callback(callback) => callback(reply),
+            ReplyHandler::IoThread(index, callback) => {
+                self.0.io_threads.borrow_mut()[index].push(callback, reply)
+            }
         }
+    }
+
+    /// Drops the callbacks, which may own a handle to this loop, and lets the IO threads end.
+    fn abandon_requests(&self) {
+        let waiters = core::mem::take(&mut self.0.state.borrow_mut().waiters);
+        drop((waiters, self.0.io_threads.take()));
     }
 
     fn emit(&self, event: Event) {
@@ -515,8 +459,8 @@ impl EventLoop {
                 let Some((_, id)) = first.filter(|(at, _)| *at <= now) else { return };
                 state.remove(id)
             };
-            if let Some(ReplyWaiter { handler: ReplyHandler::Plain(callback), .. }) = late {
-                callback(Err(DeadlineExpired));
+            if let Some(waiter) = late {
+                self.deliver(waiter.handler, Err(DeadlineExpired));
             }
         }
     }
@@ -565,7 +509,7 @@ impl LoopState {
 
     /// Handles a traced message. Its effects belong to the local span or, if this node does not trace, to the
     /// sender's span.
-    fn handle_traced(&mut self, clock: &Clock, from: NodeRef, message: Message, trace: Trace) {
+    fn handle_traced(&mut self, clock: &CachedClock, from: NodeRef, message: Message, trace: Trace) {
         let now = clock.now();
         let tracer = self.tracer.as_mut();
         let span = tracer.and_then(|t| t.begin_message(from, &message, trace, now));

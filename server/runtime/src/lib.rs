@@ -1,8 +1,8 @@
 //! The IO shell around the core: the event loop that owns it, the transport to other nodes, the WAL's threads, and the
 //! memory budget.
 //!
-//! Nothing here knows a client protocol. Other threads reach the core through [`handle::NodeHandle`], and tasks on the
-//! loop's thread through [`event_loop::EventLoop`].
+//! Nothing here knows a client protocol. The tasks of client connections reach the core through
+//! [`event_loop::CoreHandle`], and all other tasks through [`handle::NodeHandle`].
 
 pub mod allocator;
 pub mod buffer;

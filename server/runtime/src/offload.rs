@@ -1,7 +1,7 @@
 //! Offloads CPU-heavy encoding and decoding of large values.
 //!
 //! Parsing or serializing a value with millions of elements takes seconds and never yields. Such work stays
-//! off the event loop's thread: the loop checks [`is_expensive`] before it converts a reply, and converts
+//! off the event loop's thread, and off the IO threads, which count as event loops here: the loop checks [`is_expensive`] before it converts a reply, and converts
 //! large peer messages with [`run_blocking_if_large`]. On the multi-threaded runtime, each call counts the
 //! bytes that it has to convert. Above a threshold it is polled in `block_in_place`, so that health probes
 //! and HTTP pages stay responsive.

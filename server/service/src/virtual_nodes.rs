@@ -248,6 +248,7 @@ impl VirtualNode {
             wal: None,
             overlay: Some(listener),
             clients: None,
+            io_threads: 0,
         });
         let running = running.map_err(|e| format!("cannot start its thread: {e}"))?;
         let node = VirtualNode { handle, peers, is_ending: false, _running: running, _tasks: tasks };

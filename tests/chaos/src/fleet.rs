@@ -155,6 +155,7 @@ impl Fleet {
         }
         let child = command
             .env_clear()
+            .envs(harness::process::io_threads_setting().filter(|_| matches!(release, Release::Current)))
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())
             .stdout(Stdio::null())

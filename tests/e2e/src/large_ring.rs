@@ -152,6 +152,7 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
         recent: Default::default(),
         wal: None,
         overlay: None,
+        io_threads: 0,
         clients: Some(
             clients.and_then(|c| c.listen_on(listener)).map_err(|e| format!("cannot answer clients: {e}"))?,
         ),

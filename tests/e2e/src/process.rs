@@ -44,7 +44,21 @@ fn command_of(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    // Earlier releases do not have the setting.
+    if kvnode().is_ok_and(|tested| tested == program) {
+        command.envs(io_threads_setting());
+    }
     command
+}
+
+/// The number of IO threads that `WIRE_TEST_IO_THREADS` asks all nodes to have.
+pub fn io_threads() -> Option<usize> {
+    std::env::var("WIRE_TEST_IO_THREADS").ok()?.parse().ok()
+}
+
+/// The variable that gives a node that number.
+pub fn io_threads_setting() -> Option<(&'static str, String)> {
+    io_threads().map(|count| ("KVNODE_IO_THREADS", count.to_string()))
 }
 
 /// Checks that the node's ports are free. Another listener would answer in the node's place.

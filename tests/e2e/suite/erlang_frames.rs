@@ -145,6 +145,7 @@ async fn serve_unknown_outcomes() -> std::io::Result<(std::net::SocketAddr, even
         wal: None,
         overlay: None,
         clients: Some(listen),
+        io_threads: 0,
     });
     Ok((addr, running?))
 }

@@ -3,7 +3,7 @@
 use super::http1;
 use harness::address::address;
 use harness::poll::{ensure, until};
-use harness::process::Node;
+use harness::process::{Node, io_threads_setting};
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(crate) fn wait(what: &str, mut condition: impl FnMut() -> bool) {
 /// The program, with an empty environment.
 pub(crate) fn kvnode() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvnode"));
-    command.env_clear().stdin(Stdio::null());
+    command.env_clear().envs(io_threads_setting()).stdin(Stdio::null());
     command
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn kvnode() -> Command {
 pub(crate) fn kvnode_after(script: &str) -> Command {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", &format!("{script}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_kvnode")]);
-    command.env_clear().stdin(Stdio::null());
+    command.env_clear().envs(io_threads_setting()).stdin(Stdio::null());
     command
 }
 

@@ -172,6 +172,7 @@ pub(crate) fn serve_failing(listener: TcpListener, failure: Option<Failure>) {
         wal: None,
         overlay: None,
         clients: Some(clients.listen_on(listener).unwrap()),
+        io_threads: 0,
     });
     let held = running.unwrap();
     tokio::spawn(async move {
@@ -191,7 +192,8 @@ pub(crate) async fn fake_node_on_local_runtime() -> FakeNode {
 
 async fn fake_node_with(connections_max: usize, has_stopped: bool, is_watched: bool) -> FakeNode {
     let (mut node, begin) = fake(connections_max, has_stopped, is_watched).await;
-    node._running = Some(start(begin).unwrap());
+    node._running =
+        Some(start(LoopSetup { io_threads: harness::process::io_threads().unwrap_or(0), ..begin }).unwrap());
     node
 }
 
@@ -237,6 +239,7 @@ async fn fake(connections_max: usize, has_stopped: bool, is_watched: bool) -> (F
         wal: None,
         overlay: None,
         clients: Some(clients.listen_on(listener).unwrap()),
+        io_threads: 0,
     };
     (
         FakeNode { addr, phase, fault, changes, stop, busy, _handle: handle, _running: None, _here: None },

@@ -1,7 +1,7 @@
 //! Chooses where a call runs.
 //!
 //! A plain read or write is one request to the core, and is answered from the core's callback. Any other call is a future, which
-//! starts on the event loop's thread and moves away if it is expensive.
+//! starts on the connection's thread and moves away if it is expensive.
 
 use super::Connection;
 use super::outbox::PendingCall;
@@ -58,7 +58,7 @@ impl Connection {
         }
         let reservation = held.unwrap_or_else(|| self.quota.new_reservation());
         // Refresh the clock, so that parsing time counts against the iteration's budget.
-        self.event_loop.now();
+        self.core.now();
         if call.is_err() {
             // Its values may only be too large to decompress here.
             return self.parse_elsewhere(responder, frame[offset..].to_vec(), 0, reservation);
@@ -111,7 +111,7 @@ impl Connection {
 
     fn submit(self: &Rc<Self>, request: Request, call: DirectCall, held: Option<Reservation>) {
         let (this, pending) = (Rc::clone(self), self.outbox.begin_call());
-        self.event_loop.submit_timed(request, move |reply, began, now| {
+        self.core.submit_timed(request, move |reply, began, now| {
             drop(held);
             this.server.record_latency(now.since(began));
             let outcome = call.outcome(reply);

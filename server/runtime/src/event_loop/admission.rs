@@ -1,4 +1,4 @@
-//! Admission control: each event-loop iteration has a request budget, and clients beyond it wait in FIFO order.
+//! Admission control: each iteration of the event loop, or of an IO thread, has a request budget, and clients beyond it wait in FIFO order.
 //!
 //! Invariants:
 //! 1. While any connection waits, new arrivals queue behind it. Clients that were just answered cannot take
@@ -11,7 +11,7 @@ use ring::Time;
 use std::collections::BTreeMap;
 
 /// Client requests admitted per iteration.
-const REQUESTS_PER_ITERATION_MAX: usize = 512;
+pub(super) const REQUESTS_PER_ITERATION_MAX: usize = 512;
 /// Admission stops after this time, because the core's output, including ping replies, is waiting.
 const ITERATION_TIME_MAX: Duration = Duration::from_millis(5);
 
@@ -67,12 +67,12 @@ impl RequestAdmission {
         Poll::Pending
     }
 
-    /// Counts a request against this iteration's budget.
-    pub(super) fn record_request(&mut self, now: Time) {
+    /// Counts requests against this iteration's budget.
+    pub(super) fn record_requests(&mut self, now: Time, count: usize) {
         if self.admitted == 0 {
             self.since = now;
         }
-        self.admitted += 1;
+        self.admitted += count;
     }
 
     /// Wakes the head of the queue. If true, another iteration must follow even if nothing is submitted.
@@ -94,7 +94,10 @@ mod tests {
     use super::*;
 
     fn try_submit(admission: &mut RequestAdmission, now: Time, ticket: &mut AdmissionTicket) -> bool {
-        admission.poll_admit(now, ticket, Waker::noop()).map(|()| admission.record_request(now)).is_ready()
+        admission
+            .poll_admit(now, ticket, Waker::noop())
+            .map(|()| admission.record_requests(now, 1))
+            .is_ready()
     }
 
     #[test]

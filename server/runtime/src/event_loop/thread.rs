@@ -1,10 +1,11 @@
 //! Starts the event loop's thread and its listeners.
 
-use super::{AdmissionTicket, Clock, EventLoop};
+use super::client_threads::local_runtime;
+use super::{AdmissionTicket, ClientThreads, Clock, CoreHandle, EventLoop};
 use crate::handle::QueuedRequest;
 use crate::peer::{PeerInputHandler, Peers, serve_peers};
+use crate::task;
 use crate::wal::WalPort;
-use crate::{offload, task};
 use core::fmt;
 use dht::Core;
 use messages::Event;
@@ -12,15 +13,15 @@ use platform::Alarm;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use telemetry::recent::RecentActivity;
 use telemetry::traces::Tracer;
 use tokio::net::TcpListener;
-use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Runs on the loop's thread before the first iteration, and spawns the tasks that serve clients there.
-pub type ClientListener = Box<dyn FnOnce(EventLoop) -> io::Result<()> + Send>;
+/// Runs on the loop's thread before the first iteration, and spawns the tasks that accept clients.
+pub type ClientListener = Box<dyn FnOnce(ClientThreads) -> io::Result<()> + Send>;
 
 /// Everything needed to start an event loop.
 pub struct LoopSetup {
@@ -44,6 +45,8 @@ pub struct LoopSetup {
     pub overlay: Option<TcpListener>,
     /// The client listener.
     pub clients: Option<ClientListener>,
+    /// The number of threads that serve client connections. With 0, the loop's thread serves them.
+    pub io_threads: usize,
 }
 
 impl fmt::Debug for LoopSetup {
@@ -80,18 +83,17 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     std::thread::Builder::new().name("kvnode-loop".to_owned()).spawn(move || {
-        offload::mark_event_loop_thread();
-        let mut runtime = Builder::new_current_thread();
-        runtime.enable_all().thread_keep_alive(offload::THREAD_KEEP_ALIVE);
-        let runtime = runtime.build_local(LocalOptions::default());
-        let ended = runtime.and_then(|runtime| {
+        let mut io_threads = Vec::new();
+        let ended = local_runtime().and_then(|runtime| {
             let ended = runtime.block_on(async {
                 let overlay = overlay.map(TcpListener::from_std).transpose()?;
-                run(LoopSetup { overlay, ..setup }, stopped).await
+                run_with(LoopSetup { overlay, ..setup }, stopped, &mut io_threads).await
             });
             runtime.shutdown_background();
             ended
         });
+        // Their connections are closed before the node starts over. A panic has already been reported.
+        io_threads.into_iter().for_each(|thread| drop(thread.join()));
         // The receiver may have been dropped.
         let _ =
             ended_sender.send(ended.map_or_else(|e| e.to_string(), |()| "the event loop ended".to_owned()));
@@ -101,7 +103,17 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
 
 /// Runs a node on the current local runtime until `stopped` is cancelled or all node handles are dropped.
 pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()> {
-    let LoopSetup { core, clock, peers, calls, events, tracer, recent, wal, overlay, clients } = setup;
+    run_with(setup, stopped, &mut Vec::new()).await
+}
+
+/// Like [`run`], and adds the IO threads that it starts to `handles`.
+async fn run_with(
+    setup: LoopSetup,
+    stopped: CancellationToken,
+    handles: &mut Vec<JoinHandle<()>>,
+) -> io::Result<()> {
+    let LoopSetup { core, clock, peers, calls, events, tracer, recent, wal, overlay, clients, io_threads } =
+        setup;
     let (batches, wal_inputs) = wal.map(|WalPort { sender, inputs }| (sender, inputs)).unzip();
     let event_loop = EventLoop::new(core, clock, &peers, events, tracer, recent, batches);
     if let Some(mut inputs) = wal_inputs {
@@ -118,31 +130,32 @@ pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()>
         task::spawn_local(serve_peers(listener, peers, on_input));
     }
     if let Some(listen) = clients {
-        listen(event_loop.clone())?;
+        listen(ClientThreads::start(&event_loop, io_threads, handles)?)?;
     }
     // As spawned tasks they are woken without a system call, and run after the tasks that were already ready.
     let (driver, alarm) = (event_loop.clone(), Alarm::new()?);
     task::spawn_local(async move { driver.drive(alarm).await });
-    let taking = task::spawn_local(forward_calls(calls, event_loop));
+    let taking = task::spawn_local(forward_calls(calls, CoreHandle::direct(event_loop.clone())));
     tokio::select! {
         () = stopped.cancelled() => {}
         // It fails only on a panic, which has already been reported.
         _ = taking => {}
     }
+    event_loop.abandon_requests();
     Ok(())
 }
 
 /// Forwards requests from other threads to the core until all senders are dropped.
-async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, event_loop: EventLoop) {
+async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, core: CoreHandle) {
     let mut ticket = AdmissionTicket::with_priority();
     while let Some(QueuedRequest { request, tenant, parent, reply }) = calls.recv().await {
-        event_loop.wait_for_admission(&mut ticket).await;
+        core.wait_for_admission(&mut ticket).await;
         let answer = move |answered| {
             if let Ok(answered) = answered {
                 // The caller may have stopped waiting.
                 let _ = reply.send(answered);
             }
         };
-        event_loop.submit_for(tenant, request, parent, None, Box::new(answer));
+        core.submit(tenant, request, parent, None, Box::new(answer));
     }
 }

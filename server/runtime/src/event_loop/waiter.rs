@@ -1,5 +1,7 @@
 //! Callers that wait for a reply from the core.
 
+use crate::tenant::Tenant;
+use core::time::Duration;
 use messages::collections::Query;
 use messages::keys::KeyQuery;
 use messages::stale::StaleTarget;
@@ -7,7 +9,7 @@ use messages::{Reply, Request};
 use ring::Time;
 use store::Change;
 use telemetry::metrics::OperationKind;
-use telemetry::traces::OpenSpan;
+use telemetry::traces::{OpenSpan, TraceParent};
 
 /// The key that the readiness probe reads, or the prefix of another while its partition has no quorum. They are never written.
 pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
@@ -16,14 +18,28 @@ pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadlineExpired;
 
-/// Receives the reply. Runs on the loop's thread, between two inputs to the core.
+/// Receives the reply. Runs on the thread that submitted the request.
 pub type ReplyCallback = Box<dyn FnOnce(Result<Reply, DeadlineExpired>)>;
 
-/// A reply callback, with or without timestamps.
+/// A request on its way to the core.
+pub(super) struct Submission {
+    pub(super) request: Request,
+    /// `None` for the node's own requests.
+    pub(super) tenant: Option<Tenant>,
+    pub(super) parent: Option<TraceParent>,
+    pub(super) began: Time,
+    pub(super) timeout: Option<Duration>,
+}
+
+/// Identifies a callback within its IO thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct CallbackId(pub(super) u64);
+
+/// Where a reply goes.
 pub(super) enum ReplyHandler {
-    Plain(ReplyCallback),
-    /// Also receives the time of the request and the current time.
-    Timed(Box<dyn FnOnce(Reply, Time, Time)>),
+    Callback(ReplyCallback),
+    /// To a callback of the IO thread with this index.
+    IoThread(usize, CallbackId),
 }
 
 /// A pending request's callback, and the data for its metrics and trace.

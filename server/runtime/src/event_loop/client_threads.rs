@@ -1,0 +1,147 @@
+//! The threads on which client connections are served: IO threads, or the event loop's own if there are none.
+//!
+//! An IO thread does everything for its connections but the core's work: TLS, HTTP, decoding, permission checks, encoding and sending
+//! watch events. A connection stays on its thread.
+
+use super::io_loop::{IoLoop, ReplyBatch, ReplySender, RequestBatch};
+use super::waiter::ReplyHandler;
+use super::{AdmissionTicket, Clock, CoreHandle, EventLoop};
+use crate::{offload, task};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
+use tokio::sync::mpsc;
+use tracing::debug;
+
+/// Connections that an IO thread has been given and has not begun to serve. Further ones stay in the listen backlog.
+const ARRIVALS_MAX: usize = 16;
+
+/// Starts to serve a connection on the current thread.
+type Arrival = Box<dyn FnOnce(CoreHandle) + Send>;
+
+struct IoThread {
+    arrivals: mpsc::Sender<Arrival>,
+    /// Has one more clone for each of the thread's connections.
+    connections: Arc<()>,
+}
+
+/// Assigns client connections to threads. It is used on the event loop's thread, where the listeners are.
+#[derive(Clone)]
+pub struct ClientThreads {
+    event_loop: EventLoop,
+    io_threads: Rc<[IoThread]>,
+}
+
+impl ClientThreads {
+    /// Starts `count` IO threads. Each is added to `handles`, and ends when the event loop abandons its requests or is dropped.
+    pub(super) fn start(
+        event_loop: &EventLoop,
+        count: usize,
+        handles: &mut Vec<JoinHandle<()>>,
+    ) -> io::Result<ClientThreads> {
+        let (requests, batches) = mpsc::unbounded_channel();
+        let mut io_threads = Vec::new();
+        for index in 0..count {
+            let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
+            let (reply_sender, replies) = mpsc::unbounded_channel();
+            let clock = event_loop.0.clock.source();
+            handles
+                .push(IoThreadSetup { index, clock, arrived, requests: requests.clone(), replies }.spawn()?);
+            event_loop.0.io_threads.borrow_mut().push(ReplySender::new(reply_sender));
+            io_threads.push(IoThread { arrivals, connections: Arc::default() });
+        }
+        task::spawn_local(forward_batches(batches, event_loop.clone()));
+        Ok(ClientThreads { event_loop: event_loop.clone(), io_threads: io_threads.into() })
+    }
+
+    /// Runs `serve` on the thread that has the fewest connections. Waits only if that thread is behind.
+    pub async fn assign<F: Future<Output = ()> + 'static>(
+        &self,
+        socket: TcpStream,
+        serve: impl FnOnce(TcpStream, CoreHandle) -> F + Send + 'static,
+    ) {
+        let Some(thread) = self.io_threads.iter().min_by_key(|thread| Arc::strong_count(&thread.connections))
+        else {
+            task::spawn_local(serve(socket, CoreHandle::direct(self.event_loop.clone())));
+            return;
+        };
+        // A tokio socket is tied to the runtime that created it.
+        let (socket, counted) = (socket.into_std(), Arc::clone(&thread.connections));
+        let arrival = move |core| match socket.and_then(TcpStream::from_std) {
+            Ok(socket) => {
+                let connection = Box::pin(serve(socket, core));
+                task::spawn_local(async move {
+                    connection.await;
+                    drop(counted);
+                });
+            }
+            Err(error) => debug!(%error, "cannot move a client connection to an IO thread"),
+        };
+        // This fails only while the node stops.
+        let _ = thread.arrivals.send(Box::new(arrival)).await;
+    }
+}
+
+/// Passes the IO threads' requests to the core, within the budget of each iteration.
+async fn forward_batches(mut batches: mpsc::UnboundedReceiver<RequestBatch>, event_loop: EventLoop) {
+    let (core, mut ticket) = (CoreHandle::direct(event_loop.clone()), AdmissionTicket::with_priority());
+    while let Some(RequestBatch { thread, requests, permit }) = batches.recv().await {
+        for (callback, submission) in requests {
+            core.wait_for_admission(&mut ticket).await;
+            core.now();
+            event_loop.submit(submission, ReplyHandler::IoThread(thread, callback));
+        }
+        drop(permit);
+    }
+}
+
+struct IoThreadSetup {
+    index: usize,
+    clock: Clock,
+    arrived: mpsc::Receiver<Arrival>,
+    requests: mpsc::UnboundedSender<RequestBatch>,
+    replies: mpsc::UnboundedReceiver<ReplyBatch>,
+}
+
+impl IoThreadSetup {
+    /// Starts the thread, and waits until it has its runtime.
+    fn spawn(self) -> io::Result<JoinHandle<()>> {
+        let (report, started) = std::sync::mpsc::channel();
+        let thread = std::thread::Builder::new().name(format!("kvnode-io-{}", self.index));
+        let handle = thread.spawn(move || match local_runtime() {
+            Ok(runtime) => {
+                let _ = report.send(Ok(()));
+                runtime.block_on(self.run());
+                runtime.shutdown_background();
+            }
+            Err(error) => drop(report.send(Err(error))),
+        })?;
+        started.recv().map_err(io::Error::other)?.map(|()| handle)
+    }
+
+    async fn run(self) {
+        let IoThreadSetup { index, clock, mut arrived, requests, replies } = self;
+        let io_loop = Rc::new(IoLoop::new(clock));
+        let (sending, delivering) = (Rc::clone(&io_loop), Rc::clone(&io_loop));
+        let core = CoreHandle::batched(Rc::clone(&io_loop));
+        task::spawn_local(async move { sending.send_requests(index, requests).await });
+        task::spawn_local(async move {
+            while let Some(arrival) = arrived.recv().await {
+                arrival(core.clone());
+            }
+        });
+        // It fails only on a panic, which has already been reported.
+        let _ = task::spawn_local(async move { delivering.deliver_replies(replies).await }).await;
+        io_loop.abandon_requests();
+    }
+}
+
+/// The runtime of a thread that serves sockets. Large calls will move off the current thread.
+pub(super) fn local_runtime() -> io::Result<LocalRuntime> {
+    offload::mark_event_loop_thread();
+    let mut runtime = Builder::new_current_thread();
+    runtime.enable_all().thread_keep_alive(offload::THREAD_KEEP_ALIVE).build_local(LocalOptions::default())
+}

@@ -1,0 +1,51 @@
+//! The clock from which the core gets its time.
+
+use core::cell::Cell;
+use ring::Time;
+use tokio::time::Instant;
+
+/// The core's clock: microseconds since it was started.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock(Instant);
+
+impl Clock {
+    /// A clock that starts now.
+    pub fn start() -> Clock {
+        Clock(Instant::now())
+    }
+
+    /// The core's time.
+    #[inline]
+    pub fn now(&self) -> Time {
+        let elapsed = self.0.elapsed();
+        Time::from_micros(elapsed.as_secs() * 1_000_000 + u64::from(elapsed.subsec_micros()))
+    }
+}
+
+/// One thread's view of the clock, which remembers its latest reading.
+#[derive(Debug)]
+pub(super) struct CachedClock {
+    source: Clock,
+    latest: Cell<Time>,
+}
+
+impl CachedClock {
+    pub(super) fn new(source: Clock) -> CachedClock {
+        CachedClock { source, latest: Cell::new(source.now()) }
+    }
+
+    pub(super) fn source(&self) -> Clock {
+        self.source
+    }
+
+    #[inline]
+    pub(super) fn now(&self) -> Time {
+        self.latest.set(self.source.now());
+        self.cached()
+    }
+
+    #[inline]
+    pub(super) fn cached(&self) -> Time {
+        self.latest.get()
+    }
+}

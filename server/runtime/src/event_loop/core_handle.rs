@@ -1,0 +1,106 @@
+//! How the tasks that serve client connections submit requests to the core.
+//!
+//! A connection is served either on the event loop's thread or on an IO thread. A [`CoreHandle`] hides which, so each protocol is
+//! written once.
+
+use super::clock::CachedClock;
+use super::io_loop::IoLoop;
+use super::waiter::{ReplyHandler, Submission};
+use super::{AdmissionTicket, EventLoop, ReplyCallback};
+use crate::tenant::Tenant;
+use auth::Caller;
+use core::future::poll_fn;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use messages::{Reply, Request};
+use ring::Time;
+use std::rc::Rc;
+use telemetry::traces::TraceParent;
+
+/// Access to the core for the tasks of one thread. Callbacks run on that thread, and must not block it.
+#[derive(Clone)]
+pub struct CoreHandle(Link);
+
+#[derive(Clone)]
+enum Link {
+    Direct(EventLoop),
+    Batched(Rc<IoLoop>),
+}
+
+impl CoreHandle {
+    pub(super) fn direct(event_loop: EventLoop) -> CoreHandle {
+        CoreHandle(Link::Direct(event_loop))
+    }
+
+    pub(super) fn batched(io_loop: Rc<IoLoop>) -> CoreHandle {
+        CoreHandle(Link::Batched(io_loop))
+    }
+
+    #[inline]
+    fn clock(&self) -> &CachedClock {
+        match &self.0 {
+            Link::Direct(event_loop) => &event_loop.0.clock,
+            Link::Batched(io_loop) => &io_loop.clock,
+        }
+    }
+
+    fn poll_admit(&self, now: Time, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
+        let admission = match &self.0 {
+            Link::Direct(event_loop) => &event_loop.0.admission,
+            Link::Batched(io_loop) => &io_loop.admission,
+        };
+        admission.borrow_mut().poll_admit(now, ticket, context.waker())
+    }
+
+    /// The core's time.
+    #[inline]
+    pub fn now(&self) -> Time {
+        self.clock().now()
+    }
+
+    /// The latest time that this thread has read.
+    #[inline]
+    pub fn cached_now(&self) -> Time {
+        self.clock().cached()
+    }
+
+    /// Ready if this connection may submit more in this iteration. Otherwise it is woken in FIFO order.
+    pub fn poll_admission(&self, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
+        self.poll_admit(self.now(), ticket, context)
+    }
+
+    /// Waits until a request may be submitted. This uses [`CoreHandle::cached_now`], so a caller that then
+    /// submits nothing must refresh it with [`CoreHandle::now`].
+    pub async fn wait_for_admission(&self, ticket: &mut AdmissionTicket) {
+        poll_fn(|context| self.poll_admit(self.cached_now(), ticket, context)).await;
+    }
+
+    /// Submits a request for a tenant, or for the node itself. `callback` gets the reply, or an error if none arrives within `timeout`.
+    #[inline]
+    pub fn submit(
+        &self,
+        tenant: Option<Tenant>,
+        request: Request,
+        parent: Option<TraceParent>,
+        timeout: Option<Duration>,
+        callback: ReplyCallback,
+    ) {
+        let submission = Submission { request, tenant, parent, began: self.now(), timeout };
+        match &self.0 {
+            Link::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
+            Link::Batched(io_loop) => io_loop.submit(submission, callback),
+        }
+    }
+
+    /// Submits an unauthenticated client's request without a deadline. `callback` also gets the times of the request and the reply.
+    pub fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
+        let tenant = Tenant::of_request(&Caller::UNAUTHENTICATED, &request);
+        let (clock, began) = (self.clock().source(), self.now());
+        let answer = move |reply| {
+            if let Ok(reply) = reply {
+                callback(reply, began, clock.now());
+            }
+        };
+        self.submit(tenant, request, None, None, Box::new(answer));
+    }
+}
