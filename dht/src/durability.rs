@@ -4,7 +4,7 @@
 //! from memory, and the WAL is read only at start. `context::journal` holds back what must wait for the disk.
 //!
 //! Invariants:
-//! 1. Each batch leaves the WAL with a state that the node really had.
+//! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be older.
 //! 2. A batch is declared obsolete only when all that it holds is stored again by a later one.
 //! 3. A node that has stopped for good writes one last batch, which changes no replica.
 //!
@@ -70,16 +70,18 @@ impl WalWriter {
         if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
             journal.has_node_changed = false;
             // Still write the decided indexes. A replica that restarts without them may need a snapshot.
-            journal.is_urgent |= !journal.dirty.is_empty();
+            journal.is_lazy_due |= !journal.lazy.is_empty();
             self.node_inputs = (ctx.placement_version, ctx.members.has_data());
         }
-        if journal.is_urgent || node.is_some() || !journal.records.is_empty() {
+        journal.is_lazy_due |= node.is_some() || !journal.records.is_empty();
+        if journal.is_lazy_due || !journal.dirty.is_empty() {
             replicas.write_updates(journal);
             self.last_change = number;
             if !journal.records.is_empty() {
                 self.last_vote = number;
             }
         }
+        let record_count = journal.records.len();
         if !ctx.is_space_exhausted {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
@@ -91,6 +93,7 @@ impl WalWriter {
             return None;
         }
         // A checkpoint is of the current state, which the rest of the node has to match.
+        journal.is_lazy_due = journal.records.len() > record_count;
         replicas.write_updates(journal);
         let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
         self.retain_from = pins.map(|pin| pin.batch).fold(number, u64::min).max(self.retain_from);
@@ -129,7 +132,7 @@ impl WalWriter {
         let journal = ctx.journal.as_mut()?;
         let (number, records) = (journal.head.batch, core::mem::take(&mut journal.records));
         journal.head.batch += 1;
-        (journal.is_urgent, journal.has_node_changed) = (false, false);
+        journal.has_node_changed = false;
         journal.in_flight = Some((core::mem::take(&mut journal.next), ctx.now));
         Some(WriteBatch { number, retain_from: self.retain_from, records })
     }

@@ -183,8 +183,10 @@ pub struct Partition {
     pub(crate) counted: ReplicaUsage,
     /// The operations on collections that this leader has received since the load was last measured.
     pub(crate) collection_operations: u64,
-    /// Whether the journal lists this replica as having unwritten state.
+    /// Whether the journal lists this replica as having an unwritten vote.
     pub(crate) is_dirty: bool,
+    /// Whether the journal lists this replica as having an unwritten decided index.
+    pub(crate) is_lazy: bool,
     /// The last batch with a record of this replica.
     pub(crate) written_in: u64,
     /// The approximate size of the entries that were proposed here and not applied yet.
@@ -224,6 +226,7 @@ impl Partition {
             counted: ReplicaUsage::default(),
             collection_operations: 0,
             is_dirty: false,
+            is_lazy: false,
             written_in: 0,
             proposed_bytes: 0,
             undecided: UndecidedWork::default(),

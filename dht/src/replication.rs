@@ -576,7 +576,7 @@ impl Replicas {
         }
         if let Some(journal) = &mut ctx.journal {
             // The log is truncated only once the leader has synced what is decided.
-            journal.is_urgent |= self.all.get(id).is_some_and(|p| p.is_dirty);
+            journal.is_lazy_due |= self.all.get(id).is_some_and(|p| p.log.has_unwritten_state());
         }
         self.process_outputs(ctx, id, out);
     }

@@ -76,10 +76,12 @@ pub(crate) struct Journal {
     pub(crate) released: VecDeque<Effect>,
     /// How long recent syncs took. It follows a slower sync at once, and faster ones gradually.
     pub(crate) sync_latency: Duration,
-    /// Replicas with unwritten state.
+    /// Replicas with unwritten state that a promise or a vote depends on.
     pub(crate) dirty: Vec<PartitionId>,
-    /// Whether some of that state cannot wait for a batch that is written anyway.
-    pub(crate) is_urgent: bool,
+    /// Replicas of which only the decided index was unwritten. It usually goes into the record of their next entries.
+    pub(crate) lazy: Vec<PartitionId>,
+    /// Whether the next batch has to include the `lazy` replicas.
+    pub(crate) is_lazy_due: bool,
     pub(crate) has_node_changed: bool,
     /// Whether the node has stopped for good and issued its last batch.
     pub(crate) is_closed: bool,
@@ -163,6 +165,7 @@ impl Journal {
         self.barrier();
         (self.rewrite, self.pins, self.pins_by_age, self.replay_work) = Default::default();
         self.dirty.clear();
+        self.lazy.clear();
         self.next.points.clear();
         if let Some((completion, _)) = &mut self.in_flight {
             completion.points.clear();

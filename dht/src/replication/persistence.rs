@@ -17,10 +17,15 @@ use store::Records;
 
 /// Notes that a replica may have changed.
 pub(super) fn track(journal: &mut Journal, p: &mut Partition) {
-    journal.is_urgent |= p.log.has_unwritten_vote();
-    if !p.is_dirty && p.log.has_unwritten_state() {
+    if p.is_dirty {
+        return;
+    }
+    if p.log.has_unwritten_vote() {
         p.is_dirty = true;
         journal.dirty.push(p.id);
+    } else if !p.is_lazy && p.log.has_unwritten_state() {
+        p.is_lazy = true;
+        journal.lazy.push(p.id);
     }
 }
 
@@ -110,9 +115,17 @@ impl Replicas {
         self.recovering.len() + self.damaged.len()
     }
 
-    /// Adds the changes of all replicas to the batch.
+    /// Adds the changes of the replicas to the batch. One that has only a new decided index waits until that is due.
     pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
-        journal.is_urgent = false;
+        if core::mem::take(&mut journal.is_lazy_due) {
+            for id in journal.lazy.drain(..) {
+                let Some(p) = self.all.get_mut(id) else { continue };
+                p.is_lazy = false;
+                journal.dirty.push(id);
+            }
+        }
+        journal.records.reserve(journal.dirty.len());
+        journal.next.points.reserve(journal.dirty.len());
         while let Some(partition) = journal.dirty.pop() {
             let Some(p) = self.all.get_mut(partition) else { continue };
             p.is_dirty = false;
