@@ -141,7 +141,9 @@ impl MessageKind {
                 | PaxosBody::PartialPromise { .. }
                 | PaxosBody::Nack { .. }
                 | PaxosBody::TransferLeadership => MessageKind::Elect,
-                PaxosBody::Accept { .. } | PaxosBody::Accepted { .. } => MessageKind::Accept,
+                PaxosBody::Accept { .. } | PaxosBody::Accepted { .. } | PaxosBody::Synced { .. } => {
+                    MessageKind::Accept
+                }
                 PaxosBody::CatchUpRequest { .. }
                 | PaxosBody::Decided { .. }
                 | PaxosBody::CatchUpHint { .. }

@@ -445,7 +445,13 @@ impl Message {
                 | Message::Attempt { op: PartitionOp::Keys(_), .. }
                 | Message::AttemptReply { result: AttemptResult::Keys(_), .. }
                 | Message::StaleReadReply { answer: StaleAnswer::Data(StaleData::Keys(_), _), .. }
-                | Message::Log { message: PaxosMessage { body: PaxosBody::PartialPromise { .. }, .. }, .. }
+                | Message::Log {
+                    message: PaxosMessage {
+                        body: PaxosBody::PartialPromise { .. } | PaxosBody::Synced { .. },
+                        ..
+                    },
+                    ..
+                }
         ) || matches!(self, Message::StaleRead { target, .. } if matches!(**target, StaleTarget::Keys(_)));
         let has_metadata_part =
             matches!(self, Message::SnapshotChunk { chunk, .. } if chunk.has_metadata_part());

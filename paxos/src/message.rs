@@ -111,6 +111,14 @@ pub enum PaxosBody<C> {
         /// Some of the accepted entries, each with the ballot under which it was accepted.
         entries: Vec<(Ballot, Arc<Entry<C>>)>,
     },
+    /// A durable leader's own vote. If the quorum is at most two, a follower that has synced the same entries
+    /// knows that they are decided. It has no reply, and is not repeated.
+    Synced {
+        /// The leader's ballot.
+        ballot: Ballot,
+        /// The leader has synced all entries up to this index under `ballot`.
+        up_to: Index,
+    },
 }
 
 impl<C> PaxosBody<C> {
@@ -143,6 +151,7 @@ impl<C> PaxosMessage<C> {
                 | PaxosBody::PartialPromise { .. }
                 | PaxosBody::Nack { .. }
                 | PaxosBody::Accepted { .. }
+                | PaxosBody::Synced { .. }
                 | PaxosBody::CatchUpRequest { .. }
                 | PaxosBody::Removed { .. } => false,
             }

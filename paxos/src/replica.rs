@@ -17,6 +17,7 @@
 //!
 //! Source: Lamport 2001, Paxos made simple; Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine.
 
+mod announcement;
 mod election;
 mod follower;
 mod freshness;
@@ -32,7 +33,7 @@ use crate::message::{PaxosBody, PaxosMessage};
 use crate::process::ProcessState;
 use election::Candidate;
 use leader::Leader;
-use persistence::Written;
+use persistence::{Vote, Written};
 use promise::Promise;
 use reconfiguration::Learner;
 use ring::{NodeId, NodeRef};
@@ -150,7 +151,8 @@ pub struct LogSnapshot {
 /// 8. Accept a proof of death only after checking that this process still answers at its own address.
 /// 9. On a durable node, call [`Replica::take_checkpoint`] for a new replica. Write what
 ///    [`Replica::take_update`] returns, and call [`Replica::on_synced`] when it is synced. Until then, hold
-///    back the messages for which [`PaxosBody::requires_sync`] holds.
+///    back the messages for which [`PaxosBody::requires_sync`] holds. After a proposal for which a member waits,
+///    call [`Replica::announce_to`].
 /// 10. Before it sends the messages, check [`Replica::violation`]. If there is one, drop them and stop the replica.
 #[derive(Clone, Debug)]
 pub struct Replica<C> {
@@ -370,7 +372,16 @@ impl<C: Payload> Replica<C> {
     ) {
         let PaxosMessage { membership, body } = message;
         let is_same_membership = membership == self.members.index;
+        if !matches!(body, PaxosBody::Synced { .. }) {
+            // The reply may report the decided index.
+            self.set_chosen_lazy(false);
+        }
         match body {
+            PaxosBody::Synced { ballot, up_to } => {
+                if is_same_membership && self.is_member(process) && self.members.contains(from.id) {
+                    self.on_announcement(from.id, Vote { membership, ballot, up_to }, out);
+                }
+            }
             PaxosBody::CatchUpRequest { chosen } => {
                 self.on_catch_up_request(from, membership, chosen, out);
                 if is_same_membership {

@@ -48,6 +48,10 @@ pub(super) struct FollowerProgress {
     in_flight_bytes: usize,
     /// Whether entries wait for room in its window.
     is_throttled: bool,
+    /// The first and last of the entries that it waits for, and that the leader has yet to sync.
+    pub(super) awaited: Option<(Index, Index)>,
+    /// The highest index announced to it as synced.
+    pub(super) announced: Index,
 }
 
 impl FollowerProgress {
@@ -66,7 +70,14 @@ impl FollowerProgress {
             is_paused: false,
             in_flight_bytes: 0,
             is_throttled: false,
+            awaited: None,
+            announced: 0,
         }
+    }
+
+    /// Whether the entries up to `index` were sent to the follower, and it is expected to get them.
+    pub(super) fn was_sent(&self, index: Index) -> bool {
+        self.sent >= index && !self.is_paused
     }
 
     /// Counts a gap report and returns whether to retransmit: on the first report, then with exponential
@@ -100,6 +111,8 @@ pub(super) struct Leader {
     pub(super) followers: Followers,
     /// The leader's own vote. It covers every entry at once on a memory-only node.
     pub(super) synced_up_to: Index,
+    /// The highest index announced as synced to any follower.
+    pub(super) announced: Index,
 }
 
 impl Leader {
@@ -111,7 +124,7 @@ impl Leader {
         followers: Followers,
     ) -> Leader {
         let synced_up_to = if me.id.is_durable() { 0 } else { Index::MAX };
-        Leader { me, ballot, first_index, is_sealed, followers, synced_up_to }
+        Leader { me, ballot, first_index, is_sealed, followers, synced_up_to, announced: 0 }
     }
 }
 
@@ -381,23 +394,23 @@ impl<C: Payload> Replica<C> {
             && (are_two_enough || self.has_quorum(process, |id| id == process.me.id || follows(id)))
     }
 
-    /// The highest index that a follower may know to be decided before the leader does, which is the highest
-    /// index sent. A read that starts now must wait for it. The followers of a durable leader learn decisions
-    /// only from that leader, so its reads never wait for a disk.
+    /// The highest index for which the leader has sent its own vote, so that a follower may know it to be decided
+    /// before the leader does. A read that starts now must wait for it. A memory-only leader votes with each
+    /// `Accept`, and a durable one only with an announcement.
     pub fn highest_sent(&self) -> Index {
         let Role::Leader(l) = &self.role else { return self.chosen };
         if l.me.id.is_durable() {
-            return self.chosen;
+            return self.chosen.max(l.announced);
         }
         l.followers.iter().map(|f| f.sent_max).fold(self.chosen, Index::max)
     }
 
     /// Whether member `id` will learn by itself that `index` is decided: the entry was sent to it, and its
-    /// vote and the leader's form a quorum.
+    /// vote and the leader's form a quorum. A durable member must have voted already, because its disk may be slow.
     pub fn is_learnt_by(&self, id: NodeId, index: Index) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        let gets = |f: &FollowerProgress| f.node.id == id && f.sent >= index && !f.is_paused;
-        self.decides_on_arrival(l.me.id, id) && l.followers.iter().any(gets)
+        let Some(f) = l.followers.iter().find(|f| f.node.id == id && f.was_sent(index)) else { return false };
+        self.decides_on_arrival(l.me.id, id) || f.announced.min(f.up_to) >= index
     }
 
     /// Whether a leadership check would fail even if every peer replied, because the promise counts in the

@@ -5,7 +5,7 @@
 //! the other members like a pause with message loss.
 //!
 //! Invariants:
-//! 1. The leader counts its own vote only up to the last entry that it has synced under its current ballot.
+//! 1. A replica counts its own vote only up to the last entry that it has synced under its current ballot.
 //! 2. The caller sends a message for which [`crate::PaxosBody::requires_sync`] holds only after it has synced
 //!    the replica's state at the time of that message.
 //! 3. An entry stays in memory until it is written.
@@ -37,28 +37,41 @@ pub struct LogUpdate<C> {
 /// What a [`LogUpdate`] establishes once it is synced. See [`Replica::on_synced`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncPoint {
-    /// The ballot under which the replica led, and the end of its log.
-    vote: Option<(Ballot, Index)>,
+    vote: Vote,
     chosen: Index,
+}
+
+/// A member has accepted the undecided entries up to an index. Its later votes compare greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Vote {
+    pub(super) membership: Index,
+    pub(super) ballot: Ballot,
+    pub(super) up_to: Index,
 }
 
 /// What a durable replica has handed to the disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Written {
     promised: Ballot,
-    chosen: Index,
+    pub(super) chosen: Index,
     /// The highest index that is synced as decided.
     pub(super) synced_chosen: Index,
+    /// This replica's latest synced vote.
+    pub(super) own_vote: Vote,
+    /// The latest vote that a leader has announced as synced.
+    pub(super) leader_vote: Vote,
+    /// Whether all unwritten decisions follow from announcements, and no message has reported them.
+    pub(super) is_chosen_lazy: bool,
 }
 
 impl<C: Payload> Replica<C> {
     /// Whether something has changed that a promise or a vote depends on, and is not written yet.
     pub fn has_unwritten_vote(&self) -> bool {
         self.written.as_ref().is_some_and(|w| {
-            // Only a leader's `chosen` can wait, because it reports it in no vote.
+            // `chosen` can wait while no vote reports it, and a leader sends none.
             self.log.changed_from().is_some()
                 || w.promised != self.promised
-                || w.chosen != self.chosen && !self.is_leader()
+                || w.chosen != self.chosen && !self.is_leader() && !w.is_chosen_lazy
         })
     }
 
@@ -86,7 +99,7 @@ impl<C: Payload> Replica<C> {
         let entries = self.log.iter_from(after + 1).map(|a| (a.ballot, Arc::clone(&a.entry))).collect();
         self.mark_written();
         let (chosen_by_all, accepted_up_to) = (self.chosen_by_all, self.accepted_up_to);
-        let vote = self.is_leader().then(|| (promised, self.log.last()));
+        let vote = Vote { membership: self.members.index, ballot: promised, up_to: accepted_up_to };
         (
             LogUpdate { promised, chosen, chosen_by_all, accepted_up_to, after, entries },
             SyncPoint { vote, chosen },
@@ -96,19 +109,34 @@ impl<C: Payload> Replica<C> {
     fn mark_written(&mut self) -> &mut Written {
         self.log.mark_written();
         let written = self.written.get_or_insert_default();
-        (written.promised, written.chosen) = (self.promised, self.chosen);
+        (written.promised, written.chosen, written.is_chosen_lazy) = (self.promised, self.chosen, false);
         written
     }
 
-    /// Called when an update is synced. The leader's own vote may now complete a quorum.
+    pub(super) fn set_chosen_lazy(&mut self, is_lazy: bool) {
+        if let Some(written) = &mut self.written {
+            written.is_chosen_lazy = is_lazy;
+        }
+    }
+
+    /// The end of the entries in this log that a vote covers, or 0 if it is of another ballot or membership.
+    pub(super) fn counted_up_to(&self, vote: Vote) -> Index {
+        let is_current = vote.membership == self.members.index && vote.ballot == self.promised;
+        if is_current { vote.up_to.min(self.accepted_up_to) } else { 0 }
+    }
+
+    /// Called when an update is synced. This replica's own vote may now complete a quorum.
     pub fn on_synced(&mut self, process: &ProcessState, point: SyncPoint, out: &mut Outbox<C>) {
         let Some(written) = &mut self.written else { return };
         written.synced_chosen = written.synced_chosen.max(point.chosen);
-        if let (Role::Leader(l), Some((ballot, last))) = (&mut self.role, point.vote)
-            && l.ballot == ballot
-        {
-            l.synced_up_to = l.synced_up_to.max(last);
+        written.own_vote = written.own_vote.max(point.vote);
+        let up_to = self.counted_up_to(point.vote);
+        if let Role::Leader(l) = &mut self.role {
+            l.synced_up_to = l.synced_up_to.max(up_to);
             self.decide(process, out);
+            self.announce(out);
+        } else {
+            self.decide_announced(out);
         }
         self.update_chosen_by_all(process);
     }

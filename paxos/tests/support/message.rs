@@ -56,7 +56,7 @@ impl TestMessage {
                 PaxosBody::Promise { .. } | PaxosBody::PartialPromise { .. } => 1,
                 PaxosBody::Nack { .. } => 2,
                 PaxosBody::Accept { .. } => 3,
-                PaxosBody::Accepted { .. } => 4,
+                PaxosBody::Accepted { .. } | PaxosBody::Synced { .. } => 4,
                 PaxosBody::CatchUpRequest { .. } => 5,
                 PaxosBody::Decided { .. } => 6,
                 PaxosBody::CatchUpHint { .. } => 7,

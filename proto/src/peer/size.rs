@@ -29,6 +29,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PaxosBody::Prepare { .. }
                 | PaxosBody::Nack { .. }
                 | PaxosBody::Accepted { .. }
+                | PaxosBody::Synced { .. }
                 | PaxosBody::CatchUpRequest { .. }
                 | PaxosBody::CatchUpHint { .. }
                 | PaxosBody::Removed { .. }

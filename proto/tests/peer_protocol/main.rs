@@ -98,6 +98,14 @@ fn queries_of_plain_keys_need_version_4() {
     }
 }
 
+#[test]
+fn the_announcement_of_a_sync_needs_version_4() {
+    let body = paxos::PaxosBody::Synced { ballot: paxos::Ballot::default(), up_to: 1 };
+    let mut message =
+        Message::Log { partition: PartitionId(1), message: paxos::PaxosMessage { membership: 0, body } };
+    assert!(message.adapt_to(4) && !message.adapt_to(3));
+}
+
 /// Only a ring at feature level 1 sends these. Its commands and snapshots are also stored in data directories.
 #[test]
 fn a_restore_and_a_backup_keep_their_bytes() {

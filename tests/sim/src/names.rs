@@ -54,6 +54,7 @@ pub const MESSAGES: &[&str] = &[
     "message NoRoom",
     "message LastCopy",
     "message PartialPromise",
+    "message Synced",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -106,6 +107,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
             PaxosBody::Removed { .. } => 33,
             PaxosBody::TransferLeadership => 34,
             PaxosBody::PartialPromise { .. } => 45,
+            PaxosBody::Synced { .. } => 46,
         },
     };
     (place, MESSAGES.get(place).and_then(|n| n.strip_prefix("message ")).unwrap_or("?"))
@@ -125,6 +127,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 46);
+        assert_eq!(MESSAGES.len(), 47);
     }
 }
