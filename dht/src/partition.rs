@@ -91,6 +91,9 @@ pub(crate) fn recovery_epoch(index: Index) -> u64 {
     index >> RECOVERY_EPOCH_SHIFT
 }
 
+/// Followers understand a leader's announcement of its sync from this peer protocol on.
+const ANNOUNCEMENT_PROTOCOL: u32 = 4;
+
 /// Larger entries are accounted for individually instead of by the average size.
 const LARGE_ENTRY_BYTES: usize = 64 << 10;
 
@@ -370,10 +373,16 @@ impl Partition {
         }
         let work_bytes =
             if let Command::Execute { action, .. } = &command { self.expected_work_bytes(action) } else { 0 };
+        // The gateway can take these results from its own replica, see `own_entry`.
+        let is_awaited = matches!(command, Command::Execute { .. } | Command::OpenSession { .. });
         let Some(index) = self.log.propose(command) else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
+        if is_awaited && ctx.journal.is_some() && ctx.peers.protocol(caller.node.id) >= ANNOUNCEMENT_PROTOCOL
+        {
+            self.log.announce_to(caller.node.id, index);
+        }
         self.has_unsent = true;
         self.proposed_bytes += bytes;
         self.undecided.on_proposed(index, bytes, work_bytes);

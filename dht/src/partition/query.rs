@@ -25,7 +25,7 @@ pub(super) struct ParkedWatch {
     collection: Key,
     after: Index,
     include_previous: bool,
-    /// The last index sent when the query arrived. Followers may know it as decided, so the reply covers it.
+    /// The last index that followers may have known as decided when the query arrived. The reply covers it.
     sent: Index,
     deadline: Time,
 }

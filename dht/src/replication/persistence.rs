@@ -139,10 +139,10 @@ impl Replicas {
 
     pub(super) fn handle_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         let Some(p) = self.all.get_mut(id) else { return };
-        if p.log.is_leader() {
+        if p.log.is_leader() || p.log.has_announced_entries() {
             self.drive(ctx, id, |p, ctx, out| p.log.on_synced(&ctx.process, point, out));
         } else {
-            // A follower has no output.
+            // Any other follower has no output.
             p.log.on_synced(&ctx.process, point, &mut self.out);
         }
     }

@@ -5,7 +5,7 @@ use messages::api::{TxOutcome, TxRequest};
 use messages::tx::Step;
 use messages::{Reply, Request};
 use ring::{Partitions, Space};
-use sim::hosts::{Hosts, PARTITIONS, get, put};
+use sim::hosts::{Hosts, PARTITIONS, durable_config, get, put};
 use sim::network::NetworkConditions;
 use store::{Change, Key, Value};
 
@@ -80,6 +80,10 @@ fn memory_only_nodes_take_two_round_trips_for_a_first_write_and_three_for_a_tran
 }
 
 #[test]
-fn durable_nodes_take_two_round_trips_for_each_log_entry() {
-    assert_eq!(count(Hosts::durable_ring), [4, 2, 1, 6, 5]);
+fn durable_nodes_take_as_many_round_trips_as_memory_only_ones() {
+    // The time of a sync has a heavy tail, which must not pass for a round trip.
+    let ring = |seed, count| {
+        Hosts::with_sync_latency(seed, durable_config(), Duration::from_micros(100)).formed_durable(count)
+    };
+    assert_eq!(count(ring), [2, 1, 1, 3, 3]);
 }
