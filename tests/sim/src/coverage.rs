@@ -65,6 +65,7 @@ pub const EXPECTED_DURABLE: &[&str] = &[
     "exit Retired",
     "exit Stopped",
     "message Greeting",
+    "message Synced",
     "restart from disk",
     "restart with undecided entries",
     "segment deleted",

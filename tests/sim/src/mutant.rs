@@ -8,6 +8,7 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a rule concerns few of the messages")]
 
+mod announcements;
 mod availability;
 mod collections;
 mod durable;
@@ -17,6 +18,7 @@ pub(crate) use durable::{delete_segments_early, stored_batch};
 use crate::machine::Machine;
 use crate::mutation::Rule;
 use crate::settings::Settings;
+use announcements::EarlyReads;
 use availability::{Hearing, node_settings};
 use collections::CollectionMutator;
 use core::mem;
@@ -61,6 +63,7 @@ pub struct MutantNode {
     snapshot_keys: BTreeMap<(PartitionId, u64), BTreeSet<Key>>,
     collections: CollectionMutator,
     early_sync: EarlySync,
+    early_reads: EarlyReads,
     hearing: Hearing,
 }
 
@@ -79,6 +82,7 @@ impl MutantNode {
             snapshot_keys: BTreeMap::new(),
             collections: CollectionMutator::default(),
             early_sync: EarlySync::default(),
+            early_reads: EarlyReads::default(),
             hearing: Hearing::new(settings, now),
         }
     }
@@ -136,6 +140,7 @@ impl MutantNode {
     /// Returns the message that the node receives in place of `message`.
     fn mutate_inbound(&mut self, from: NodeRef, mut message: Message) -> Message {
         self.collections.observe_inbound(from, &message);
+        self.read_early_for_peer(from, &message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
             Message::LeadershipCheckReply { check_id, promise_count } => {
@@ -268,6 +273,8 @@ impl MutantNode {
     /// Returns the message to send in place of `message`, or `None` to drop it.
     fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
         self.collections.mutate_outbound(self.rule, to, &mut message);
+        self.early_reads.replace_result(to, &mut message);
+        self.announce_before_sync(to, &message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_outbound_paxos(to, *partition, message),
             Message::LeadershipCheck { check_id } => {
@@ -412,6 +419,7 @@ impl Core for MutantNode {
     }
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.now = now;
+        self.read_early_for_client(id, &request);
         self.node.handle_request(now, id, request);
     }
     fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
@@ -436,6 +444,9 @@ impl Core for MutantNode {
                     if let Some(message) = self.send(to, message) {
                         return Some(Effect::Send { to, message, trace });
                     }
+                }
+                Some(Effect::Reply { id, reply }) => {
+                    return Some(Effect::Reply { id, reply: self.early_reads.replace_reply(id, reply) });
                 }
                 None if self.deliver_injected() => {}
                 other => return other,

@@ -48,6 +48,8 @@ pub enum Rule {
     AcceptedSynced,
     SnapshotSynced,
     OwnVoteSynced,
+    AnnouncementSynced,
+    AnnouncedAwaited,
     PromisesStored,
     DecidedStored,
     TombstonesStored,
@@ -155,7 +157,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 64] = [
+pub const RULES: [Mutation; 66] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -367,6 +369,18 @@ pub const RULES: [Mutation; 64] = [
         "own-vote-synced",
         "a leader counts its own vote before it is synced",
         Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::AnnouncementSynced,
+        "announcement-synced",
+        "a leader announces its vote before it is synced",
+        Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::AnnouncedAwaited,
+        "announced-awaited",
+        "a read does not wait for the entries that its leader has announced",
+        Profile::Messages,
     ),
     sync_mutation(
         Rule::PromisesStored,

@@ -4,8 +4,8 @@
 //! first. These checks fail at the step that breaks the rule.
 //!
 //! Checks:
-//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted` or final `SnapshotAck` reports only synced state.
-//! 2. "synced quorum": a leader decides an entry only when a quorum of the members has synced it.
+//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted`, `Synced` or final `SnapshotAck` reports only synced state.
+//! 2. "synced quorum": a replica decides an entry only when a quorum of the members has synced it.
 //! 3. "restart": a restarted node has every promise, entry and node fact that it had synced, or had restored
 //!    at its previous start. Volumes that were tampered with are exempt.
 //! 4. "boot counters": the counters that peers remember never repeat or regress over a restart.
@@ -203,10 +203,10 @@ impl SyncChecker {
         Ok(())
     }
 
-    /// Checks that a quorum has synced what a leader has decided.
+    /// Checks that a quorum has synced what a replica has decided.
     pub fn check_decided(&self, node: NodeId, p: &Partition) -> Result<(), Violation> {
         let (members, chosen) = (p.log.members(), p.log.chosen());
-        if !p.log.is_leader() || chosen <= members.index {
+        if chosen <= members.index {
             return Ok(());
         }
         let has = |id: NodeId| {
@@ -236,6 +236,7 @@ impl Synced {
                     PaxosBody::Promise { ballot, chosen, .. }
                     | PaxosBody::PartialPromise { ballot, chosen, .. } => (ballot, chosen, chosen),
                     PaxosBody::Accepted { ballot, up_to, chosen, .. } => (ballot, up_to, chosen),
+                    PaxosBody::Synced { ballot, up_to } => (ballot, up_to, 0),
                     _ => return true,
                 };
                 let Some(log) = self.logs.get(partition) else {

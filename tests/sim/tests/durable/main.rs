@@ -4,6 +4,7 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 
+mod announcements;
 mod backups;
 mod bootstrap;
 mod checkpoints;

@@ -7,12 +7,13 @@ use sim::{Settings, run_nodes};
 /// A mutation must be detected within this many seeds.
 const SEEDS: u64 = 500;
 /// Mutations that are detected within seconds.
-const QUICK: [&str; 10] = [
+const QUICK: [&str; 11] = [
     "promise-kept",
     "no-gaps",
     "promise-has-entries",
     "decided-by-quorum",
     "check-replies-fresh",
+    "announced-awaited",
     "events-complete",
     "events-once",
     "events-ordered",
@@ -67,6 +68,7 @@ fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
         ("accepted-synced", "synced votes"),
         ("snapshot-synced", "synced votes"),
         ("own-vote-synced", "synced quorum"),
+        ("announcement-synced", "synced votes"),
         ("promises-stored", "restart"),
         ("decided-stored", "restart"),
         ("tombstones-stored", "restart"),
