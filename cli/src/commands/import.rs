@@ -9,6 +9,7 @@
 //! 4. Memory does not grow with the number of records.
 
 mod batch;
+mod batcher;
 mod consul_flags;
 mod duplicates;
 
@@ -18,6 +19,7 @@ use crate::output::{Output, rows};
 use crate::ring_name::ring_name;
 use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
 use batch::{Batch, Counts, Policy};
+use batcher::Batcher;
 use clap::Args;
 use client::Client;
 use duplicates::Duplicates;
@@ -235,42 +237,39 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         input: impl Read,
         counts: &mut Counts,
     ) -> Result<(), Diagnostic> {
-        let mut running = JoinSet::new();
-        let mut result = self.start_batches(client, policy, input, &mut running, counts).await;
+        let mut running = RunningBatches {
+            client,
+            policy,
+            counts,
+            tasks: JoinSet::new(),
+            bytes: 0,
+            expects_new_keys: false,
+        };
+        let mut result = self.start_batches(input, &mut running).await;
         // Batches in flight are awaited even after an error, so that the counts include them.
-        while !running.is_empty() {
-            result = result.and(join_batch(&mut running, counts).await.map(drop));
+        while !running.tasks.is_empty() {
+            result = result.and(running.join_next().await);
         }
         result
     }
 
     async fn start_batches(
         &self,
-        client: &Client,
-        policy: Policy,
         input: impl Read,
-        running: &mut JoinSet<BatchResult>,
-        counts: &mut Counts,
+        running: &mut RunningBatches<'_>,
     ) -> Result<(), Diagnostic> {
         let mut reader = RecordReader::new(input, self.format).map_err(|e| self.invalid(e))?;
-        let (mut batch, mut bytes_in_flight) = (Batch::default(), 0);
-        loop {
-            let next = self.read(&mut reader).map_err(|e| self.invalid(e))?;
-            if !batch.is_empty() && next.as_ref().is_none_or(|(_, record)| !batch.accepts(record)) {
-                let (full, client) = (std::mem::take(&mut batch), client.clone());
-                bytes_in_flight += full.bytes();
-                running.spawn(async move {
-                    let (bytes, mut counts) = (full.bytes(), Counts::default());
-                    let result = full.import(&client, policy, &mut counts).await;
-                    (counts, result.map(|()| bytes))
-                });
-                while running.len() >= BATCHES_IN_FLIGHT_MAX || bytes_in_flight > BYTES_IN_FLIGHT_MAX {
-                    bytes_in_flight -= join_batch(running, counts).await?;
-                }
+        let mut batcher = Batcher::new();
+        while let Some((line, record)) = self.read(&mut reader).map_err(|e| self.invalid(e))? {
+            let record = Record { flags: record.flags.filter(|_| self.keeps_flags()), ..record };
+            for batch in batcher.push(line, record) {
+                running.start(batch).await?;
             }
-            let Some((line, record)) = next else { return Ok(()) };
-            batch.push(line, Record { flags: record.flags.filter(|_| self.keeps_flags()), ..record });
         }
+        for batch in batcher.finish() {
+            running.start(batch).await?;
+        }
+        Ok(())
     }
 
     fn name(&self) -> String {
@@ -321,15 +320,44 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
     }
 }
 
-/// What a batch has done, and its size if it is complete.
-type BatchResult = (Counts, Result<usize, Diagnostic>);
+/// The batches in flight.
+struct RunningBatches<'a> {
+    client: &'a Client,
+    policy: Policy,
+    counts: &'a mut Counts,
+    /// Each returns what its batch has done, and the batch's size if it is complete.
+    tasks: JoinSet<(Counts, Result<usize, Diagnostic>)>,
+    bytes: usize,
+    /// Whether most keys of the last batch that ended were new. Reading such keys first is wasted, but a refused write takes a
+    /// log entry, so a repeated import reads first.
+    expects_new_keys: bool,
+}
 
-/// Waits for a batch, adds its counts, and returns its size.
-async fn join_batch(running: &mut JoinSet<BatchResult>, counts: &mut Counts) -> Result<usize, Diagnostic> {
-    let Some(joined) = running.join_next().await else { return Ok(0) };
-    let (done, result) = joined.map_err(|e| {
-        Diagnostic::new(errors::INTERNAL, "an import task failed", e.to_string(), "report this as a bug")
-    })?;
-    counts.add(done);
-    result
+impl RunningBatches<'_> {
+    /// Starts a batch, and waits until there is room for another.
+    async fn start(&mut self, batch: Batch) -> Result<(), Diagnostic> {
+        let (client, policy, expects_new_keys) = (self.client.clone(), self.policy, self.expects_new_keys);
+        self.bytes += batch.bytes();
+        self.tasks.spawn(async move {
+            let (bytes, mut counts) = (batch.bytes(), Counts::default());
+            let result = batch.import(&client, policy, expects_new_keys, &mut counts).await;
+            (counts, result.map(|()| bytes))
+        });
+        while self.tasks.len() >= BATCHES_IN_FLIGHT_MAX || self.bytes > BYTES_IN_FLIGHT_MAX {
+            self.join_next().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a batch, and adds its counts.
+    async fn join_next(&mut self) -> Result<(), Diagnostic> {
+        let Some(joined) = self.tasks.join_next().await else { return Ok(()) };
+        let (done, result) = joined.map_err(|e| {
+            Diagnostic::new(errors::INTERNAL, "an import task failed", e.to_string(), "report this as a bug")
+        })?;
+        self.expects_new_keys = done.are_mostly_new();
+        self.counts.add(done);
+        self.bytes -= result?;
+        Ok(())
+    }
 }

@@ -1,13 +1,15 @@
 //! Imports a batch of records: reads their keys, and writes those that need it on the condition that they have not changed since.
 //!
 //! A record whose write conflicts or has an unknown outcome goes through the same steps again.
+//!
+//! Plain keys that are expected to be new are written first, on the condition that they are absent. Only the others are then read.
 
 use super::consul_flags::{self, SideRecords};
 use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
 use crate::transfer::Record;
-use client::{Client, Condition, Edit, EditOutcome, Entry, Error, Operation, Range, Span, Value};
+use client::{Client, Condition, Edit, EditOutcome, Entry, Error, Operation, Outcome, Range, Span, Value};
 use errors::Diagnostic;
 use futures_util::future::{join, join_all};
 use proto::etcd::etcdserverpb::RangeRequest;
@@ -15,10 +17,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Limits on a batch, unless it is a single record. They are within those of an etcd transaction, in which keys occur twice.
-const KEYS_MAX: usize = 100;
-const BYTES_MAX: usize = 512 << 10;
-/// Attempts per record, and the pause after each.
+/// Attempts in which no record of a batch is completed, and the pause after each attempt.
 const TRIES_MAX: usize = 20;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -49,6 +48,11 @@ impl Counts {
 
     pub(super) fn written(&self) -> u64 {
         self.created + self.overwritten
+    }
+
+    /// Whether most records had a new key.
+    pub(super) fn are_mostly_new(&self) -> bool {
+        self.created > self.overwritten + self.unchanged + self.kept
     }
 
     fn count_written(&mut self, replaced_version: u64) {
@@ -92,19 +96,24 @@ fn has_text_key(record: &Record) -> bool {
 }
 
 impl Batch {
-    pub(super) fn is_empty(&self) -> bool {
-        self.tasks.is_empty()
+    pub(super) fn len(&self) -> usize {
+        self.tasks.len()
+    }
+
+    #[cfg(test)]
+    pub(super) fn lines(&self) -> impl Iterator<Item = u64> {
+        self.tasks.iter().map(|task| task.line)
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn accepts(&self, record: &Record) -> bool {
+    pub(super) fn accepts(&self, record: &Record, bytes_max: usize) -> bool {
         self.tasks.first().is_none_or(|Task { record: first, .. }| {
             let is_alike =
                 first.collection == record.collection && has_text_key(first) == has_text_key(record);
-            is_alike && self.tasks.len() < KEYS_MAX && self.bytes + size_bytes(record) <= BYTES_MAX
+            is_alike && self.bytes + size_bytes(record) <= bytes_max
         })
     }
 
@@ -117,11 +126,17 @@ impl Batch {
         self,
         client: &Client,
         policy: Policy,
+        expects_new_keys: bool,
         counts: &mut Counts,
     ) -> Result<(), Diagnostic> {
         let mut tasks = self.tasks;
         let collection = tasks.first().and_then(|task| task.record.collection.clone());
-        for _ in 0..TRIES_MAX {
+        if expects_new_keys && collection.is_none() && !policy.is_dry_run {
+            tasks = create_plain(client, tasks, counts).await;
+        }
+        let mut tries = 0;
+        while !tasks.is_empty() && tries < TRIES_MAX {
+            let tasks_before = tasks.len();
             let mut present = read_together(client, collection.as_deref(), &tasks).await?.into_iter();
             read_side_records(client, collection.as_deref(), &mut tasks).await?;
             let mut writes = Vec::new();
@@ -140,6 +155,8 @@ impl Batch {
             if tasks.is_empty() {
                 return Ok(());
             }
+            // A node with a low --requests-max admits only a part of the batch each time.
+            tries += usize::from(tasks.len() == tasks_before);
             tokio::time::sleep(PAUSE).await;
         }
         let Some(task) = tasks.first() else { return Ok(()) };
@@ -235,12 +252,8 @@ async fn read_one(client: &Client, task: &Task) -> Result<Option<Entry>, Error> 
     }
 }
 
-/// Writes plain keys, and returns those that must be tried again.
-async fn write_plain(
-    client: &Client,
-    tasks: Vec<Task>,
-    counts: &mut Counts,
-) -> Result<Vec<Task>, Diagnostic> {
+/// Writes each plain key on the condition that it has the version to replace, or else that it is absent.
+async fn put_plain(client: &Client, tasks: Vec<Task>) -> impl Iterator<Item = (Task, Result<(), Error>)> {
     let condition =
         |task: &Task| task.replaces.filter(|v| *v != 0).map_or(Condition::Absent, Condition::Version);
     // A batch cannot carry a TTL.
@@ -259,8 +272,29 @@ async fn write_plain(
         Ok(answers) => answers.into_iter().map(|answer| answer.map(drop)).collect(),
         Err(e) => vec![Err(e); lasting.len()],
     };
+    lasting.into_iter().chain(expiring).zip(batched.into_iter().chain(singles))
+}
+
+/// Creates plain keys that have not been read, and returns the others. No error is final, since the key may need no write.
+async fn create_plain(client: &Client, tasks: Vec<Task>, counts: &mut Counts) -> Vec<Task> {
+    let mut others = Vec::new();
+    for (task, result) in put_plain(client, tasks).await {
+        match result {
+            Ok(()) => counts.created += 1,
+            Err(e) => others.push(Task { replaces: (e.outcome() == Outcome::Unknown).then_some(0), ..task }),
+        }
+    }
+    others
+}
+
+/// Writes plain keys, and returns those that must be tried again.
+async fn write_plain(
+    client: &Client,
+    tasks: Vec<Task>,
+    counts: &mut Counts,
+) -> Result<Vec<Task>, Diagnostic> {
     let (mut again, mut failure) = (Vec::new(), None);
-    for (task, result) in lasting.into_iter().chain(expiring).zip(batched.into_iter().chain(singles)) {
+    for (task, result) in put_plain(client, tasks).await {
         match result {
             Ok(()) => counts.count_written(task.replaces.unwrap_or(0)),
             // The conflict may be with an earlier attempt whose outcome was unknown.
