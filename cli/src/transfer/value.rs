@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
 use formats::json::{number, to_json};
+use runtime::json_scan::{SCANNED_BYTES_MIN, tree_bytes};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use store::value::View;
@@ -65,7 +66,7 @@ fn tree(view: View<'_>) -> Option<Json> {
 
 /// Parses JSON, unless its tree would take too much memory.
 pub(super) fn parse_json<T: DeserializeOwned>(text: &str) -> Result<T, JsonError> {
-    if runtime::json_scan::tree_bytes(text.as_bytes(), |_| ()) > TREE_BYTES_MAX {
+    if text.len() >= SCANNED_BYTES_MIN && tree_bytes(text.as_bytes(), |_| ()) > TREE_BYTES_MAX {
         let cause = format!("its lists and objects would take more than {} MiB", TREE_BYTES_MAX >> 20);
         return Err(JsonError { lines_before: 0, cause });
     }
