@@ -153,7 +153,7 @@ impl Command {
             Command::Version => version::run(commit),
             Command::Certs(c) => c.run()?,
             Command::Copy(c) => block_on(true, c.run(target, format != Format::Json))??,
-            Command::Export(c) => block_on(false, c.run(target, format))??,
+            Command::Export(c) => block_on(true, c.run(target, format))??,
             Command::Import(c) => block_on(true, c.run(target))??,
             Command::Bench(c) => block_on(true, c.run(target))??,
             Command::Healthcheck(c) => block_on(false, c.run(target))??,

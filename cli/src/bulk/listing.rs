@@ -38,6 +38,18 @@ pub(crate) struct ListedKey {
     pub(crate) expiry: Expiry,
 }
 
+impl ListedKey {
+    /// Adds what another replica holds.
+    pub(crate) fn merge(&mut self, held: ListedKey) {
+        if held.version > self.version {
+            *self = held;
+        } else if held.version == self.version {
+            // Only the leader reports the remaining TTL. The other replicas report the full one.
+            self.expiry = self.expiry.min(held.expiry);
+        }
+    }
+}
+
 /// The result of one scan.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
@@ -46,13 +58,7 @@ pub(crate) struct Listing {
 
 impl Listing {
     pub(crate) fn add(&mut self, key: String, held: ListedKey) {
-        let known = self.keys.entry(key).or_insert(held);
-        if held.version > known.version {
-            *known = held;
-        } else if held.version == known.version {
-            // Only the leader reports the remaining TTL. The other replicas report the full one.
-            known.expiry = known.expiry.min(held.expiry);
-        }
+        self.keys.entry(key).or_insert(held).merge(held);
     }
 }
 

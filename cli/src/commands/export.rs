@@ -5,6 +5,7 @@
 //! 2. Memory does not grow with the number of keys.
 //! 3. An export that fails never replaces an existing file.
 
+mod lister;
 mod plain_keys;
 mod sink;
 

@@ -344,6 +344,56 @@ async fn existing_keys_are_kept_unless_overwritten_and_a_dry_run_counts_the_same
     }
 }
 
+/// A file whose key `kN` has the value N and is on line N + 2.
+fn numbered_csv(keys: u64) -> String {
+    (0..keys).fold("key,value\n".to_owned(), |file, n| file + &format!("k{n},{n}\n"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_keys_among_many_new_ones_are_neither_written_nor_miscounted() {
+    const KEYS: u64 = 6000;
+    let mut file = numbered_csv(KEYS);
+    for (flags, expected, value) in
+        [(&[][..], (8, [KEYS - 3, 0, 1, 2]), "old"), (&["--overwrite"], (0, [KEYS - 3, 2, 1, 0]), "4000")]
+    {
+        let node = launch::node();
+        let kv = connect(&node).await;
+        let version = kv.put("k3000", Value::string("3000")).await.unwrap();
+        for key in ["k4000", "k5000"] {
+            kv.put(key, Value::string("old")).await.unwrap();
+        }
+        let ran = import(&node, flags, &file);
+        assert_eq!(ran.counts(), expected);
+        assert_eq!(ran.out.contains("on line 4002"), flags.is_empty(), "{ran:?}");
+        assert_eq!(kv.get("k3000").await.unwrap().unwrap().version, version);
+        assert_eq!(kv.get("k4000").await.unwrap().unwrap().value, Value::string(value));
+    }
+    file.push_str(&format!("{},1\n", "k".repeat(70_000)));
+    let refused = import(&launch::node(), &[], file);
+    let error = &serde_json::from_str::<Json>(&refused.err).unwrap()["error"];
+    assert_eq!((&error["code"], &error["facts"]["line"]), (&json!("KV-KEY-002"), &json!("6002")));
+}
+
+#[test]
+fn an_import_completes_at_a_node_that_admits_only_a_part_of_each_batch() {
+    const KEYS: u64 = 12_000;
+    let node = launch::node_with(&["--requests-max", "100"]);
+    assert_eq!(import(&node, &[], numbered_csv(KEYS)).counts(), (0, [KEYS, 0, 0, 0]));
+}
+
+#[test]
+fn an_export_of_several_ranges_has_each_key_once_in_the_order_of_the_ring() {
+    const KEYS: u64 = 25_000;
+    let node = launch::node();
+    assert_eq!(import(&node, &[], numbered_csv(KEYS)).counts(), (0, [KEYS, 0, 0, 0]));
+    let space = ring::Space::new(3).unwrap();
+    let mut numbers: Vec<u64> = (0..KEYS).collect();
+    numbers.sort_by_cached_key(|n| space.locate(format!("k{n}").as_bytes()).1);
+    let expected = numbers.iter().map(|n| format!(r#"{{"key":"k{n}","type":"string","value":"{n}"}}"#));
+    let exported = run(&node, &["export"], b"");
+    assert!(exported.code == 0 && exported.out.lines().eq(expected), "{}", exported.err);
+}
+
 #[test]
 fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     const KEYS: u64 = 2500;
@@ -353,8 +403,7 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
             serde_json::from_str::<Json>(&run(&nodes[0], &["status", "-o", "json"], b"").out).unwrap();
         status["fully_replicated"] == true && status["tolerated_failures"] == 1
     });
-    let rows: String = (0..KEYS).map(|n| format!("k{n},{n}\n")).collect();
-    assert_eq!(import(&nodes[0], &[], format!("key,value\n{rows}")).counts(), (0, [KEYS, 0, 0, 0]));
+    assert_eq!(import(&nodes[0], &[], numbered_csv(KEYS)).counts(), (0, [KEYS, 0, 0, 0]));
     nodes.pop();
     let folder = scratch("ring");
     let path = folder.join("keys.csv").display().to_string();
