@@ -13,9 +13,21 @@ use messages::collections::LocalCollections;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use store::{Key, Record};
+
+/// A record that a scan has found, with its position and key.
+type HeldRecord<'a> = ((Position, &'a Key), &'a Partition, &'a Record);
+
+/// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
+fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
+    let has_more = held.len() > SCAN_MAX;
+    if has_more {
+        held.select_nth_unstable_by_key(SCAN_MAX, |(sort_key, ..)| *sort_key);
+        held.truncate(SCAN_MAX);
+    }
+    has_more
+}
 
 /// The fault tolerance of a set of partitions, as one node sees it.
 #[derive(Clone, Copy, Debug)]
@@ -284,38 +296,39 @@ impl DhtNode {
         after: Option<&(Position, Key)>,
     ) -> (Vec<ScannedKey>, bool) {
         let space = self.ctx.partitions.space();
-        let mut held: BTreeMap<(Position, Key), (&Partition, &Record)> = BTreeMap::new();
+        let mut held: Vec<HeldRecord<'_>> = Vec::new();
         let mut has_more = false;
         for slot in space.slots() {
             for p in self.replicas.iter() {
                 let extent = self.ctx.partitions.extent(p.id);
                 let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
-                let is_past =
-                    held.len() >= SCAN_MAX && held.last_key_value().is_some_and(|((last, _), _)| *last < lo);
                 let is_local = || self.members_by_slot(p.id).get(usize::from(slot)) == Some(&self.ctx.me);
                 if hi < from || lo > to || after.is_some_and(|(a, _)| hi < *a) || !is_local() {
                     continue;
-                } else if is_past {
+                } else if held.len() >= SCAN_MAX {
+                    // Partitions are visited in the order of their positions.
                     has_more = true;
                     break;
                 }
                 for (key, record) in p.records.iter() {
                     let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
-                    let sort_key = (space.position(slot, offset), key.clone());
-                    if sort_key.0 < from || sort_key.0 > to || after.is_some_and(|a| sort_key <= *a) {
+                    let sort_key = (space.position(slot, offset), key);
+                    if sort_key.0 < from || sort_key.0 > to || after.is_some_and(|a| sort_key <= (a.0, &a.1))
+                    {
                         continue;
                     }
-                    held.insert(sort_key, (p, record));
-                    if held.len() > SCAN_MAX {
-                        held.pop_last();
-                        has_more = true;
+                    held.push((sort_key, p, record));
+                    if held.len() >= 4 * SCAN_MAX {
+                        has_more |= keep_first_page(&mut held);
                     }
                 }
             }
         }
-        let view = |((position, key), (p, r)): ((Position, Key), (&Partition, &Record))| {
-            let ttl = p.ttl(&self.ctx, &key);
-            Some(ScannedKey { position, key, value: r.value.clone()?, version: r.version, ttl })
+        has_more |= keep_first_page(&mut held);
+        held.sort_unstable_by_key(|(sort_key, ..)| *sort_key);
+        let view = |((position, key), p, r): HeldRecord<'_>| {
+            let ttl = p.ttl(&self.ctx, key);
+            Some(ScannedKey { position, key: key.clone(), value: r.value.clone()?, version: r.version, ttl })
         };
         (held.into_iter().filter_map(view).collect(), has_more)
     }

@@ -116,3 +116,21 @@ fn a_scan_reports_the_remaining_ttl_at_the_leader_and_the_full_ttl_elsewhere() {
     assert_eq!(ttls, [None, None, None, ttls[3], full, full]);
     assert!(ttls[3].is_some_and(|left| (38..=41).contains(&left.as_secs())), "{ttls:?}");
 }
+
+#[test]
+fn a_scan_returns_a_partition_of_many_pages_in_order() {
+    const KEYS: usize = 4500;
+    let mut h = Hosts::with(1, dht::Config { partitions: 1, ..dht::Config::default() }).formed(1);
+    (0..KEYS).for_each(|n| h.write(1, &format!("key {n}")));
+    let (mut held, mut is_complete) = (Vec::new(), false);
+    while !is_complete {
+        let id = h.submit(1, Request::Scan { from: 0, to: Position::MAX, after: held.last().cloned() });
+        let Some(Reply::Scanned { keys, has_more }) = h.reply(id) else { panic!("no scan") };
+        assert!(keys.len() == 1000 || !has_more);
+        held.extend(keys.into_iter().map(|k| (k.position, k.key)));
+        is_complete = !has_more;
+    }
+    // A single node holds each key in all three slots.
+    assert_eq!(held.len(), 3 * KEYS);
+    assert!(held.is_sorted_by(|a, b| a < b));
+}
