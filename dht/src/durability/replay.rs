@@ -3,6 +3,9 @@
 //! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
 //!
 //! Commands that may be expensive are applied only at the end, because a later checkpoint usually makes that needless.
+//!
+//! Puts of plain keys are collected, and applied one partition at a time. In the order of the WAL they alternate between all
+//! partitions, and most of their time would go to cache misses.
 
 use crate::context::journal::{Journal, Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
@@ -12,13 +15,15 @@ use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
-use store::{Command, IncomingSnapshot, Records, SnapshotChunk};
+use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 
 /// A recovered directory skips this many boots, to get ahead of those that its peers remember.
 const RECOVERY_BOOTS: u64 = 1000;
 
 /// The most bytes of entries that wait to be applied.
 const DEFERRED_BYTES_MAX: usize = 32 << 20;
+/// The same for the puts that are collected in the other replicas.
+const COLLECTED_BYTES_MAX: usize = 16 << 20;
 
 /// Why a node cannot start from its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +90,16 @@ pub(crate) struct ReplayedReplica {
     pub(crate) work_bytes: usize,
 }
 
+impl ReplayedReplica {
+    fn apply_decided(&mut self) {
+        if self.is_damaged {
+            while self.partition.log.next_decided().is_some() {}
+        } else {
+            self.work_bytes += self.partition.replay_decided();
+        }
+    }
+}
+
 #[derive(Debug)]
 struct ReplayedStream {
     stream: Stream,
@@ -105,6 +120,8 @@ pub struct Replay {
     has_gaps: bool,
     /// The replicas whose entries wait to be applied, with the size of those entries.
     deferred: BTreeMap<PartitionId, usize>,
+    /// The size of the puts that were collected since all of them were last applied.
+    collected_bytes: usize,
 }
 
 impl Replay {
@@ -174,17 +191,28 @@ impl Replay {
     fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
         let Some(r) = self.replicas.get_mut(&id).filter(|r| !r.is_truncated) else { return Ok(()) };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
-        if self.deferred.contains_key(&id)
-            || entries().any(|entry| may_be_expensive(&r.partition.records, entry))
-        {
-            *self.deferred.entry(id).or_default() +=
-                entries().map(|e| size_of_val(e) + e.size_bytes()).sum::<usize>();
+        let bytes = entries().map(|e| size_of_val(e) + e.size_bytes()).sum::<usize>();
+        let is_collected = !r.is_damaged && entries().all(is_plain_put);
+        if let Some(deferred_bytes) = self.deferred.get_mut(&id) {
+            *deferred_bytes += bytes;
+        } else if is_collected {
+            self.collected_bytes += bytes;
+        } else {
+            // The cost of an entry depends on the puts before it.
+            r.apply_decided();
+            if entries().any(|entry| may_be_expensive(&r.partition.records, entry)) {
+                self.deferred.insert(id, bytes);
+            }
         }
         r.is_truncated = !r.partition.log.replay(update);
         if r.is_truncated && !self.has_gaps {
             return Err(RestoreError::Inconsistent);
         }
-        if r.is_damaged || !self.deferred.contains_key(&id) {
+        if is_collected && !self.deferred.contains_key(&id) {
+            if self.collected_bytes > COLLECTED_BYTES_MAX {
+                self.apply_collected();
+            }
+        } else if r.is_damaged || !self.deferred.contains_key(&id) {
             self.apply_decided(id);
         } else if self.deferred.values().sum::<usize>() > DEFERRED_BYTES_MAX {
             let largest = self.deferred.iter().max_by_key(|(_, bytes)| **bytes).map_or(id, |(id, _)| *id);
@@ -195,19 +223,24 @@ impl Replay {
 
     fn apply_decided(&mut self, id: PartitionId) {
         self.deferred.remove(&id);
-        let Some(r) = self.replicas.get_mut(&id) else { return };
-        if r.is_damaged {
-            while r.partition.log.next_decided().is_some() {}
-        } else {
-            r.work_bytes += r.partition.replay_decided();
+        if let Some(r) = self.replicas.get_mut(&id) {
+            r.apply_decided();
+        }
+    }
+
+    fn apply_collected(&mut self) {
+        self.collected_bytes = 0;
+        for (id, r) in &mut self.replicas {
+            if !self.deferred.contains_key(id) {
+                r.apply_decided();
+            }
         }
     }
 
     /// Brings every replica up to the batches so far.
-    pub(crate) fn apply_deferred(&mut self) {
-        while let Some((id, _)) = self.deferred.pop_first() {
-            self.apply_decided(id);
-        }
+    pub fn apply_deferred(&mut self) {
+        self.deferred.clear();
+        self.apply_collected();
     }
 
     /// Declares that batches are missing here. A replica whose log has a gap stays as it was before the gap,
@@ -242,6 +275,7 @@ impl Replay {
     pub fn may_have_data(&self) -> bool {
         self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
             || !self.deferred.is_empty()
+            || self.collected_bytes > 0
             || self.replicas.values().any(|r| r.is_damaged || r.partition.may_have_data())
     }
 
@@ -280,6 +314,11 @@ impl Replay {
         let batches = (1..).zip(node.into_iter().chain(replicas));
         batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
     }
+}
+
+fn is_plain_put(entry: &Entry<Command>) -> bool {
+    let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command else { return false };
+    matches!(action, Action::Change { change: Change::Put { .. } | Change::PutFor { .. }, .. })
 }
 
 /// Whether applying an entry processes more than the entry, depending on what the entries before it write.

@@ -134,6 +134,9 @@ impl Loader {
             replay.apply(batch, end_position)
         };
         let log = dir.node_id().and_then(|id| id.map(|id| Ok((id, dir.replay(apply)?))).transpose());
+        if log.is_ok() {
+            replay.apply_deferred();
+        }
         Stored { began, replay, log }
     }
 

@@ -3,12 +3,13 @@
 use crate::support::{
     ALL, assert_detects, assert_has_all, hosts, put_item, revision, ring, write_and_stop, write_keys,
 };
+use dht::Config;
 use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use paxos::BOOT_SHIFT;
 use sim::Machine;
-use sim::hosts::{Hosts, get};
-use store::Key;
+use sim::hosts::{Hosts, durable_config, get};
+use store::{Change, Condition, Key, Value};
 
 #[test]
 fn a_restarted_follower_does_not_confirm_the_leader_that_it_deposed() {
@@ -168,4 +169,28 @@ fn a_ring_returns_at_new_addresses_and_at_swapped_ones() {
         assert_has_all(&mut h, addresses[0], &keys);
         h.until("the ring is whole", |h| h.is_fully_replicated(3));
     }
+}
+
+#[test]
+fn replay_keeps_the_order_of_deletes_among_more_puts_than_it_collects_at_once() {
+    // No checkpoint is written, so all 20 MiB are replayed as entries.
+    let config = Config { wal_slack_bytes: 64 << 20, ..durable_config() };
+    let mut h = Hosts::with_segment_bytes(1, config, 4 << 20).formed_durable(1);
+    let condition = Condition::Always;
+    for n in 0..160 {
+        let put = Change::Put { value: Value::bytes(&vec![n; 128 << 10]), condition };
+        let delete = (n % 7 == 0).then_some(Change::Delete { condition });
+        for change in [put].into_iter().chain(delete) {
+            let reply = h.call(1, Request::Change { key: Key::new(&[n % 50]), change });
+            assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+        }
+    }
+    let read_all = |h: &mut Hosts| -> Vec<Reply> {
+        (0..50).map(|n| h.call(1, Request::Get { key: Key::new(&[n]) })).collect()
+    };
+    let before = read_all(&mut h);
+    assert!(before.iter().all(|reply| matches!(reply, Reply::Value { .. })));
+    h.cut_power(1);
+    h.restart(&[1]);
+    assert!(read_all(&mut h) == before);
 }
