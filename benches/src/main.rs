@@ -41,7 +41,7 @@ enum Command {
     KeySpaces(key_spaces::Settings),
     /// A quiet tenant's latency while another saturates the ring, compared with an etcd cluster that both share
     NoisyNeighbour(noisy_neighbour::Settings),
-    /// Backup and restore compared with etcd's snapshots
+    /// Backup and restore compared with etcd's snapshots, and with export, import and a restart
     Backup(backup::Settings),
     /// Writes and reads of Consul's keys on a durable ring, compared with Consul on the same disk
     Consul(consul::Settings),

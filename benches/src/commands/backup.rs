@@ -1,6 +1,7 @@
 //! Compares backup and restore of a durable ring of three nodes with `etcdctl snapshot` and three etcd members.
 //!
-//! Eight clients write while the backup is taken. Values do not compress.
+//! Eight clients write while the backup is taken. Values do not compress. For plain keys, a second table compares export,
+//! import and the restart of all nodes with backup and restore, each without other load.
 
 use benches::closed_loop::{LoadResult, Servers, repeat};
 use benches::durable_ring::DurableRing;
@@ -104,6 +105,26 @@ fn timed(command: &mut Command) -> Res<Run> {
     Ok(Run { time, resident_bytes_max })
 }
 
+fn client_addrs(ring: &DurableRing) -> Vec<SocketAddr> {
+    ring.nodes.iter().map(Node::client_addr).collect()
+}
+
+/// `kvnode VERB FILE` at the first node.
+fn file_command(ring: &DurableRing, verb: &str, file: &Path) -> Res<Command> {
+    let mut command = bare_command()?;
+    command.args([verb, "--endpoint", &client_addrs(ring)[0].to_string()]).arg(file);
+    Ok(command)
+}
+
+/// Kills all nodes, and returns the time from their start until all are ready.
+fn restart(ring: &mut DurableRing) -> Res<Duration> {
+    ring.nodes.clear();
+    let began = Instant::now();
+    ring.restart()?;
+    ring.nodes.iter_mut().try_for_each(Node::wait_ready)?;
+    Ok(began.elapsed())
+}
+
 struct Bench<'a> {
     runtime: Runtime,
     keys: u32,
@@ -186,29 +207,54 @@ impl Bench<'_> {
 
     fn kvnode(&self, is_plain: bool, file: &Path) -> Res<String> {
         let ring = DurableRing::start(self.disk)?;
-        let addrs: Vec<SocketAddr> = ring.nodes.iter().map(Node::client_addr).collect();
-        let command = |verb: &str| {
-            let mut command = bare_command()?;
-            command.args([verb, "--endpoint", &addrs[0].to_string()]).arg(file);
-            Res::Ok(command)
-        };
-        let saved = self.save(&addrs, is_plain, &mut command("backup")?, file)?;
+        let addrs = client_addrs(&ring);
+        let saved = self.save(&addrs, is_plain, &mut file_command(&ring, "backup", file)?, file)?;
         drop(ring);
         let began = Instant::now();
-        let _ring = DurableRing::start(self.disk)?;
-        let (run, last) = (timed(&mut command("restore")?)?, key_text(self.keys - 1));
-        let is_restored = self.runtime.block_on(async {
-            if !is_plain {
-                return first_read(&addrs, &last).await;
-            }
-            let kv = Client::connect([addrs[0].to_string()]).await.map_err(text)?;
-            kv.get(&last).await.map(|entry| entry.is_some()).map_err(text)
-        })?;
-        if is_restored {
-            Ok(format!("{saved} | {run} | {:.2?}", began.elapsed()))
-        } else {
-            Err("the last key is lost".to_owned())
+        let ring = DurableRing::start(self.disk)?;
+        let (run, last) = (timed(&mut file_command(&ring, "restore", file)?)?, key_text(self.keys - 1));
+        if is_plain {
+            self.check_last_plain_key(&ring)?;
+        } else if !self.runtime.block_on(first_read(&addrs, &last))? {
+            return Err("the last key is lost".to_owned());
         }
+        Ok(format!("{saved} | {run} | {:.2?}", began.elapsed()))
+    }
+
+    fn check_last_plain_key(&self, ring: &DurableRing) -> Res<()> {
+        self.runtime.block_on(async {
+            let kv = Client::connect([client_addrs(ring)[0].to_string()]).await.map_err(text)?;
+            let entry = kv.get(&key_text(self.keys - 1)).await.map_err(text)?;
+            entry.map(drop).ok_or_else(|| "the last key is lost".to_owned())
+        })
+    }
+
+    /// Prints the table of the bulk paths. A restart is measured twice, because its time depends on the order of the log.
+    fn bulk_paths(&self, file: &Path) -> Res<()> {
+        let exported = self.disk.join("exported.jsonl");
+        let run = |ring: &DurableRing, verb, file| timed(&mut file_command(ring, verb, file)?);
+        let mut ring = DurableRing::start(self.disk)?;
+        self.runtime.block_on(preload_plain(&client_addrs(&ring), self.keys))?;
+        let (backup, export) = (run(&ring, "backup", file)?, run(&ring, "export", &exported)?);
+        let after_writes = restart(&mut ring)?;
+        self.check_last_plain_key(&ring)?;
+        drop(ring);
+        let restore = run(&DurableRing::start(self.disk)?, "restore", file)?;
+        let mut ring = DurableRing::start(self.disk)?;
+        let import = run(&ring, "import", &exported)?;
+        let after_import = restart(&mut ring)?;
+        self.check_last_plain_key(&ring)?;
+
+        println!("\n| {} plain keys | time; client memory | ratio |\n|---|---|---|", self.keys);
+        let of_restore = |time: Duration| format!("{:.1} restores", time.div_duration_f64(restore.time));
+        println!("| backup | {backup} | |");
+        println!("| export | {export} | {:.1} backups |", export.time.div_duration_f64(backup.time));
+        println!("| restore | {restore} | |");
+        println!("| import | {import} | {} |", of_restore(import.time));
+        for (name, time) in [("the import", after_import), ("writes in random order", after_writes)] {
+            println!("| restart after {name} | {time:.2?} | {} |", of_restore(time));
+        }
+        [file, &exported].into_iter().try_for_each(std::fs::remove_file).map_err(text)
     }
 }
 
@@ -223,6 +269,9 @@ pub(crate) fn run(Settings { keys, only }: Settings) -> Res<()> {
         let cells = if name == "etcd" { bench.etcd(&file) } else { bench.kvnode(name == "plain", &file) }?;
         println!("| {name} | {cells} |");
         std::fs::remove_file(&file).map_err(text)?;
+    }
+    if only.is_none_or(|name| name == "plain") {
+        bench.bulk_paths(&file)?;
     }
     Ok(())
 }
