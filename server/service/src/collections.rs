@@ -12,6 +12,7 @@ mod list;
 mod lock_queue;
 mod range;
 mod range_permits;
+mod shares;
 mod stale;
 mod watch;
 
@@ -34,6 +35,7 @@ use runtime::handle::{HandleError, NodeHandle};
 use runtime::memory_budget::MemoryBudget;
 use runtime::request_budget;
 use runtime::tenant::Tenant;
+use shares::ReadPermits;
 use stale::OldestAge;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
@@ -130,6 +132,7 @@ pub struct Collections {
     handle: NodeHandle,
     hubs: Arc<WatchHubs>,
     large_ranges: Arc<RangePermits>,
+    permits: Arc<ReadPermits>,
     /// The node's memory budget, which determines how large a response may be.
     memory: Arc<MemoryBudget>,
     unlimited_bytes_max: usize,
@@ -152,6 +155,7 @@ impl Collections {
             handle,
             hubs: Arc::default(),
             large_ranges: Arc::default(),
+            permits: Arc::default(),
             memory,
             unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
             page_bytes_max: RANGE_BYTES_MAX,

@@ -39,6 +39,7 @@ impl Collections {
         let page_bytes_max = (next.limit > 0).then(|| self.size_limits().page_bytes);
         next.limit = 0;
         let (mut listed, mut bytes, mut permit) = (KeyListing::default(), 0, None);
+        let (mut scan, first_revision) = (None, next.revision);
         loop {
             // One extra key shows whether more follow. Tombstones also count towards the page's budget.
             let remaining = limit.saturating_add(1).saturating_sub(listed.count);
@@ -67,6 +68,13 @@ impl Collections {
                 return Err(CollectionError::ResponseTooLarge);
             }
             let Some(from) = page.next else { return Ok(listed) };
+            scan = scan.or_else(|| self.try_scan_permit(collection));
+            if scan.is_none() {
+                // Any number of listings may wait, so they keep no page, and read the first one again.
+                (listed, bytes, next.revision) = (KeyListing::default(), 0, first_revision);
+                scan = Some(self.scan_permit(collection).await);
+                continue;
+            }
             if permit.is_none() && bytes > LARGE_BYTES {
                 permit = Some(self.large_ranges.acquire(self.tenant(collection)).await);
             }

@@ -101,6 +101,17 @@ impl Collections {
             Some(page) => page,
             None => self.page(collection, range).await?,
         };
+        let _scan = if all.next.is_none() {
+            None
+        } else if let Some(permit) = self.try_scan_permit(collection) {
+            Some(permit)
+        } else {
+            // Any number of ranges may wait, so they keep no page.
+            drop(all);
+            let permit = self.scan_permit(collection).await;
+            all = self.page(collection, range).await?;
+            Some(permit)
+        };
         let revision = if range.revision == 0 { all.revision } else { range.revision };
         let mut next = RangeQuery { revision, ..range.clone() };
         let mut limit = usize::try_from(range.limit).unwrap_or(usize::MAX);

@@ -12,6 +12,7 @@ use core::time::Duration;
 use http::Extensions;
 use parking_lot::Mutex;
 use runtime::handle::HandleError;
+use runtime::memory_budget::Reservation;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use store::collection::{KeyEvent, KeyRange, RevisionEvents};
@@ -73,6 +74,8 @@ pub struct Watch {
     span: KeyRange,
     include_previous: bool,
     mailbox: Arc<Mailbox>,
+    /// Counts the last batch of history until the next is asked for, since a slow client keeps it until then.
+    batch_memory: Option<Reservation>,
 }
 
 impl Watch {
@@ -83,7 +86,15 @@ impl Watch {
         span: KeyRange,
         include_previous: bool,
     ) -> Watch {
-        Watch { collections, name, cursor, span, include_previous, mailbox: Arc::default() }
+        Watch {
+            collections,
+            name,
+            cursor,
+            span,
+            include_previous,
+            mailbox: Arc::default(),
+            batch_memory: None,
+        }
     }
 
     /// The collection's revision when the watch was created.
@@ -114,8 +125,9 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// Undelivered revisions were compacted, or this node is stopping. Either ends the watch.
+    /// Undelivered revisions were compacted or do not fit into memory, or this node is stopping. Each ends the watch.
     pub async fn next(&mut self) -> Result<WatchBatch, CollectionError> {
+        self.batch_memory = None;
         loop {
             let batch = match self.drain_buffer() {
                 Some(WatchBatch { revisions, up_to }) if revisions.is_empty() => {
@@ -148,15 +160,16 @@ impl Watch {
         None
     }
 
-    async fn read_history(&self) -> Result<WatchBatch, CollectionError> {
+    async fn read_history(&mut self) -> Result<WatchBatch, CollectionError> {
         self.check_permission()?;
+        let _permit = self.collections.history_permit(&self.name).await;
         // The history has the changes of all keys, and only those in the range are passed on.
         let node = self.collections.on_behalf_of(Caller::default());
         let read = node.history(&self.name, self.cursor.after(), self.include_previous).await?;
-        Ok(WatchBatch {
-            revisions: read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect(),
-            ..read
-        })
+        let revisions: Vec<_> = read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
+        let bytes = revisions.iter().map(RevisionEvents::size_bytes).sum();
+        self.batch_memory = self.collections.reserve_unsent(&self.name, bytes)?;
+        Ok(WatchBatch { revisions, ..read })
     }
 
     /// The part of a revision that this watch delivers.
