@@ -6,6 +6,7 @@ mod large;
 mod leader;
 mod prefixes;
 mod settings;
+mod slow_clients;
 mod users;
 
 use bytes::Bytes;

@@ -27,6 +27,7 @@ impl Dump {
     /// The next page of keys and the collection's revision, or `None` after the last page.
     pub(super) async fn next(&mut self) -> Result<Option<(Vec<CollectionItem>, u64)>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
+        let _permit = self.etcd.collections().scan_permit(&self.etcd.collection).await;
         let queried = self.etcd.query_serializable(&Query::Page(range.clone(), PAGE_BUDGET)).await?;
         let QueryData::Page(page) = queried.data else {
             return Err(to_status(CollectionError::UnexpectedReply));

@@ -12,6 +12,8 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
+use runtime::request_budget;
+use runtime::tenant::Tenant;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
@@ -68,6 +70,10 @@ impl EtcdEndpoint {
             Err(status) => return drain_request(gateway::error_response(&status), request.into_body()),
         };
         let key_space = self.node.key_space(&caller, request.extensions());
+        if !is_public {
+            // Streams are served by tasks of their own, which cannot tell the connection whose responses it holds.
+            request_budget::charge_to(Some(Tenant::new(&caller, Some(&key_space.collection))));
+        }
         let etcd = Etcd {
             requires_leader: requires_leader(request.headers()),
             ..self.node.serve(caller, key_space)

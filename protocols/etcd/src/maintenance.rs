@@ -6,6 +6,7 @@ use super::responses::{key_value, to_i64};
 use super::{Etcd, TERM};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use core::time::Duration;
 use messages::api::NodeStatus;
 use messages::collections::{CollectionSummary, Query, QueryData};
@@ -158,25 +159,32 @@ impl Etcd {
 
     async fn snapshot_into(self, chunks: &SnapshotSender) -> Result<(), Status> {
         let (mut dump, mut sum, mut length) = (Dump::new(self.clone(), 0), Sha256::new(), 0);
-        let send = async |blob: Vec<u8>, remaining_bytes| {
-            let chunk =
-                SnapshotResponse { header: self.header(0).await?, remaining_bytes, blob: blob.into() };
-            // A disconnect ends the dump.
-            chunks.send(Ok(chunk)).await.map_err(|_| Status::cancelled("the client disconnected"))
-        };
-        while let Some((items, _)) = dump.next().await? {
-            let text: String = items.iter().map(line).collect();
+        let header = self.header(0).await?;
+        let chunk = |blob: Bytes, remaining_bytes| Ok(SnapshotResponse { header, remaining_bytes, blob });
+        // A disconnect ends the dump.
+        let space = async || chunks.reserve().await.map_err(|_| Status::cancelled("the client disconnected"));
+        loop {
+            // A page is read only when it can be queued, so that a slow client's stream keeps one at most.
+            let slot = space().await?;
+            let Some((items, _)) = dump.next().await? else { break };
+            let mut text = Bytes::from(items.iter().map(line).collect::<String>());
+            if let Some(memory) =
+                self.collections().reserve_unsent(&self.collection, text.len()).map_err(to_status)?
+            {
+                text = memory.attach_to(text);
+            }
             if !text.is_empty() {
                 sum.update(&text);
                 length += text.len();
                 // The remaining size is not known in advance, but at least the checksum follows.
-                send(text.into(), CHECKSUM_BYTES).await?;
+                slot.send(chunk(text, CHECKSUM_BYTES));
             }
         }
         let padding = vec![b'\n'; SNAPSHOT_BLOCK - length % SNAPSHOT_BLOCK];
         sum.update(&padding);
-        send(padding, CHECKSUM_BYTES).await?;
-        send(sum.finalize().to_vec(), 0).await
+        space().await?.send(chunk(padding.into(), CHECKSUM_BYTES));
+        space().await?.send(chunk(sum.finalize().to_vec().into(), 0));
+        Ok(())
     }
 }
 

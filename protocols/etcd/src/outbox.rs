@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Messages are sent in FIFO order, and the final status after all of them.
-//! 2. Queued bytes are bounded, per stream, per tenant and per node.
+//! 2. Queued bytes are bounded, per stream, per tenant and per node. An empty queue always accepts a revision, so
+//!    events that were encoded for one stream alone come with a reservation.
 //! 3. Large events are shared, not copied, however many clients receive them.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use proto::etcd::etcdserverpb::WatchResponse;
 use proto::framing::put_prefix;
-use runtime::memory_budget::WatchQueues;
+use runtime::memory_budget::{Reservation, WatchQueues};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -35,6 +36,8 @@ const FRAME_BYTES: usize = 32 << 10;
 struct QueuedResponse {
     head: WatchResponse,
     events: Bytes,
+    /// Counts events that no other stream shares, until the connection counts them.
+    _memory: Option<Reservation>,
 }
 
 impl QueuedResponse {
@@ -70,7 +73,7 @@ impl OutboxState {
             && let Some(message) = self.messages.pop_front()
         {
             self.bytes -= message.size_bytes();
-            let QueuedResponse { head, events } = message;
+            let QueuedResponse { head, events, .. } = message;
             put_prefix(&mut frame, head.encoded_len() + events.len());
             // `BytesMut` grows as needed.
             let _ = head.encode(&mut frame);
@@ -102,9 +105,8 @@ impl Outbox {
         state.bytes >= STREAM_BYTES_MAX || state.bytes > 0 && self.queues.has_used_share_of(NODE_BYTES_MAX)
     }
 
-    fn add(&self, state: &mut OutboxState, head: WatchResponse, events: Bytes) {
+    fn add(&self, state: &mut OutboxState, message: QueuedResponse) {
         if !state.is_closed {
-            let message = QueuedResponse { head, events };
             state.bytes += message.size_bytes();
             self.queues.add(message.size_bytes());
             state.messages.push_back(message);
@@ -112,8 +114,8 @@ impl Outbox {
     }
 
     /// Queues a message regardless of the limits. `events` is its already encoded `events` field.
-    pub(super) fn push(&self, head: WatchResponse, events: Bytes) {
-        self.add(&mut self.state.lock(), head, events);
+    pub(super) fn push(&self, head: WatchResponse, events: Bytes, memory: Option<Reservation>) {
+        self.add(&mut self.state.lock(), QueuedResponse { head, events, _memory: memory });
         self.wake();
     }
 
@@ -126,7 +128,7 @@ impl Outbox {
         }
         let fits = state.revision.1;
         if fits {
-            self.add(state, head, events);
+            self.add(state, QueuedResponse { head, events, _memory: None });
         }
         fits
     }
@@ -248,7 +250,7 @@ mod tests {
         let (outbox, body) = outbox(&all);
         let sent = [(1, 10), (2, COPIED_BYTES_MAX), (3, 1 << 20), (4, FRAME_BYTES), (5, 1), (6, 2)];
         for (id, value_bytes) in sent {
-            outbox.push(head(id), events(value_bytes));
+            outbox.push(head(id), events(value_bytes), None);
         }
         outbox.end(Status::unavailable("over"));
         let mut messages = ResponseReader::new(Response::new(tonic::body::Body::new(body)));

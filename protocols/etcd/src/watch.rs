@@ -111,28 +111,33 @@ impl Watcher {
     }
 
     /// Sends revisions, batching small ones into one message.
-    fn send_revisions<'a>(&self, revisions: impl Iterator<Item = &'a RevisionEvents>) {
+    fn send_revisions<'a>(&self, revisions: impl Iterator<Item = &'a RevisionEvents>) -> Result<(), Status> {
         let (mut events, mut bytes, mut last) = (Vec::new(), 0, 0);
         for revision in revisions {
             let more = revision.size_bytes();
             if bytes + more > MESSAGE_BYTES_MAX {
-                self.send_events(last, &events);
+                self.send_events(last, &events)?;
                 (events, bytes) = (Vec::new(), 0);
             }
             events.extend(revision.events.iter().filter(|e| self.selects(e)));
             bytes += more;
             last = revision.revision;
         }
-        self.send_events(last, &events);
+        self.send_events(last, &events)
     }
 
-    fn send_events(&self, revision: u64, events: &[&KeyEvent]) {
+    fn send_events(&self, revision: u64, events: &[&KeyEvent]) -> Result<(), Status> {
+        let WatchClient { etcd, outbox, .. } = &*self.client;
         let parts = if self.accepts_fragments { fragments(events) } else { vec![events] };
         let last = parts.len().saturating_sub(1);
         for (i, part) in parts.into_iter().enumerate().filter(|(_, p)| !p.is_empty()) {
             let head = WatchResponse { fragment: i < last, ..self.response(revision) };
-            self.client.outbox.push(head, encode_events(part.iter().copied(), self.include_previous));
+            let events = encode_events(part.iter().copied(), self.include_previous);
+            let memory =
+                etcd.collections().reserve_unsent(&etcd.collection, events.len()).map_err(to_status)?;
+            outbox.push(head, events, memory);
         }
+        Ok(())
     }
 }
 
@@ -292,7 +297,7 @@ impl WatchStreamTask {
     }
 
     fn send(&self, answer: WatchResponse) {
-        self.client.outbox.push(answer, Bytes::new());
+        self.client.outbox.push(answer, Bytes::new(), None);
     }
 
     fn has_watcher(&self, id: i64) -> bool {
@@ -433,6 +438,7 @@ impl WatchStreamTask {
         let include_previous = self.lagging().any(|w| w.watcher.include_previous);
         let client = Arc::clone(&self.client);
         Some(Box::pin(async move {
+            let _permit = client.etcd.collections().history_permit(&client.etcd.collection).await;
             // The history has the changes of all keys. Each watcher is checked before it gets those in its range.
             let node = client.etcd.collections().on_behalf_of(Caller::default());
             (after, node.history(&client.etcd.collection, after, include_previous).await)
@@ -455,7 +461,7 @@ impl WatchStreamTask {
                         break;
                     }
                     let after = watched.cursor.after();
-                    watched.watcher.send_revisions(revisions.iter().filter(|r| r.revision > after));
+                    watched.watcher.send_revisions(revisions.iter().filter(|r| r.revision > after))?;
                     watched.cursor.advance(up_to);
                 }
                 Ok(())

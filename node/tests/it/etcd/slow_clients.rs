@@ -1,0 +1,80 @@
+//! A tenant whose clients open many streams and do not read them.
+
+use super::{TIMEOUT, Watch, put, watch_everything};
+use crate::common::launch;
+use core::time::Duration;
+use harness::address::address;
+use harness::process::Node;
+use proto::etcd::etcdserverpb::kv_client::KvClient;
+use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcd::etcdserverpb::{SnapshotRequest, WatchCreateRequest};
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+const STREAMS: usize = 200;
+const KEYS: usize = 50;
+/// The node's limit of 64 MiB, and what its connections and its allocator need on top.
+const GROWTH_MIB_MAX: u64 = 150;
+
+/// A connection of its own to the key space `slow`, which takes little that its client does not read.
+fn slow(node: &Node) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{}:2379", node.ip())).unwrap();
+    endpoint.initial_stream_window_size(64 << 10).connect_lazy()
+}
+
+/// A node with 5 MB in the key space `slow`, and its resident memory.
+async fn filled_node() -> (Node, u64) {
+    let ip = address();
+    let flags = ["--etcd-listen", &format!("{ip}=slow"), "--max-memory", "64MiB"];
+    let node = launch::ready(launch::spawn(ip, &[ip], &flags));
+    let mut kv = KvClient::new(slow(&node));
+    for number in 0..KEYS {
+        put(&mut kv, &format!("k{number}"), vec![b'v'; 100_000]).await;
+    }
+    let resident_mib = node.resident_mib().unwrap();
+    (node, resident_mib)
+}
+
+async fn assert_others_have_room(node: &Node, before_mib: u64) {
+    // The streams go on filling their buffers after they were opened.
+    sleep(Duration::from_secs(2)).await;
+    let growth_mib = node.resident_mib().unwrap().saturating_sub(before_mib);
+    assert!(growth_mib < GROWTH_MIB_MAX, "the node grew by {growth_mib} MiB");
+    put(&mut super::kv(node), "large", vec![b'v'; 1_400_000]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_that_do_not_read_their_history_leave_memory_for_other_tenants() {
+    let (node, before_mib) = filled_node().await;
+    let mut watches = Vec::new();
+    for _ in 0..STREAMS {
+        let from_start = WatchCreateRequest { start_revision: 1, ..watch_everything() };
+        watches.extend(Watch::open_on(slow(&node), from_start, &[]).await.map(|(watch, _)| watch));
+    }
+    assert_others_have_room(&node, before_mib).await;
+    // After this code, clientv3 resumes the watch.
+    assert_eq!(watches.last_mut().unwrap().next().await.unwrap_err().code(), Code::Unavailable);
+    watches.truncate(1);
+    let mut events = 0;
+    while events < KEYS {
+        events += watches[0].next().await.unwrap().events.len();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_that_are_not_read_leave_memory_for_other_tenants() {
+    let (node, before_mib) = filled_node().await;
+    let (mut snapshots, mut refused) = (Vec::new(), 0);
+    for _ in 0..STREAMS / 2 {
+        let mut client = MaintenanceClient::new(slow(&node));
+        let mut snapshot = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+        if let Err(status) = timeout(TIMEOUT, snapshot.message()).await.unwrap() {
+            assert_eq!(status.code(), Code::ResourceExhausted);
+            refused += 1;
+        }
+        snapshots.push(snapshot);
+    }
+    assert!(refused > 0);
+    assert_others_have_room(&node, before_mib).await;
+}
