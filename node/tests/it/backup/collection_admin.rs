@@ -96,6 +96,8 @@ async fn a_copy_from_etcd_changes_only_the_key_space_of_its_listener() {
     assert_eq!(error_code(&[&copy[..], &[&default, "--to-collection", "green"]].concat()), "KV-CFG-001");
     new.set_quota("green", Some(100 << 10)).await.unwrap();
     assert_eq!(error_code(&[&copy[..], &[&bound]].concat()), "KV-COL-008");
+    let (_, again) = run(launch::kvnode().args(copy).arg(&bound));
+    assert!(again.contains("kvnode collection quota"), "{again}");
     new.set_quota("green", None).await.unwrap();
     let copied = done(&target, &[&copy[..], &[&bound]].concat());
     assert!(copied["collection"] == "green" && copied["verified"] == 3, "{copied}");

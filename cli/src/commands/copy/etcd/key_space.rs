@@ -27,7 +27,16 @@ pub(super) async fn find(
     let grant = |c, r| async move { LeaseClient::new(c).lease_grant(r).await };
     match destination.try_call(LeaseGrantRequest { ttl: PROBE_TTL_S, id }, grant).await? {
         Err(status) if !status.message().contains("already exists") => {
-            return Err(explain_full(ring, expected.unwrap_or(DEFAULT), destination.refused(&status)).await);
+            let mut report =
+                explain_full(ring, expected.unwrap_or(DEFAULT), destination.refused(&status)).await;
+            if report.code == errors::MEMORY_FULL && expected.is_none() {
+                // The key space is still unknown, so its quota could not be checked.
+                report.fix = format!(
+                    "if 'kvnode collection list' shows the key space as full, raise its quota with 'kvnode collection quota NAME SIZE'; otherwise {}",
+                    report.fix
+                );
+            }
+            return Err(report);
         }
         Ok(_) | Err(_) => {}
     }
