@@ -29,6 +29,8 @@ const READING_BYTES_MAX: u64 = 2 << 20;
 /// Returns the next range, and the lister for the one after it.
 type ListingTask = JoinHandle<(Lister, Result<Option<ListedRange>, Diagnostic>)>;
 
+type ListedKeys = VecDeque<(String, ListedKey)>;
+
 /// The result of one read.
 struct Values {
     records: Vec<Record>,
@@ -40,7 +42,7 @@ pub(super) struct PlainKeys<'a> {
     /// None after the last range.
     listing: Option<ListingTask>,
     /// The keys of the current range whose read has not started.
-    unread: Option<(VecDeque<(String, ListedKey)>, Arc<Replicas>)>,
+    unread: Option<(ListedKeys, Arc<Replicas>)>,
     /// The reads in flight, each with the listed size of its values.
     reads: VecDeque<(u64, JoinHandle<Result<Values, Error>>)>,
     /// Whether a key was found only on nodes that do not report TTLs.
