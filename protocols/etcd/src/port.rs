@@ -11,6 +11,7 @@ use http::Request;
 use http_server::body::ClientBody;
 use http_server::protocol::{FastPath, Protocol, ProtocolSetup, ResponseFuture, Route, StreamCall};
 use http_server::unary::UnaryCall;
+use runtime::tenant::Tenant;
 use runtime::{offload, task};
 use std::io;
 use std::sync::Arc;
@@ -45,6 +46,12 @@ impl Protocol for EtcdProtocol {
             _ => EtcdKvMethod::from_path(path).map(|_| FastPath::Unary),
         };
         kind.filter(|_| self.0.has_fast_path())
+    }
+
+    fn tenant(&self, request: &Request<()>) -> Option<Tenant> {
+        let caller =
+            self.0.caller(request.headers(), request.extensions()).unwrap_or_else(|_| Caller::nobody());
+        Some(Tenant::new(&caller, Some(&self.0.node.key_space(&caller, request.extensions()).collection)))
     }
 
     fn serve_unary(&self, call: UnaryCall<'_>) {

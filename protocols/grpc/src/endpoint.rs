@@ -21,6 +21,7 @@ use proto::v1::cluster_server::ClusterServer;
 use proto::v1::collections_server::CollectionsServer;
 use proto::v1::kv_server::KvServer;
 use proto::v1::transactions_server::TransactionsServer;
+use runtime::tenant::Tenant;
 use runtime::{offload, task};
 use service::limits::TRANSACTION_BYTES_MAX;
 use service::readiness::Health;
@@ -184,6 +185,11 @@ impl Protocol for GrpcEndpoint {
 
     fn fast_path(&self, path: &str) -> Option<FastPath> {
         KvMethod::from_path(path).map(|_| FastPath::Unary)
+    }
+
+    fn tenant(&self, request: &Request<()>) -> Option<Tenant> {
+        let caller = self.api.info().access.authenticate(request.headers(), request.extensions());
+        Some(Tenant::new(&caller.unwrap_or_else(|_| Caller::nobody()), None))
     }
 
     fn serve_unary(&self, call: UnaryCall<'_>) {

@@ -186,6 +186,7 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
         if let Some(message) = reader.read_arrived(&mut body) {
             return calls.serve_unary(protocol, call, message);
         }
+        calls.router.quota.charge_to(calls.router.protocols[protocol].tenant(&call.request));
     }
     // The call has to wait, and counts against the memory budget meanwhile.
     let reservation = calls.router.quota.new_reservation();

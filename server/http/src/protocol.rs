@@ -19,6 +19,7 @@ use h2::server::SendResponse;
 use http::{Request, Response};
 use runtime::event_loop::CoreHandle;
 use runtime::memory_budget::ConnectionQuota;
+use runtime::tenant::Tenant;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
@@ -58,6 +59,11 @@ pub trait Protocol: Send + Sync {
 
     /// Whether an uncompressed gRPC call of `path` can be served on the connection's thread now.
     fn fast_path(&self, _path: &str) -> Option<FastPath> {
+        None
+    }
+
+    /// The tenant to which the memory of such a call counts while its message is still arriving.
+    fn tenant(&self, _request: &Request<()>) -> Option<Tenant> {
         None
     }
 

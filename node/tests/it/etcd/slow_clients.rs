@@ -1,13 +1,15 @@
-//! A tenant whose clients open many streams and do not read them.
+//! A tenant whose clients open many streams and do not read them, or do not finish their requests.
 
 use super::{TIMEOUT, Watch, put, watch_everything};
-use crate::common::launch;
+use crate::common::{http2, launch};
 use core::time::Duration;
 use harness::address::address;
 use harness::process::Node;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcd::etcdserverpb::{SnapshotRequest, WatchCreateRequest};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -76,5 +78,24 @@ async fn snapshots_that_are_not_read_leave_memory_for_other_tenants() {
         snapshots.push(snapshot);
     }
     assert!(refused > 0);
+    assert_others_have_room(&node, before_mib).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_that_stall_on_new_connections_leave_memory_for_other_tenants() {
+    const DATA: u8 = 0;
+    let (node, before_mib) = filled_node().await;
+    let prefix = [&[0][..], &1_400_000u32.to_be_bytes()].concat();
+    let mut upload =
+        [http2::preface(), http2::call(1, "/etcdserverpb.KV/Put"), http2::frame(DATA, 0, 1, &prefix)]
+            .concat();
+    // Most of a flow-control window, and then nothing.
+    upload.extend(http2::frame(DATA, 0, 1, &[0; 16_000]).repeat(60));
+    let mut sockets = Vec::new();
+    for _ in 0..STREAMS {
+        let mut socket = TcpStream::connect((node.ip(), 2379)).await.unwrap();
+        timeout(TIMEOUT, socket.write_all(&upload)).await.unwrap().unwrap();
+        sockets.push(socket);
+    }
     assert_others_have_room(&node, before_mib).await;
 }
