@@ -8,6 +8,7 @@ use messages::stale::StaleTarget;
 use messages::{Reply, Request};
 use ring::Time;
 use store::Change;
+use store::collection::RangeEnd;
 use telemetry::metrics::OperationKind;
 use telemetry::traces::{OpenSpan, TraceParent};
 
@@ -91,7 +92,9 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Edit { .. } => Some(OperationKind::Change),
         // A watch's waiting time is not this node's latency.
         Request::Query { query: Query::Changes { .. }, .. } => None,
-        Request::Query { query: Query::Page(range, _), .. } if range.span.from.as_bytes() == PROBE_KEY => {
+        Request::Query { query: Query::Page(range, _), .. }
+            if range.span.from.as_bytes() == PROBE_KEY && range.span.until == RangeEnd::SingleKey =>
+        {
             Some(OperationKind::Probe)
         }
         Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
@@ -120,5 +123,23 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::FinishUpgrade { .. }
         | Request::Backup(_)
         | Request::Leave => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store::Key;
+    use store::collection::{KeyRange, PageBudget, RangeQuery};
+
+    #[test]
+    fn a_range_that_starts_at_the_probe_key_waits_for_its_turn() {
+        let waits = |span| {
+            let query = Query::Page(RangeQuery::of(span), PageBudget { keys_max: 1, bytes_max: 1 });
+            let request = Request::Query { collection: Key::new(b"tenant"), query };
+            takes_turns(&request, operation_kind(&request))
+        };
+        assert!(!waits(KeyRange::one(Key::new(PROBE_KEY))));
+        assert!(waits(KeyRange::prefix(PROBE_KEY)));
     }
 }
