@@ -30,6 +30,7 @@ mod export_import;
 mod fix_lines;
 mod grpc;
 mod identity;
+mod io_threads;
 mod json_api;
 mod key_commands;
 mod leave;
