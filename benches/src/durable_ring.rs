@@ -48,14 +48,14 @@ impl DurableRing {
         Ok(ring)
     }
 
-    /// Adds nodes at the next addresses, and waits until the ring is fully replicated.
+    /// Adds nodes at the next addresses. It does not wait for them.
     pub fn grow(&mut self, count: u8) -> Res<()> {
         self.last_octets.end += count;
-        self.restart()?;
-        self.wait_fully_replicated()
+        self.restart()
     }
 
-    fn wait_fully_replicated(&mut self) -> Res<()> {
+    /// Waits until all nodes are ready, and all partitions have their replicas.
+    pub fn wait_fully_replicated(&mut self) -> Res<()> {
         self.nodes.iter_mut().try_for_each(Node::wait_ready)?;
         self.nodes.iter().try_for_each(Node::wait_fully_replicated)
     }

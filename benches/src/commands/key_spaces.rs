@@ -137,8 +137,9 @@ async fn measure(settings: &Settings, ring: &mut DurableRing) -> Res<()> {
     );
     sleep(Duration::from_secs(settings.settle_seconds)).await;
     let before = busiest_node(ring).await?;
-    block_in_place(|| ring.grow(6))?;
+    ring.grow(6)?;
     sleep(Duration::from_secs(settings.settle_seconds)).await;
+    block_in_place(|| ring.wait_fully_replicated())?;
     let after = busiest_node(ring).await?;
     is_done.store(true, Ordering::Relaxed);
     println!("| divided by | {:.2} | {:.2} |", before[0] / after[0], before[1] / after[1]);

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tls::Files;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, block_in_place};
 
 const KEYS: u32 = 10_000;
 /// The last octets of the addresses of all rings.
@@ -138,7 +138,7 @@ async fn start_rings(
             let mut env = tls.map(secure::environment).unwrap_or_default();
             env.extend(io_threads.map(|count| ("KVNODE_IO_THREADS", count.to_string())));
             let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-            let ring = DurableRing::start_of(program, first..first + 3, data, &env)?;
+            let ring = block_in_place(|| DurableRing::start_of(program, first..first + 3, data, &env))?;
             systems.push(System::of_ring(name, &ring, tls).await?);
             rings.push(ring);
             first += 3;
