@@ -289,6 +289,11 @@ impl Replay {
         self.replicas.values().filter(|r| !r.is_damaged).map(|r| &r.partition)
     }
 
+    /// The logs of the replicas that have their votes but no data.
+    pub fn damaged_logs(&self) -> impl Iterator<Item = (PartitionId, &Replica<Command>)> {
+        self.replicas.iter().filter(|(_, r)| r.is_damaged).map(|(id, r)| (*id, &r.partition.log))
+    }
+
     /// The batches of a new WAL with this state, which the node's peers accept even if they remember a later one.
     /// The node no longer counts itself as removed. There are none if the node's own state is missing.
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {

@@ -124,15 +124,14 @@ impl SyncChecker {
     }
 
     /// Checks the replicas that a node has restored, and makes them the model.
-    pub fn on_restored<'a>(
+    pub fn on_restored(
         &mut self,
         node: NodeId,
-        partitions: impl Iterator<Item = &'a Partition>,
+        logs: impl Iterator<Item = (PartitionId, Replica<Command>)>,
         is_tampered: bool,
     ) -> Result<(), Violation> {
         let synced = self.nodes.entry(node).or_default();
-        let before =
-            core::mem::replace(&mut synced.logs, partitions.map(|p| (p.id, p.log.clone())).collect());
+        let before = core::mem::replace(&mut synced.logs, logs.collect());
         synced.is_tampered = is_tampered;
         for counter in synced.promise_count_max.values_mut().chain([&mut synced.check_id_max]) {
             counter.1 = counter.1.max(counter.0);

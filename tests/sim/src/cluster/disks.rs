@@ -58,7 +58,11 @@ impl<M: Machine> Cluster<M> {
         self.volume(id);
         let (settings, now) = (&self.settings_of(ProcessKind::Durable(id), addr), clock.local(self.now));
         let volume = self.volumes.get_mut(&id).expect("the volume was just made");
-        let restore = |id, replay| M::restore(settings, NodeRef { id, addr }, seed, now, replay);
+        let damaged = core::cell::Cell::new(Vec::new());
+        let restore = |id, replay: dht::Replay| {
+            damaged.set(replay.damaged_logs().map(|(partition, log)| (partition, log.clone())).collect());
+            M::restore(settings, NodeRef { id, addr }, seed, now, replay)
+        };
         let skips_tail = settings.mutation.is_some_and(|m| m.rule == Rule::TailSynced);
         let mut work = ReplayWork::default();
         let on_batch = |batch: &WriteBatch| work.add(batch);
@@ -75,7 +79,10 @@ impl<M: Machine> Cluster<M> {
         assert!(!self.processes.contains_key(&node), "two copies of {node} cannot run at once");
         volume.exit = None;
         machine.set_disk_full(volume.is_nearly_full);
-        self.sync_rules.on_restored(node, machine.partitions(), volume.is_tampered())?;
+        // A replica that has dropped its records to make room for a snapshot must still have its log.
+        let damaged = damaged.take().into_iter().filter(|_| !volume.is_tampered());
+        let logs = machine.partitions().map(|p| (p.id, p.log.clone())).chain(damaged);
+        self.sync_rules.on_restored(node, logs, volume.is_tampered())?;
         if self.resources.is_some() {
             work.check(node, machine.partitions())?;
         }
