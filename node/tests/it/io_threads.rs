@@ -1,5 +1,7 @@
 //! What is particular to IO threads. With `WIRE_TEST_IO_THREADS`, all other tests use them too.
 
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 use crate::common::launch;
 use harness::address::address;
 use harness::process::Node;
