@@ -31,6 +31,7 @@ use query::ParkedWatch;
 pub(crate) use query::summary;
 use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId, Time};
+use smallvec::{SmallVec, smallvec};
 use std::collections::{BTreeMap, VecDeque};
 use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
 use undecided::UndecidedWork;
@@ -130,7 +131,7 @@ impl ProposalKey {
 #[derive(Debug, Default)]
 struct PendingRequests {
     reads: Vec<PendingRead>,
-    proposals: BTreeMap<ProposalKey, Vec<Caller>>,
+    proposals: BTreeMap<ProposalKey, SmallVec<[Caller; 1]>>,
     blocked: Vec<BlockedRequest>,
     watches: Vec<ParkedWatch>,
     holds: Holds,
@@ -391,7 +392,7 @@ impl Partition {
         }
         ctx.count_for_batch(bytes);
         self.trace = self.trace.or(ctx.trace);
-        self.pending.proposals.extend(name.map(|name| (name, vec![caller])));
+        self.pending.proposals.extend(name.map(|name| (name, smallvec![caller])));
         AttemptEffect::Proposed
     }
 

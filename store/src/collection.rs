@@ -328,30 +328,29 @@ impl Collection {
         }
     }
 
+    /// Adds a version to a key's history. `build` makes it from a tombstone of this revision and the key's live version.
     fn write(
         &mut self,
         pending: &mut PendingRevision,
         key: &Key,
-        (created, puts): (Index, u32),
-        lease: LeaseId,
-        value: Option<Value>,
+        build: impl FnOnce(KeyVersion, Option<&KeyVersion>) -> KeyVersion,
     ) {
-        let sub_revision = u32::try_from(pending.keys.len()).unwrap_or(u32::MAX);
-        let version = KeyVersion {
+        let tombstone = KeyVersion {
             mod_revision: pending.index,
-            create_revision: created,
-            version: puts,
-            sub_revision,
-            lease,
-            value,
+            create_revision: 0,
+            version: 0,
+            sub_revision: u32::try_from(pending.keys.len()).unwrap_or(u32::MAX),
+            lease: LeaseId::NONE,
+            value: None,
         };
         pending.keys.push(key.clone());
-        let size = version.size_bytes();
-        self.bytes += size;
         let history = self.histories.entry(key.clone()).or_insert_with(|| {
             self.bytes += KEY_BYTES + key.as_bytes().len();
             Default::default()
         });
+        let version = build(tombstone, history.live());
+        let (size, lease) = (version.size_bytes(), version.lease);
+        self.bytes += size;
         if history.last().is_some_and(|last| last.mod_revision >= pending.index) {
             self.violation.get_or_insert("a key changed twice in one revision");
         }
@@ -381,7 +380,7 @@ impl Collection {
 
     fn delete(&mut self, pending: &mut PendingRevision, key: Key) -> Option<CollectionItem> {
         let before = self.histories.get(&key)?.live()?.item(&key);
-        self.write(pending, &key, (0, 0), LeaseId::NONE, None);
+        self.write(pending, &key, |tombstone, _| tombstone);
         Some(before)
     }
 
@@ -424,7 +423,7 @@ impl Collection {
         let over = if len > max.revisions {
             len - max.revisions / 10 * 9
         } else if self.bytes.saturating_sub(self.live_bytes)
-            > max.bytes + self.live * (KEY_BYTES + CHANGE_BYTES)
+            > max.bytes + self.live * (KEY_BYTES + CHANGE_BYTES) + self.leases.len() * KEY_BYTES
         {
             len / 2
         } else {

@@ -9,7 +9,7 @@
 
 use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
 use super::query::{PageBudget, Projection, RangePage, RangeQuery, RangeResult};
-use super::{Collection, StoreError, comparable_bytes};
+use super::{Collection, KeyVersion, StoreError, comparable_bytes};
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::Value;
@@ -123,7 +123,9 @@ impl Txn {
 
     /// Whether no key is put twice, or both put and deleted. A key may change only once per revision.
     pub fn has_disjoint_writes(&self) -> bool {
-        [&self.success, &self.failure].into_iter().all(|ops| write_set(ops).is_some())
+        [&self.success, &self.failure]
+            .into_iter()
+            .all(|ops| matches!(ops[..], [Op::Put(_)]) || write_set(ops).is_some())
     }
 
     /// Whether both branches only read.
@@ -286,7 +288,7 @@ impl Collection {
 
     fn holds(&self, compare: &Compare) -> bool {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let holds = |v: Option<&super::KeyVersion>| {
+        let holds = |v: Option<&KeyVersion>| {
             let order = match &compare.target {
                 CompareOperand::Version(n) => v.map_or(0, |v| i64::from(v.version)).cmp(n),
                 CompareOperand::CreateRevision(n) => v.map_or(0, |v| signed(v.create_revision)).cmp(n),
@@ -312,8 +314,8 @@ impl Collection {
                     Self::spend(&page, r.projection != Projection::Count, keys, bytes)?;
                 }
                 Op::Put(p) => {
-                    let exists = self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
-                    if !exists && (p.value.is_none() || p.lease.is_none()) {
+                    let exists = || self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
+                    if (p.value.is_none() || p.lease.is_none()) && !exists() {
                         return Err(StoreError::KeyNotFound);
                     }
                     if p.lease.is_some_and(|l| l != LeaseId::NONE && !self.leases.contains_key(&l)) {
@@ -361,9 +363,7 @@ impl Collection {
                     }
                     TxnOpResult::Range(ranged)
                 }
-                Op::Put(p) => {
-                    TxnOpResult::Put { previous: self.put(pending, p).filter(|_| p.include_previous) }
-                }
+                Op::Put(p) => TxnOpResult::Put { previous: self.put(pending, p) },
                 Op::Delete { span, include_previous } => {
                     let live = self.span(span).filter(|(_, h)| h.live().is_some());
                     let keys: Vec<Key> = live.map(|(k, _)| k.clone()).collect();
@@ -384,13 +384,19 @@ impl Collection {
         Ok(TxnResult { succeeded: plan.succeeded, results })
     }
 
+    /// Returns the previous item, if there is one and the put asks for it.
     fn put(&mut self, pending: &mut PendingRevision, put: &Put) -> Option<CollectionItem> {
-        let before = self.histories.get(&put.key).and_then(|h| h.live()).cloned();
-        let value = put.value.clone().or_else(|| before.as_ref().and_then(|b| b.value.clone()));
-        let lease = put.lease.or_else(|| before.as_ref().map(|b| b.lease)).unwrap_or_default();
-        let created = before.as_ref().map_or(pending.index, |b| b.create_revision);
-        let puts = before.as_ref().map_or(0, |b| b.version).saturating_add(1);
-        self.write(pending, &put.key, (created, puts), lease, value);
-        before.map(|b| b.item(&put.key))
+        let mut previous = None;
+        self.write(pending, &put.key, |tombstone, before| {
+            previous = before.filter(|_| put.include_previous).map(|b| b.item(&put.key));
+            KeyVersion {
+                create_revision: before.map_or(tombstone.mod_revision, |b| b.create_revision),
+                version: before.map_or(0, |b| b.version).saturating_add(1),
+                lease: put.lease.or(before.map(|b| b.lease)).unwrap_or_default(),
+                value: put.value.clone().or_else(|| before?.value.clone()),
+                ..tombstone
+            }
+        });
+        previous
     }
 }
