@@ -291,3 +291,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn leases_do_not_count_towards_the_history_limit() {
+    let (mut c, max) = (Collection::default(), HistoryLimits { revisions: 100, bytes: 2000 });
+    for id in 1..=100_i64 {
+        c.edit(id.unsigned_abs() + 1, &CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 60 }).unwrap();
+    }
+    let mut overwrite = |index| {
+        do_ops(&mut c, index, vec![put("k", "v")]).unwrap();
+        c.retention_compaction_point(max)
+    };
+    assert_eq!((200..204).find_map(&mut overwrite), None);
+    assert!((204..280).find_map(&mut overwrite).is_some());
+}
