@@ -76,7 +76,8 @@ pub struct Config {
     pub rebalance_delay: Duration,
     /// The size limit of a snapshot chunk.
     pub snapshot_chunk_bytes_max: usize,
-    /// The approximate limit on unacknowledged chunks, over all outgoing snapshots of a node.
+    /// The approximate limit on unacknowledged chunks, over all outgoing snapshots of a node. That much can be
+    /// encoded in one iteration, and queued ahead of pings and clients' operations.
     pub snapshot_in_flight_bytes_max: usize,
     /// A snapshot transfer is aborted after this long without a message from the other side.
     pub snapshot_timeout: Duration,
@@ -207,7 +208,7 @@ impl Default for Config {
             rebalance_interval: Duration::from_millis(100),
             rebalance_delay: Duration::from_millis(50),
             snapshot_chunk_bytes_max: 256 << 10,
-            snapshot_in_flight_bytes_max: 16 << 20,
+            snapshot_in_flight_bytes_max: 4 << 20,
             snapshot_timeout: Duration::from_secs(2),
             watch_poll_timeout: Duration::from_secs(3),
             history_retention: Duration::from_secs(3600),

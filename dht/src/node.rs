@@ -391,7 +391,8 @@ impl DhtNode {
 
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
-        if let Some(due) = self.next_timeout() {
+        // Sending snapshots delays any node. If that counted, a join would make the old nodes give up all their leaderships.
+        if let Some(due) = self.next_timeout().filter(|_| self.snapshots.outgoing_count() == 0) {
             self.eligibility.record_wakeup(now, due);
         }
         self.begin_input(now);

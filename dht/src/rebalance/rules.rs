@@ -10,8 +10,10 @@ use ring::Load;
 
 /// From this feature level on, collections spread by size, and leaders by rate instead of by number.
 const SPREAD_LEVEL: u32 = 2;
-/// The receiver of such a move stays at or below this share of the sender's load.
-const RECEIVER_PERCENT_MAX: u128 = 90;
+/// The receiver of a replica stays at or below this share of the sender's data.
+const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
+/// The same for a leadership and the sender's rate. It is closer, because such a move copies no data and has only R - 1 receivers.
+const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
 /// Leaders that spread by rate count from this fraction of the busy rate on.
 const COUNTED_RATE_DIVISOR: u64 = 5;
 
@@ -40,7 +42,7 @@ pub(super) fn is_placed_by_size(ctx: &Context, p: &Partition, factor: usize) -> 
 /// Whether moving `bytes` evens out the data of two nodes, of which the receiver does not become short of memory.
 pub(super) fn evens_data(ctx: &Context, sender: Load, receiver: Load, bytes: u64) -> bool {
     ctx.peers.feature_level >= SPREAD_LEVEL
-        && share_with(receiver, bytes) * 100 <= share_with(sender, 0) * RECEIVER_PERCENT_MAX
+        && share_with(receiver, bytes) * 100 <= share_with(sender, 0) * REPLICA_RECEIVER_PERCENT_MAX
         && receiver.per_mille_with(bytes) <= ctx.config.shed_above_per_mille.min(REPLICA_ROOM_PER_MILLE)
 }
 
@@ -59,7 +61,7 @@ pub(super) fn leader_load(ctx: &Context, rate: u64) -> u32 {
 pub(super) fn evens_leaders(ctx: &Context, sender: u32, receiver: u32, rate: u64) -> bool {
     let (sender, after) = (u128::from(sender), u128::from(receiver) + u128::from(leader_load(ctx, rate)));
     if ctx.peers.feature_level >= SPREAD_LEVEL {
-        after * 100 <= sender * RECEIVER_PERCENT_MAX
+        after * 100 <= sender * LEADER_RECEIVER_PERCENT_MAX
     } else {
         after < sender
     }
