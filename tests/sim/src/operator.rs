@@ -60,8 +60,8 @@ struct Slot {
     is_removed: bool,
     /// When its disk stops being stalled or full.
     disk_fault_until: Option<Time>,
-    /// An earlier copy of its volume, and whose it is.
-    copy: Option<(NodeId, MemoryDisk)>,
+    /// An earlier copy of its volume, whose it is, and when it was taken.
+    copy: Option<(NodeId, Time, MemoryDisk)>,
 }
 
 /// A node that is gone for good and has to be removed.

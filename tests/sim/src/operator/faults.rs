@@ -7,6 +7,7 @@ use crate::machine::Machine;
 use crate::network::address;
 use crate::process::ProcessKind;
 use crate::volume::VolumeId;
+use core::time::Duration;
 use memory_disk::Loss;
 use messages::Request;
 use ring::NodeId;
@@ -14,6 +15,8 @@ use std::collections::BTreeSet;
 
 /// How many nodes a run may have beyond its initial ones.
 const JOINS_MAX: usize = 4;
+/// Peers cannot recognise a younger copy of a directory (`docs/design/protocol.md`, "Greetings"), so none is restored.
+const COPY_AGE_MIN: Duration = Duration::from_secs(2);
 
 impl Operator {
     /// Injects a fault about every second time. Returns false if it is the nemesis's turn instead.
@@ -27,7 +30,7 @@ impl Operator {
         }
         if self.plan.has(DurableFault::OldCopy) && self.draw.chance(400) {
             let copy = cluster.volume(id).disk().fork();
-            self.slots.entry(id).and_modify(|s| s.copy = Some((node, copy)));
+            self.slots.entry(id).and_modify(|s| s.copy = Some((node, cluster.now(), copy)));
         }
         match fault {
             DurableFault::RestartOne => self.restart(cluster, "restart of one node", vec![(id, node)]),
@@ -198,7 +201,8 @@ impl Operator {
             return;
         }
         let copy = self.slots.get_mut(&id).and_then(|s| s.copy.take()).filter(|c| c.0 == node);
-        if fault == DurableFault::OldCopy && copy.is_none() {
+        let is_old = copy.as_ref().is_some_and(|(_, at, _)| cluster.now().since(*at) >= COPY_AGE_MIN);
+        if fault == DurableFault::OldCopy && !is_old {
             return;
         }
         self.is_repairing = true;
@@ -211,7 +215,7 @@ impl Operator {
         } else if fault == DurableFault::Wipe {
             self.count("wiped disk");
             self.discard(cluster, id);
-        } else if let (DurableFault::OldCopy, Some((_, copy))) = (fault, copy) {
+        } else if let (DurableFault::OldCopy, Some((.., copy))) = (fault, copy) {
             self.count("old copy restored");
             cluster.volume(id).restore(copy);
         } else {
