@@ -62,7 +62,8 @@ pub async fn run(work: EtcdWorkload, shape: LoadShape, servers: &Servers, time: 
     let zipfian = Zipfian::new(if matches!(work, EtcdWorkload::Ycsb(_)) { shape.keys } else { 1 });
     let (started, mut clients) = (Instant::now(), JoinSet::new());
     let until = started + time;
-    for (number, channel) in (1u64..).zip(servers.channels().iter().cycle().take(shape.clients)) {
+    let channels = servers.channels().iter().take(shape.connections);
+    for (number, channel) in (1u64..).zip(channels.cycle().take(shape.clients)) {
         let (channel, mut keys) = (channel.clone(), Keys::new(number, shape.keys));
         match work {
             EtcdWorkload::Put => clients.spawn(repeat(until, move || write(channel.clone(), keys.draw()))),

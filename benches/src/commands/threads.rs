@@ -26,21 +26,32 @@ const KEYS: u32 = 10_000;
 /// The last octets of the addresses of all rings.
 const NODES: Range<u8> = 30..48;
 const ECHO: &str = "gRPC echo";
+/// One for each of four IO threads in three nodes.
+const FEW_CONNECTIONS: usize = 12;
+const WRITERS: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Load {
     Native(BenchWorkload),
     Etcd(EtcdWorkload),
+    /// The clients share [`FEW_CONNECTIONS`], as the goroutines of a few programs do. More calls then arrive at once.
+    Multiplexed(EtcdWorkload),
+    /// Reads beside [`WRITERS`] more clients that write. The rate and the latency are those of the reads, the CPU time is that of both.
+    ReadBesideWrites,
     /// [`EtcdWorkload::ObjectUpdate`] on a ring with TLS, with a watcher for each hundred keys.
     Kubernetes,
 }
 
 /// The workloads, with their numbers of clients.
-const ROWS: [(&str, Load, usize); 7] = [
+const ROWS: [(&str, Load, usize); 11] = [
     ("etcd put", Load::Etcd(EtcdWorkload::Put), 256),
     ("etcd txn", Load::Etcd(EtcdWorkload::Txn), 256),
     ("etcd get", Load::Etcd(EtcdWorkload::RangeOne), 256),
     ("Kubernetes' pattern", Load::Kubernetes, 256),
+    ("etcd put, 12 connections", Load::Multiplexed(EtcdWorkload::Put), 256),
+    ("etcd get, 12 connections", Load::Multiplexed(EtcdWorkload::RangeOne), 256),
+    ("etcd get, 3 clients", Load::Etcd(EtcdWorkload::RangeOne), 3),
+    ("etcd get, 3 clients beside 16 writers", Load::ReadBesideWrites, 3),
     ("etcd put, 64 clients", Load::Etcd(EtcdWorkload::Put), 64),
     ("native write, 64 clients", Load::Native(BenchWorkload::Write), 64),
     ("native write in a Batch of 100, 64 clients", Load::Native(BenchWorkload::Batch), 64),
@@ -97,10 +108,21 @@ impl System {
 
     /// `None` if the system does not run this load.
     async fn measure(&mut self, load: Load, clients: usize, time: Duration) -> Res<Option<Figures>> {
-        let (servers, shape) = (&self.servers, shape(clients));
+        let (servers, writers, mut shape) = (&self.servers, shape(WRITERS), shape(clients));
         let work = match (load, self.watches.is_some()) {
             (Load::Kubernetes, true) => EtcdWorkload::ObjectUpdate,
             (Load::Etcd(work), false) => work,
+            (Load::Multiplexed(work), false) => {
+                shape.connections = FEW_CONNECTIONS;
+                work
+            }
+            (Load::ReadBesideWrites, false) => {
+                let load = async |time| {
+                    let reads = etcd_load::run(EtcdWorkload::RangeOne, shape, servers, time);
+                    tokio::join!(reads, etcd_load::run(EtcdWorkload::Put, writers, servers, time)).0
+                };
+                return measure(&self.pids, 1, time, load).await.map(Some);
+            }
             (Load::Native(work), false) if !self.is_etcd => {
                 let load = async |time| closed_loop::run(work, shape, servers, time).await;
                 return measure(&self.pids, work.operations(), time, load).await.map(Some);
@@ -179,14 +201,15 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let echo_us = report.figures(ECHO, "tonic").ok_or("there was no round")?.cpu_us;
     println!("An echo takes {} µs.\n", rounded(echo_us));
     println!(
-        "| workload | system | operations/s | p99, ms | CPU, µs | in echoes | busiest thread, µs | in echoes |"
+        "| workload | system | operations/s | p50, ms | p99, ms | CPU, µs | in echoes | busiest thread, µs | in echoes |"
     );
-    println!("|---|---|--:|--:|--:|--:|--:|--:|");
+    println!("|---|---|--:|--:|--:|--:|--:|--:|--:|");
     for (label, ..) in ROWS {
         for system in report.systems() {
             let Some(f) = report.figures(label, system) else { continue };
             let cells = [
                 f.per_second,
+                f.p50_ms,
                 f.p99_ms,
                 f.cpu_us,
                 f.cpu_us / echo_us,
