@@ -9,6 +9,7 @@ use crate::request_stream::RequestStream;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
+use errors::Diagnostic;
 use http::Request;
 use http::header::CONTENT_LENGTH;
 use http_body_util::{BodyExt, Limited};
@@ -35,6 +36,8 @@ pub struct ClientBody {
     source: Source,
     /// Counts the body against the memory budget; `None` while it is being discarded.
     reservation: Option<Reservation>,
+    /// What the reservation holds for bytes that have not arrived.
+    ahead_bytes: usize,
 }
 
 enum Source {
@@ -47,12 +50,12 @@ enum Source {
 impl ClientBody {
     /// An HTTP/1.1 body. Its bytes stay reserved while a clone of `reservation` exists.
     pub(crate) fn http1(body: Incoming, reservation: Reservation) -> ClientBody {
-        ClientBody { source: Source::Http1(body), reservation: Some(reservation) }
+        ClientBody { source: Source::Http1(body), reservation: Some(reservation), ahead_bytes: 0 }
     }
 
     /// The same for HTTP/2.
     pub(crate) fn http2(body: Http2Body, reservation: Reservation) -> ClientBody {
-        ClientBody { source: Source::Http2(body), reservation: Some(reservation) }
+        ClientBody { source: Source::Http2(body), reservation: Some(reservation), ahead_bytes: 0 }
     }
 
     pub(crate) fn is_http1(&self) -> bool {
@@ -62,6 +65,22 @@ impl ClientBody {
     /// The reservation that counts this body's bytes.
     pub(crate) fn reservation(&self) -> Option<Reservation> {
         self.reservation.clone()
+    }
+
+    /// Makes sure that the next `bytes` are reserved before they arrive.
+    pub(crate) fn reserve_ahead(&mut self, bytes: usize) -> Result<(), Diagnostic> {
+        if let Some(reservation) = self.reservation.as_ref().filter(|_| bytes > self.ahead_bytes) {
+            reservation.grow(bytes - self.ahead_bytes)?;
+            self.ahead_bytes = bytes;
+        }
+        Ok(())
+    }
+
+    /// Counts bytes that have arrived.
+    fn count(&mut self, bytes: usize) -> Result<(), Diagnostic> {
+        self.reserve_ahead(bytes)?;
+        self.ahead_bytes = self.ahead_bytes.saturating_sub(bytes);
+        Ok(())
     }
 
     /// Stops counting further bytes, because they will be discarded.
@@ -109,9 +128,9 @@ impl HttpBody for ClientBody {
             }
             Source::Http2(body) => body.poll_frame(context),
         };
-        if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
+        if let Poll::Ready(Some(Ok(frame))) = &frame
             && let Some(data) = frame.data_ref()
-            && let Err(report) = reservation.grow(data.len())
+            && let Err(report) = self.count(data.len())
         {
             // tonic responds with the status that it finds in a body error.
             return Poll::Ready(Some(Err(Box::new(tonic::Status::from(ApiError::from(report))))));

@@ -171,12 +171,17 @@ impl ConnectionQuota {
     fn take(&self, bytes: usize) -> Result<(), QuotaExceeded> {
         let QuotaState { budget, held, .. } = &*self.0;
         let own_bytes = held.load(Ordering::Relaxed);
-        let left = budget.capacity().saturating_sub(budget.held().saturating_sub(own_bytes));
-        let most = if own_bytes == 0 { left } else { left / 2 };
-        if own_bytes.saturating_add(bytes) > most {
-            return Err(QuotaExceeded { holder: "connection", own_bytes, bytes, most });
+        let most = |total_bytes: usize| {
+            let left = budget.capacity().saturating_sub(total_bytes.saturating_sub(own_bytes));
+            if own_bytes == 0 { left } else { left / 2 }
+        };
+        // In one step, because connections on other threads take from the same budget.
+        let add =
+            |total_bytes| (own_bytes.saturating_add(bytes) <= most(total_bytes)).then(|| total_bytes + bytes);
+        if let Err(total_bytes) = budget.held.try_update(Ordering::Relaxed, Ordering::Relaxed, add) {
+            return Err(QuotaExceeded { holder: "connection", own_bytes, bytes, most: most(total_bytes) });
         }
-        self.add(bytes);
+        held.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
