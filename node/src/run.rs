@@ -244,7 +244,8 @@ impl NodeProcess {
                     return self.stop(StopSignal::Terminate, signals).await.map(RunOutcome::Exit);
                 }
                 event = self.events.recv() => {
-                    self.on_event(event.ok_or_else(|| RunError::internal("the event loop ended"))?)?;
+                    let Some(event) = event else { return Err(RunError::Internal { cause: self.running.ended().await }) };
+                    self.on_event(event)?;
                     if is_joined && !*self.joined.borrow() {
                         join_deadline = Instant::now() + join_timeout.unwrap_or_default();
                     }

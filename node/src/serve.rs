@@ -34,27 +34,33 @@ async fn flush_log(log: WorkerGuard) {
 const FILES_MIN: u64 = 32;
 /// Address space that the allocator and the minimum number of threads reserve, used or not.
 const ADDRESS_SPACE_BYTES_MIN: u64 = 500 << 20;
+/// What each IO thread adds to these two. It opens four files, which may be half of those that are kept from clients.
+const IO_THREAD_FILES: u64 = 16;
+const IO_THREAD_ADDRESS_SPACE_BYTES: u64 = 128 << 20;
 
 /// Raises the open-file limit, because the common default of 1024 is below
 /// `connections-max`. Fails if a resource limit is too low for a node.
-fn raise_and_check_limits() -> Result<(), Diagnostic> {
+fn raise_and_check_limits(io_threads: u64) -> Result<(), Diagnostic> {
     platform::raise_open_files_limit();
     for (resource, min, what, fix) in [
         (
             Resource::Nofile,
-            FILES_MIN,
+            FILES_MIN + io_threads * IO_THREAD_FILES,
             "open files",
             "raise it: 'ulimit -n 1024' in a shell, LimitNOFILE=1024 in a systemd unit, or --ulimit nofile=1024 for docker",
         ),
         (
             Resource::As,
-            ADDRESS_SPACE_BYTES_MIN,
+            ADDRESS_SPACE_BYTES_MIN + io_threads * IO_THREAD_ADDRESS_SPACE_BYTES,
             "bytes of address space",
             "remove it ('ulimit -v unlimited', LimitAS=infinity), and limit the data with --max-memory or the service with MemoryMax=",
         ),
     ] {
         if let Some(limit) = getrlimit(resource).current.filter(|limit| *limit < min) {
-            let cause = format!("this process is limited to {limit} {what}, but a node needs at least {min}");
+            let with =
+                if io_threads > 0 { format!(" with --io-threads {io_threads}") } else { String::new() };
+            let cause =
+                format!("this process is limited to {limit} {what}, but a node{with} needs at least {min}");
             return Err(Diagnostic::new(
                 SETTING_INVALID,
                 "a system resource limit is too low for a node",
@@ -69,7 +75,7 @@ fn raise_and_check_limits() -> Result<(), Diagnostic> {
 /// Runs the server until it is told to stop. Does not return after a clean end: the process exits at once,
 /// without waiting for tasks that are left.
 pub fn serve(settings: Settings, effective: Vec<EffectiveSetting>) -> Result<(), Diagnostic> {
-    raise_and_check_limits()?;
+    raise_and_check_limits(u64::try_from(settings.io_threads).unwrap_or(0))?;
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {
         Diagnostic::new(
             SETTING_INVALID,

@@ -187,7 +187,12 @@ async fn environment_variables_are_trimmed_and_unquoted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_too_low_ulimits_fails_at_startup() {
-    for (limit, what) in [("-n 16", "open files"), ("-v 200000", "address space")] {
+    for (limit, what) in [
+        ("-n 16", "open files"),
+        ("-v 200000", "address space"),
+        ("-n 64 && export KVNODE_IO_THREADS=4", "open files, but a node with --io-threads 4"),
+        ("-v 700000 && export KVNODE_IO_THREADS=4", "address space, but a node with --io-threads 4"),
+    ] {
         let script = format!("ulimit {limit} && exec \"$0\" --listen 127.0.0.1:0 --http-listen 127.0.0.1:0");
         let mut command = Command::new("sh");
         command.args(["-c", &script, env!("CARGO_BIN_EXE_kvnode")]).env_clear();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 #[test]
 fn idle_clients_cannot_exhaust_the_file_descriptors_of_a_node() {
-    let first = launch::node_after("ulimit -n 64");
+    let first = launch::node_after("ulimit -n 64; unset KVNODE_IO_THREADS");
     let second = launch::joining(&first);
     wait("both are members", || second.run_cli(&["status"]).1.starts_with("2 nodes"));
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect((first.ip(), 8000)).unwrap()).collect();

@@ -114,7 +114,7 @@ fn nohup_keeps_a_node_and_a_ring_of_one_ends_without_a_warning() {
 
 #[test]
 fn running_out_of_file_descriptors_logs_few_lines_and_the_node_recovers() {
-    let node = launch::node_after("ulimit -n 32");
+    let node = launch::node_after("ulimit -n 32; unset KVNODE_IO_THREADS");
     let before = node.log().lines().count();
     let clients: Vec<TcpStream> =
         (0..100).filter_map(|_| TcpStream::connect((node.ip(), 8000)).ok()).collect();

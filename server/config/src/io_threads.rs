@@ -3,8 +3,8 @@
 use core::num::NonZero;
 use rustix::process::{Resource, getrlimit};
 
-/// The most that can be asked for.
-const THREADS_MAX: usize = 256;
+/// The most that can be asked for. They take half of the file descriptors that are kept from clients.
+const THREADS_MAX: usize = 32;
 /// The most that `auto` starts. They bring more requests than the core's thread can handle.
 const AUTO_THREADS_MAX: usize = 8;
 /// A thread needs a few file descriptors, which must be a small part of the limit.
@@ -14,7 +14,13 @@ pub(super) fn parse(text: &str) -> Result<usize, String> {
     if text.eq_ignore_ascii_case("auto") {
         // This respects the CPU affinity and the cgroup's quota.
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
-        return Ok(auto(cpus, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)));
+        // Each thread's heap reserves address space. The node raises its limit on open files to the maximum.
+        let has_space = getrlimit(Resource::As).current.is_none();
+        return Ok(if has_space {
+            auto(cpus, getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX))
+        } else {
+            0
+        });
     }
     let count = text.parse().ok().filter(|count| *count <= THREADS_MAX);
     count.ok_or_else(|| format!("\"{text}\" is neither auto nor a number from 0 to {THREADS_MAX}"))
@@ -35,7 +41,7 @@ mod tests {
         assert_eq!([1, 2, 3, 4, 9, 128].map(|cpus| auto(cpus, 1024)), [0, 0, 2, 3, 8, 8]);
         assert_eq!([32, 256].map(|files| auto(128, files)), [0, 2]);
         assert_eq!(
-            ["0", "4", "-1", "257", "many"].map(|text| parse(text).ok()),
+            ["0", "4", "-1", "33", "many"].map(|text| parse(text).ok()),
             [Some(0), Some(4), None, None, None]
         );
     }
