@@ -3,7 +3,7 @@
 //! An IO thread does everything for its connections but the core's work: TLS, HTTP, decoding, permission checks, encoding and sending
 //! watch events. A connection stays on its thread.
 
-use super::io_loop::{IoLoop, ReplyBatch, ReplySender, RequestBatch};
+use super::io_loop::{IoLoop, ReplyBacklog, ReplyBatch, ReplySender, RequestBatch};
 use super::waiter::ReplyHandler;
 use super::{AdmissionTicket, Clock, CoreHandle, EventLoop};
 use crate::{offload, task};
@@ -42,18 +42,19 @@ impl ClientThreads {
         count: usize,
         handles: &mut Vec<JoinHandle<()>>,
     ) -> io::Result<ClientThreads> {
-        let (requests, batches) = mpsc::unbounded_channel();
         let mut io_threads = Vec::new();
         for index in 0..count {
             let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
             let (reply_sender, replies) = mpsc::unbounded_channel();
-            let clock = event_loop.0.clock.source();
-            handles
-                .push(IoThreadSetup { index, clock, arrived, requests: requests.clone(), replies }.spawn()?);
-            event_loop.0.io_threads.borrow_mut().push(ReplySender::new(reply_sender));
+            let (requests, batches) = mpsc::unbounded_channel();
+            let (clock, backlog) = (event_loop.0.clock.source(), Arc::<ReplyBacklog>::default());
+            let setup =
+                IoThreadSetup { index, clock, arrived, requests, replies, backlog: Arc::clone(&backlog) };
+            handles.push(setup.spawn()?);
+            event_loop.0.io_threads.borrow_mut().push(ReplySender::new(reply_sender, Arc::clone(&backlog)));
+            task::spawn_local(forward_batches(index, batches, backlog, event_loop.clone()));
             io_threads.push(IoThread { arrivals, connections: Arc::default() });
         }
-        task::spawn_local(forward_batches(batches, event_loop.clone()));
         Ok(ClientThreads { event_loop: event_loop.clone(), io_threads: io_threads.into() })
     }
 
@@ -85,11 +86,17 @@ impl ClientThreads {
     }
 }
 
-/// Passes the IO threads' requests to the core, within the budget of each iteration.
-async fn forward_batches(mut batches: mpsc::UnboundedReceiver<RequestBatch>, event_loop: EventLoop) {
-    let (core, mut ticket) = (CoreHandle::direct(event_loop.clone()), AdmissionTicket::with_priority());
-    while let Some(RequestBatch { thread, requests, permit }) = batches.recv().await {
+/// Passes an IO thread's requests to the core, within the budget of each iteration. Threads that exceed it take turns.
+async fn forward_batches(
+    thread: usize,
+    mut batches: mpsc::UnboundedReceiver<RequestBatch>,
+    backlog: Arc<ReplyBacklog>,
+    event_loop: EventLoop,
+) {
+    let (core, mut ticket) = (CoreHandle::direct(event_loop.clone()), AdmissionTicket::default());
+    while let Some(RequestBatch { requests, permit }) = batches.recv().await {
         for (callback, submission) in requests {
+            backlog.wait_until_short().await;
             core.wait_for_admission(&mut ticket).await;
             core.now();
             event_loop.submit(submission, ReplyHandler::IoThread(thread, callback));
@@ -104,6 +111,7 @@ struct IoThreadSetup {
     arrived: mpsc::Receiver<Arrival>,
     requests: mpsc::UnboundedSender<RequestBatch>,
     replies: mpsc::UnboundedReceiver<ReplyBatch>,
+    backlog: Arc<ReplyBacklog>,
 }
 
 impl IoThreadSetup {
@@ -123,18 +131,18 @@ impl IoThreadSetup {
     }
 
     async fn run(self) {
-        let IoThreadSetup { index, clock, mut arrived, requests, replies } = self;
+        let IoThreadSetup { clock, mut arrived, requests, replies, backlog, .. } = self;
         let io_loop = Rc::new(IoLoop::new(clock));
         let (sending, delivering) = (Rc::clone(&io_loop), Rc::clone(&io_loop));
         let core = CoreHandle::batched(Rc::clone(&io_loop));
-        task::spawn_local(async move { sending.send_requests(index, requests).await });
+        task::spawn_local(async move { sending.send_requests(requests).await });
         task::spawn_local(async move {
             while let Some(arrival) = arrived.recv().await {
                 arrival(core.clone());
             }
         });
         // It fails only on a panic, which has already been reported.
-        let _ = task::spawn_local(async move { delivering.deliver_replies(replies).await }).await;
+        let _ = task::spawn_local(async move { delivering.deliver_replies(replies, &backlog).await }).await;
         io_loop.abandon_requests();
     }
 }

@@ -4,12 +4,15 @@
 //! 1. The requests of a thread reach the core in the order in which they were submitted.
 //! 2. The requests on their way to the core are bounded in count and in bytes. While the event loop is behind, the thread's iteration
 //!    does not end, so admission control stops its connections from reading.
-//! 3. A callback never leaves its thread.
+//! 3. While a thread is behind with its replies, the event loop starts none of its requests.
+//! 4. A callback never leaves its thread.
 
 use super::admission::{REQUESTS_PER_ITERATION_MAX, RequestAdmission};
 use super::clock::{CachedClock, Clock};
 use super::waiter::{CallbackId, DeadlineExpired, ReplyCallback, Submission, request_bytes};
+use crate::offload::conversion_bytes;
 use core::cell::{Cell, RefCell};
+use core::sync::atomic::{AtomicUsize, Ordering};
 use messages::Reply;
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
@@ -19,17 +22,45 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 const WEIGHT_BYTES: usize = 8 << 10;
 /// The weight of the requests that a thread has sent and the event loop has not started.
 const IN_TRANSIT_MAX: usize = 2 * REQUESTS_PER_ITERATION_MAX;
+/// A thread counts as behind while its undelivered replies are larger than this.
+const REPLY_BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 /// The requests of one iteration of an IO thread.
 pub(super) struct RequestBatch {
-    pub(super) thread: usize,
     pub(super) requests: Vec<(CallbackId, Submission)>,
     /// Dropped when the requests have started.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
 /// The replies of one iteration of the event loop to one IO thread.
-pub(super) type ReplyBatch = Vec<(CallbackId, Result<Reply, DeadlineExpired>)>;
+#[derive(Default)]
+pub(super) struct ReplyBatch {
+    replies: Vec<(CallbackId, Result<Reply, DeadlineExpired>)>,
+    /// Their part of the [`ReplyBacklog`].
+    bytes: usize,
+}
+
+/// The size of the replies that the event loop has built for one IO thread, and that thread has not delivered.
+#[derive(Default)]
+pub(super) struct ReplyBacklog {
+    bytes: AtomicUsize,
+    has_shrunk: Notify,
+}
+
+impl ReplyBacklog {
+    /// Waits until the thread is not behind. Only one task may wait.
+    pub(super) async fn wait_until_short(&self) {
+        while self.bytes.load(Ordering::Acquire) > REPLY_BACKLOG_BYTES_MAX {
+            self.has_shrunk.notified().await;
+        }
+    }
+
+    fn release(&self, bytes: usize) {
+        if self.bytes.fetch_sub(bytes, Ordering::AcqRel) > REPLY_BACKLOG_BYTES_MAX {
+            self.has_shrunk.notify_one();
+        }
+    }
+}
 
 /// The requests of the current IO thread.
 pub(super) struct IoLoop {
@@ -68,7 +99,7 @@ impl IoLoop {
     }
 
     /// Sends a batch whenever the runnable tasks have submitted their requests, until the event loop stops.
-    pub(super) async fn send_requests(&self, thread: usize, batches: mpsc::UnboundedSender<RequestBatch>) {
+    pub(super) async fn send_requests(&self, batches: mpsc::UnboundedSender<RequestBatch>) {
         let in_transit = Arc::new(Semaphore::new(IN_TRANSIT_MAX));
         loop {
             if self.admission.borrow_mut().end_iteration() {
@@ -83,20 +114,25 @@ impl IoLoop {
             }
             let requests = self.unsent.replace_with(|sent| Vec::with_capacity(sent.len()));
             let Ok(permit) = Arc::clone(&in_transit).acquire_many_owned(weight).await else { return };
-            if batches.send(RequestBatch { thread, requests, permit }).is_err() {
+            if batches.send(RequestBatch { requests, permit }).is_err() {
                 return;
             }
         }
     }
 
     /// Runs the callbacks of the replies, until the event loop stops.
-    pub(super) async fn deliver_replies(&self, mut batches: mpsc::UnboundedReceiver<ReplyBatch>) {
-        while let Some(replies) = batches.recv().await {
+    pub(super) async fn deliver_replies(
+        &self,
+        mut batches: mpsc::UnboundedReceiver<ReplyBatch>,
+        backlog: &ReplyBacklog,
+    ) {
+        while let Some(ReplyBatch { replies, bytes }) = batches.recv().await {
             for (id, reply) in replies {
                 // A callback may submit a new request.
                 let callback = self.callbacks.borrow_mut().remove(&id);
                 callback.expect("each request completes once")(reply);
             }
+            backlog.release(bytes);
         }
     }
 
@@ -111,22 +147,25 @@ pub(super) struct ReplySender {
     unsent: ReplyBatch,
     /// It holds at most one reply for each call that the thread has open.
     batches: mpsc::UnboundedSender<ReplyBatch>,
+    backlog: Arc<ReplyBacklog>,
 }
 
 impl ReplySender {
-    pub(super) fn new(batches: mpsc::UnboundedSender<ReplyBatch>) -> ReplySender {
-        ReplySender { unsent: Vec::new(), batches }
+    pub(super) fn new(batches: mpsc::UnboundedSender<ReplyBatch>, backlog: Arc<ReplyBacklog>) -> ReplySender {
+        ReplySender { unsent: ReplyBatch::default(), batches, backlog }
     }
 
     pub(super) fn push(&mut self, id: CallbackId, reply: Result<Reply, DeadlineExpired>) {
-        self.unsent.push((id, reply));
+        self.unsent.bytes += reply.as_ref().map_or(0, conversion_bytes);
+        self.unsent.replies.push((id, reply));
     }
 
     pub(super) fn flush(&mut self) {
-        if !self.unsent.is_empty() {
-            let next = Vec::with_capacity(self.unsent.len().min(REQUESTS_PER_ITERATION_MAX));
+        if !self.unsent.replies.is_empty() {
+            self.backlog.bytes.fetch_add(self.unsent.bytes, Ordering::AcqRel);
+            let replies = Vec::with_capacity(self.unsent.replies.len().min(REQUESTS_PER_ITERATION_MAX));
             // This fails only while the node stops.
-            let _ = self.batches.send(core::mem::replace(&mut self.unsent, next));
+            let _ = self.batches.send(core::mem::replace(&mut self.unsent, ReplyBatch { replies, bytes: 0 }));
         }
     }
 }
@@ -154,7 +193,7 @@ mod tests {
             let (io_loop, (sender, mut batches)) =
                 (Rc::new(IoLoop::new(Clock::start())), mpsc::unbounded_channel());
             let (core, sending) = (CoreHandle::batched(Rc::clone(&io_loop)), Rc::clone(&io_loop));
-            task::spawn_local(async move { sending.send_requests(0, sender).await });
+            task::spawn_local(async move { sending.send_requests(sender).await });
             task::spawn_local(async move {
                 let (mut ticket, key) = (AdmissionTicket::default(), Key::new(&vec![b'k'; key_bytes]));
                 for _ in 0..TOTAL {
