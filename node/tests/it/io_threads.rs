@@ -68,12 +68,6 @@ fn zero_starts_no_thread() {
     assert!(io_thread_runs(&launch::ready(launch::spawn(ip, &[ip], &["--io-threads", "0"]))).is_empty());
 }
 
-fn peak_mib(node: &Node) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    peak.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
-}
-
 /// A node with four IO threads, and a connection to each of them.
 async fn connect_to_each_thread(memory: &str) -> (Node, Vec<KvClient<Channel>>) {
     let ip = address();
@@ -99,7 +93,7 @@ async fn data_that_is_overwritten_through_each_thread_in_turn_is_resident_once()
     let mut peaks = Vec::new();
     for kv in &mut clients {
         write_keys(kv, 1500, 30_000).await;
-        peaks.push(peak_mib(&node));
+        peaks.push(node.peak_resident_mib().unwrap());
     }
     // The data takes 43 MiB. History has reached its limit after the second turn.
     assert!(peaks[3] < peaks[1] + 30, "{peaks:?} MiB");
@@ -109,12 +103,12 @@ async fn data_that_is_overwritten_through_each_thread_in_turn_is_resident_once()
 async fn replies_do_not_pile_up_in_front_of_a_thread() {
     let (node, mut clients) = connect_to_each_thread("64MiB").await;
     write_keys(&mut clients[0], 2000, 8).await;
-    let (before, mut calls) = (peak_mib(&node), JoinSet::new());
+    let (before, mut calls) = (node.peak_resident_mib().unwrap(), JoinSet::new());
     for mut kv in clients.into_iter().cycle().take(1600) {
         let range = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         calls.spawn(async move { kv.range(range).await.is_ok() });
     }
     let answered = calls.join_all().await.into_iter().filter(|is_ok| *is_ok).count();
-    let grown = peak_mib(&node) - before;
+    let grown = node.peak_resident_mib().unwrap() - before;
     assert!(answered > 400 && grown < 100, "{answered} calls were answered, in {grown} MiB");
 }

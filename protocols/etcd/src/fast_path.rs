@@ -12,6 +12,7 @@ use crate::limits::check_counts;
 use ::errors::Diagnostic;
 use bytes::Bytes;
 use http_server::unary::{RequestContext, Responder, UnaryCall};
+use messages::stale::Staleness;
 use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
@@ -21,12 +22,12 @@ use runtime::handle::HandleError;
 use runtime::tenant::Tenant;
 use runtime::{offload, task};
 use service::collections::{
-    CollectionError, edit_result, first_page, page_result, query_request, read_only_txn,
+    CollectionError, QueryPermit, edit_result, first_page, page_result, query_request, read_only_txn,
 };
 use service::error::deadline_exceeded;
 use std::sync::Arc;
 use store::StoreError;
-use store::collection::CollectionItem;
+use store::collection::{CollectionItem, RangePage, RangeQuery};
 use tonic::Status;
 
 /// A method that has a fast path.
@@ -190,38 +191,43 @@ impl EtcdCall<'_> {
         };
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
         let (caller, collection) = (self.context.caller.clone(), self.key_space.collection.clone());
-        let page_request = query_request(collection, first_page(range.clone()), staleness);
+        let query = first_page(range.clone());
+        let permit = match staleness {
+            None => endpoint.node.api.collections().try_query_permit(&caller, &collection, &query),
+            Some(_) => Some(QueryPermit::default()),
+        };
+        let page_request = query_request(collection, query, staleness);
         if let Err(report) = caller.authorize_request(&page_request) {
             return self.refuse(report);
         }
-        self.submit(page_request, move |reply, key_space, mut responder| match page_result(reply) {
-            Ok(page) if page.next.is_none() => {
-                let (is_expensive, bytes) = (
-                    are_items_expensive(&page.items),
-                    page.items.iter().map(CollectionItem::size_bytes).sum(),
-                );
-                responder.build_and_send(is_expensive, bytes, move || {
-                    let ranged = range.sort_and_limit(page);
-                    Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
-                });
-            }
-            Ok(page) => {
-                task::spawn_on(&responder.runtime().clone(), async move {
-                    let etcd = endpoint.node.serve(caller, key_space);
-                    let collections = etcd.collections().clone().with_staleness(staleness);
-                    let all = collections.range_after(&etcd.collection, &range, Some(page));
-                    let ranged = tokio::select! {
-                        ranged = all => ranged,
-                        () = responder.cancelled() => return,
-                    };
-                    let bytes = ranged.iter().flat_map(|r| &r.items).map(CollectionItem::size_bytes).sum();
-                    responder.build_and_send(true, bytes, move || {
-                        let ranged = ranged.map_err(to_status)?;
+        let Some(permit) = permit else {
+            self.responder.charge_to(Tenant::of_request(&caller, &page_request));
+            let etcd = endpoint.node.serve(caller, self.key_space);
+            return read_pages(etcd, identity, range, staleness, None, self.responder);
+        };
+        self.submit(page_request, move |reply, key_space, responder| {
+            match page_result(reply) {
+                Ok(page) if page.next.is_none() => {
+                    let (is_expensive, bytes) = (
+                        are_items_expensive(&page.items),
+                        page.items.iter().map(CollectionItem::size_bytes).sum(),
+                    );
+                    responder.build_and_send(is_expensive, bytes, move || {
+                        let ranged = range.sort_and_limit(page);
                         Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
                     });
-                });
+                }
+                Ok(page) => read_pages(
+                    endpoint.node.serve(caller, key_space),
+                    identity,
+                    range,
+                    staleness,
+                    Some(page),
+                    responder,
+                ),
+                Err(why) => responder.send_status(to_status(why)),
             }
-            Err(why) => responder.send_status(to_status(why)),
+            drop(permit);
         });
     }
 
@@ -248,6 +254,33 @@ impl EtcdCall<'_> {
         };
         core.submit(tenant, request, context.parent, context.timeout, Box::new(done));
     }
+}
+
+/// Reads and answers a range on another runtime, after its `first` page if that has been read.
+fn read_pages(
+    etcd: Etcd,
+    identity: MemberIdentity,
+    range: RangeQuery,
+    staleness: Option<Staleness>,
+    first: Option<RangePage>,
+    mut responder: Responder,
+) {
+    task::spawn_on(&responder.runtime().clone(), async move {
+        let collections = etcd.collections().clone().with_staleness(staleness);
+        let ranged = tokio::select! {
+            ranged = collections.range_after(&etcd.collection, &range, first) => ranged,
+            () = responder.cancelled() => return,
+        };
+        let items = ranged.as_ref().map_or(&[][..], |ranged| &ranged.items);
+        responder.build_and_send(
+            are_items_expensive(items),
+            items.iter().map(CollectionItem::size_bytes).sum(),
+            move || {
+                let ranged = ranged.map_err(to_status)?;
+                Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
+            },
+        );
+    });
 }
 
 /// The revision of a reply that only a leader with a quorum gives.

@@ -21,6 +21,7 @@ pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
 pub use lock_queue::{Predecessor, QueueEntry, QueuePosition, WaitQueue};
+pub use shares::QueryPermit;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
@@ -227,6 +228,7 @@ impl Collections {
         if self.depends_on_lease_keys(collection, &query) {
             return self.query_leases(collection, query).await;
         }
+        let _permit = self.query_permit(collection, &query).await?;
         let reply = self.handle.request(query_request(collection.clone(), query, self.staleness)).await?;
         if let (Reply::Stale { age, .. }, Some(oldest)) = (&reply, &self.oldest) {
             oldest.record(*age);

@@ -135,9 +135,18 @@ impl Node {
 
     /// The resident set size of the process.
     pub fn resident_mib(&self) -> Res<u64> {
+        self.status_mib("VmRSS:")
+    }
+
+    /// The most that this has been.
+    pub fn peak_resident_mib(&self) -> Res<u64> {
+        self.status_mib("VmHWM:")
+    }
+
+    fn status_mib(&self, name: &str) -> Res<u64> {
         let path = format!("/proc/{}/status", self.pid());
         let status = std::fs::read_to_string(&path).map_err(|e| format!("cannot read {path}: {e}"))?;
-        let field = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let field = status.lines().find_map(|line| line.strip_prefix(name));
         let kib = field.and_then(|field| field.trim().strip_suffix(" kB")?.parse::<u64>().ok());
         kib.map(|kib| kib >> 10).ok_or_else(|| format!("{path} has no resident set size"))
     }

@@ -1,6 +1,6 @@
-//! A tenant whose clients open many streams and do not read them, or do not finish their requests.
+//! A tenant whose clients open many streams and do not read them, do not finish their requests, or ask for much at once.
 
-use super::{TIMEOUT, Watch, put, watch_everything};
+use super::{TIMEOUT, Watch, everything, put, watch_everything};
 use crate::common::{http2, launch};
 use core::time::Duration;
 use harness::address::address;
@@ -8,9 +8,13 @@ use harness::process::Node;
 use prost::Message;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, SnapshotRequest, WatchCreateRequest};
+use proto::etcd::etcdserverpb::request_op::Request as Op;
+use proto::etcd::etcdserverpb::{
+    PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
+};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -133,4 +137,28 @@ async fn an_upload_that_was_admitted_is_not_refused_halfway() {
         }
     };
     timeout(TIMEOUT, is_stored).await.expect("the first upload was stored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_ranges_is_not_built_at_once() {
+    let nodes = launch::ring::<3>();
+    let mut kv = super::kv(&nodes[0]);
+    for hundred in 0..50 {
+        let write = |key| PutRequest { key: format!("k{hundred}/{key}").into(), ..Default::default() };
+        let success = (0..100).map(|key| RequestOp { request: Some(Op::RequestPut(write(key))) }).collect();
+        kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
+    }
+    let (before_mib, mut calls) = (nodes[0].peak_resident_mib().unwrap(), JoinSet::new());
+    // They wait for their leadership check together.
+    nodes[1..].iter().for_each(|node| node.signal("STOP").unwrap());
+    for _ in 0..20 {
+        for mut kv in vec![super::kv(&nodes[0]); 50] {
+            calls.spawn(async move { kv.range(everything()).await.is_ok() });
+        }
+    }
+    sleep(Duration::from_millis(300)).await;
+    nodes[1..].iter().for_each(|node| node.signal("CONT").unwrap());
+    let answered = calls.join_all().await.into_iter().filter(|is_ok| *is_ok).count();
+    let growth_mib = nodes[0].peak_resident_mib().unwrap() - before_mib;
+    assert!(answered >= 32 && growth_mib < 200, "{answered} calls were answered, in {growth_mib} MiB");
 }

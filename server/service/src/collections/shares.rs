@@ -6,13 +6,22 @@
 //! 3. No permit is shared between tenants, so a collection without a quorum delays no other.
 
 use super::{CollectionError, Collections};
+use auth::Caller;
+use core::time::Duration;
 use messages::Failure;
+use messages::collections::Query;
 use runtime::memory_budget::{ConnectionQuota, Reservation};
 use runtime::tenant::{PerTenant, Tenant};
 use std::sync::Arc;
 use store::Key;
+use store::collection::{Projection, RangeEnd};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
+/// How many pages one tenant asks for at once. The core builds all the pages that one leadership check confirms in one step.
+const PAGES_MAX: usize = 32;
+/// How long a read waits for that. Without a quorum, the reads ahead of it take their whole deadline.
+const PAGE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How many reads of several pages one tenant runs at once: ranges, hashes and snapshots.
 const SCANS_MAX: usize = 8;
 /// How many batches of history one tenant reads at once. They do not wait behind scans, or their watchers would fall further behind.
@@ -20,11 +29,27 @@ const HISTORY_READS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadPermits {
+    pages: PerTenant<Semaphore>,
     scans: PerTenant<Semaphore>,
     history_reads: PerTenant<Semaphore>,
 }
 
+/// Allows one query. It is to be held until the reply has been taken.
+#[derive(Debug, Default)]
+pub struct QueryPermit {
+    _page: Option<OwnedSemaphorePermit>,
+}
+
+/// Whether the reply to a query may be a page of many keys.
+fn is_wide(query: &Query) -> bool {
+    matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey && range.projection != Projection::Count)
+}
+
 impl ReadPermits {
+    fn pages_of(&self, tenant: Tenant) -> Arc<Semaphore> {
+        self.pages.get_or_create(tenant, || Semaphore::new(PAGES_MAX))
+    }
+
     fn scans_of(&self, tenant: Tenant) -> Arc<Semaphore> {
         self.scans.get_or_create(tenant, || Semaphore::new(SCANS_MAX))
     }
@@ -35,6 +60,32 @@ async fn acquire(permits: Arc<Semaphore>) -> OwnedSemaphorePermit {
 }
 
 impl Collections {
+    /// A permit for a linearizable query of `caller`, unless that would have to wait.
+    pub fn try_query_permit(&self, caller: &Caller, collection: &Key, query: &Query) -> Option<QueryPermit> {
+        if !is_wide(query) {
+            return Some(QueryPermit::default());
+        }
+        let permit = self.permits.pages_of(Tenant::new(caller, Some(collection))).try_acquire_owned().ok()?;
+        Some(QueryPermit { _page: Some(permit) })
+    }
+
+    /// Waits until the caller may run a query. A stale read never waits, because those ahead of it may lack a quorum.
+    pub(super) async fn query_permit(
+        &self,
+        collection: &Key,
+        query: &Query,
+    ) -> Result<QueryPermit, CollectionError> {
+        if self.staleness.is_some() {
+            return Ok(QueryPermit::default());
+        } else if let Some(permit) = self.try_query_permit(self.handle.caller(), collection, query) {
+            return Ok(permit);
+        }
+        let permit = timeout(PAGE_WAIT_MAX, acquire(self.permits.pages_of(self.tenant(collection)))).await;
+        let permit =
+            permit.map_err(|_| CollectionError::Failure(Failure::Unavailable { waited: PAGE_WAIT_MAX }))?;
+        Ok(QueryPermit { _page: Some(permit) })
+    }
+
     /// Waits until the caller may read the pages of a range that has several.
     pub async fn scan_permit(&self, collection: &Key) -> OwnedSemaphorePermit {
         acquire(self.permits.scans_of(self.tenant(collection))).await
@@ -92,7 +143,8 @@ mod tests {
                 }
             })
         };
-        let mut ranges: Vec<_> = [&noisy; 50].into_iter().chain([&quiet]).enumerate().map(read).collect();
+        let mut ranges: Vec<_> =
+            [&noisy; PAGES_MAX].into_iter().chain([&quiet]).enumerate().map(read).collect();
         // Answers the pages that are asked for, and returns their number.
         let mut round = |has_next| {
             let context = &mut Context::from_waker(Waker::noop());
@@ -101,8 +153,23 @@ mod tests {
             });
             core::iter::from_fn(|| core.try_recv().ok()).map(|queued| answer(queued, has_next)).count()
         };
-        assert_eq!((round(true), round(true), round(false)), (51, SCANS_MAX + 1, SCANS_MAX + 1));
+        assert_eq!((round(true), round(true), round(false)), (PAGES_MAX + 1, SCANS_MAX + 1, SCANS_MAX + 1));
         let read_again: usize = (0..50).map(|_| round(false)).sum();
-        assert_eq!((read_again, ranges.len()), (50 - SCANS_MAX, 0));
+        assert_eq!((read_again, ranges.len()), (PAGES_MAX - SCANS_MAX, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ranges_that_are_stuck_hold_up_only_their_tenants_other_ranges_and_for_a_bounded_time() {
+        let (handle, mut core) = NodeHandle::channel(100);
+        let (collections, name) = (Collections::new(handle), Key::new(b"noisy"));
+        let (mut reads, one) = (tokio::task::JoinSet::new(), KeyRange::one(name.clone()));
+        let all = vec![(name.clone(), KeyRange::all()); PAGES_MAX + 1];
+        for (name, span) in all.into_iter().chain([(name, one), (Key::new(b"quiet"), KeyRange::all())]) {
+            let collections = collections.clone();
+            reads.spawn(async move { collections.range(&name, &RangeQuery::of(span)).await.map(drop) });
+        }
+        let first = reads.join_next().await.expect("a read").expect("no panic");
+        assert_eq!(first, Err(CollectionError::Failure(Failure::Unavailable { waited: PAGE_WAIT_MAX })));
+        assert_eq!(core::iter::from_fn(|| core.try_recv().ok()).count(), PAGES_MAX + 2);
     }
 }
