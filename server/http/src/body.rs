@@ -36,8 +36,6 @@ pub struct ClientBody {
     source: Source,
     /// Counts the body against the memory budget; `None` while it is being discarded.
     reservation: Option<Reservation>,
-    /// What the reservation holds for bytes that have not arrived.
-    ahead_bytes: usize,
 }
 
 enum Source {
@@ -50,12 +48,12 @@ enum Source {
 impl ClientBody {
     /// An HTTP/1.1 body. Its bytes stay reserved while a clone of `reservation` exists.
     pub(crate) fn http1(body: Incoming, reservation: Reservation) -> ClientBody {
-        ClientBody { source: Source::Http1(body), reservation: Some(reservation), ahead_bytes: 0 }
+        ClientBody { source: Source::Http1(body), reservation: Some(reservation) }
     }
 
     /// The same for HTTP/2.
     pub(crate) fn http2(body: Http2Body, reservation: Reservation) -> ClientBody {
-        ClientBody { source: Source::Http2(body), reservation: Some(reservation), ahead_bytes: 0 }
+        ClientBody { source: Source::Http2(body), reservation: Some(reservation) }
     }
 
     pub(crate) fn is_http1(&self) -> bool {
@@ -67,20 +65,12 @@ impl ClientBody {
         self.reservation.clone()
     }
 
-    /// Makes sure that the next `bytes` are reserved before they arrive.
+    /// Reserves the next `bytes` of an HTTP/2 body before they arrive.
     pub(crate) fn reserve_ahead(&mut self, bytes: usize) -> Result<(), Diagnostic> {
-        if let Some(reservation) = self.reservation.as_ref().filter(|_| bytes > self.ahead_bytes) {
-            reservation.grow(bytes - self.ahead_bytes)?;
-            self.ahead_bytes = bytes;
+        match &mut self.source {
+            Source::Http2(body) if bytes > 0 && self.reservation.is_some() => body.rest.reserve_ahead(bytes),
+            Source::Http1(_) | Source::Http2(_) => Ok(()),
         }
-        Ok(())
-    }
-
-    /// Counts bytes that have arrived.
-    fn count(&mut self, bytes: usize) -> Result<(), Diagnostic> {
-        self.reserve_ahead(bytes)?;
-        self.ahead_bytes = self.ahead_bytes.saturating_sub(bytes);
-        Ok(())
     }
 
     /// Stops counting further bytes, because they will be discarded.
@@ -95,13 +85,15 @@ pub(crate) struct Http2Body {
     rest: RequestStream,
     /// The `Content-Length`, if any.
     announced: Option<u64>,
+    /// The part of the latest frame that was reserved ahead.
+    reserved_bytes: usize,
 }
 
 impl Http2Body {
     pub(crate) fn new<T>(request: &Request<T>, first: Bytes, rest: RequestStream) -> Http2Body {
         let announced = request.headers().get(CONTENT_LENGTH);
         let announced = announced.and_then(|n| n.to_str().ok()?.parse().ok());
-        Http2Body { first, rest, announced }
+        Http2Body { first, rest, announced, reserved_bytes: 0 }
     }
 
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
@@ -109,7 +101,7 @@ impl Http2Body {
             return Poll::Ready(Some(Ok(Frame::data(core::mem::take(&mut self.first)))));
         }
         let data = ready!(self.rest.poll_data(context));
-        self.rest.hand_over_chunk();
+        self.reserved_bytes = self.rest.hand_over_chunk();
         Poll::Ready(data.map(|data| data.map(Frame::data)))
     }
 }
@@ -122,15 +114,15 @@ impl HttpBody for ClientBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let frame = match &mut self.source {
+        let (frame, reserved_bytes) = match &mut self.source {
             Source::Http1(body) => {
-                Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from)))
+                (Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from))), 0)
             }
-            Source::Http2(body) => body.poll_frame(context),
+            Source::Http2(body) => (body.poll_frame(context), body.reserved_bytes),
         };
-        if let Poll::Ready(Some(Ok(frame))) = &frame
-            && let Some(data) = frame.data_ref()
-            && let Err(report) = self.count(data.len())
+        if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
+            && let Some(data) = frame.data_ref().filter(|data| data.len() > reserved_bytes)
+            && let Err(report) = reservation.grow(data.len() - reserved_bytes)
         {
             // tonic responds with the status that it finds in a body error.
             return Poll::Ready(Some(Err(Box::new(tonic::Status::from(ApiError::from(report))))));

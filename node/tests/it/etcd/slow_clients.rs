@@ -1,7 +1,8 @@
 //! A tenant whose clients open many streams and do not read them, do not finish their requests, or ask for much at once.
 
 use super::{TIMEOUT, Watch, everything, put, watch_everything};
-use crate::common::{http2, launch};
+use crate::common::http2::{self, DATA, END_STREAM};
+use crate::common::launch;
 use core::time::Duration;
 use harness::address::address;
 use harness::process::Node;
@@ -19,8 +20,6 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-const DATA: u8 = 0;
-const END_STREAM: u8 = 1;
 const STREAMS: usize = 200;
 const KEYS: usize = 50;
 /// The node's limit of 64 MiB, and what its connections and its allocator need on top.
