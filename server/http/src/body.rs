@@ -9,6 +9,7 @@ use crate::request_stream::RequestStream;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
+use errors::Diagnostic;
 use http::Request;
 use http::header::CONTENT_LENGTH;
 use http_body_util::{BodyExt, Limited};
@@ -64,6 +65,14 @@ impl ClientBody {
         self.reservation.clone()
     }
 
+    /// Reserves the next `bytes` of an HTTP/2 body before they arrive.
+    pub(crate) fn reserve_ahead(&mut self, bytes: usize) -> Result<(), Diagnostic> {
+        match &mut self.source {
+            Source::Http2(body) if bytes > 0 && self.reservation.is_some() => body.rest.reserve_ahead(bytes),
+            Source::Http1(_) | Source::Http2(_) => Ok(()),
+        }
+    }
+
     /// Stops counting further bytes, because they will be discarded.
     pub(crate) fn stop_accounting(&mut self) {
         self.reservation = None;
@@ -76,13 +85,15 @@ pub(crate) struct Http2Body {
     rest: RequestStream,
     /// The `Content-Length`, if any.
     announced: Option<u64>,
+    /// The part of the latest frame that was reserved ahead.
+    reserved_bytes: usize,
 }
 
 impl Http2Body {
     pub(crate) fn new<T>(request: &Request<T>, first: Bytes, rest: RequestStream) -> Http2Body {
         let announced = request.headers().get(CONTENT_LENGTH);
         let announced = announced.and_then(|n| n.to_str().ok()?.parse().ok());
-        Http2Body { first, rest, announced }
+        Http2Body { first, rest, announced, reserved_bytes: 0 }
     }
 
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
@@ -90,7 +101,7 @@ impl Http2Body {
             return Poll::Ready(Some(Ok(Frame::data(core::mem::take(&mut self.first)))));
         }
         let data = ready!(self.rest.poll_data(context));
-        self.rest.hand_over_chunk();
+        self.reserved_bytes = self.rest.hand_over_chunk();
         Poll::Ready(data.map(|data| data.map(Frame::data)))
     }
 }
@@ -103,15 +114,15 @@ impl HttpBody for ClientBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let frame = match &mut self.source {
+        let (frame, reserved_bytes) = match &mut self.source {
             Source::Http1(body) => {
-                Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from)))
+                (Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from))), 0)
             }
-            Source::Http2(body) => body.poll_frame(context),
+            Source::Http2(body) => (body.poll_frame(context), body.reserved_bytes),
         };
         if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
-            && let Some(data) = frame.data_ref()
-            && let Err(report) = reservation.grow(data.len())
+            && let Some(data) = frame.data_ref().filter(|data| data.len() > reserved_bytes)
+            && let Err(report) = reservation.grow(data.len() - reserved_bytes)
         {
             // tonic responds with the status that it finds in a body error.
             return Poll::Ready(Some(Err(Box::new(tonic::Status::from(ApiError::from(report))))));

@@ -55,7 +55,7 @@ impl GrpcRequestBody {
             reservation.shrink(self.reserved_bytes.saturating_sub(kept_bytes));
             self.reserved_bytes = kept_bytes + data.len();
         }
-        self.framing.advance(data, |length| {
+        let completed_bytes = self.framing.advance(data, |length| {
             let Some(reservation) = reservation.as_ref().filter(|_| copy_bytes(length) > 0) else {
                 return Ok(());
             };
@@ -66,7 +66,10 @@ impl GrpcRequestBody {
             self.reserved_bytes += copy_bytes(length);
             self.buffer_bytes = self.buffer_bytes.max(length);
             Ok(())
-        })
+        })?;
+        // Otherwise concurrent uploads take each other's memory, and all fail halfway.
+        self.body.reserve_ahead(self.framing.missing_large_bytes())?;
+        Ok(completed_bytes)
     }
 }
 
@@ -110,6 +113,13 @@ impl Framing {
     /// The memory for the message that has partly arrived.
     fn incomplete_bytes(&self) -> usize {
         self.arrived_bytes + if self.arrived_bytes < PREFIX_BYTES { 0 } else { copy_bytes(self.length()) }
+    }
+
+    /// The bytes that are still to come, if a large message has partly arrived.
+    fn missing_large_bytes(&self) -> usize {
+        let arrived_bytes = self.arrived_bytes.checked_sub(PREFIX_BYTES);
+        let is_counted = |_: &usize| (LARGE_BYTES..=TRANSACTION_BYTES_MAX).contains(&self.length());
+        arrived_bytes.filter(is_counted).map_or(0, |arrived_bytes| self.length() - arrived_bytes)
     }
 
     fn length(&self) -> usize {

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker, ready};
+use errors::Diagnostic;
 use h2::{FlowControl, RecvStream};
 use parking_lot::Mutex;
 use proto::error::ApiError;
@@ -38,6 +39,8 @@ struct Buffer {
     unread_bytes: usize,
     /// The size of the last chunk that was read. It counts until the reader returns for the next.
     lent_bytes: usize,
+    /// The next so many bytes count before they arrive.
+    ahead_bytes: usize,
     reservation: Reservation,
     reserved_bytes: usize,
     window: FlowControl,
@@ -50,7 +53,7 @@ struct Buffer {
 
 impl Buffer {
     fn counted_bytes(&self) -> usize {
-        (self.unread_bytes + self.lent_bytes).saturating_sub(UNCOUNTED_BYTES)
+        (self.unread_bytes + self.lent_bytes).saturating_sub(UNCOUNTED_BYTES).max(self.ahead_bytes)
     }
 
     fn push(&mut self, data: &[u8]) -> Result<(), BoxError> {
@@ -120,6 +123,7 @@ impl RequestStream {
             chunks: VecDeque::new(),
             unread_bytes: 0,
             lent_bytes: 0,
+            ahead_bytes: 0,
             reservation,
             reserved_bytes: 0,
             window: source.flow_control().clone(),
@@ -160,11 +164,26 @@ impl RequestStream {
         }
     }
 
-    /// Stops counting the chunk that was read last, because the reader counts it from now on.
-    pub(crate) fn hand_over_chunk(&mut self) {
+    /// Reserves the next `bytes`, so that they cannot be refused when they arrive.
+    pub(crate) fn reserve_ahead(&mut self, bytes: usize) -> Result<(), Diagnostic> {
         let buffer = &mut *self.0.lock();
-        buffer.lent_bytes = 0;
+        if bytes > buffer.reserved_bytes {
+            buffer.reservation.grow(bytes - buffer.reserved_bytes)?;
+            buffer.reserved_bytes = bytes;
+        }
+        buffer.ahead_bytes = buffer.ahead_bytes.max(bytes);
+        Ok(())
+    }
+
+    /// Stops counting the chunk that was read last, because the reader counts it from now on. Returns the part of it that was
+    /// reserved ahead, which stays in the reservation.
+    pub(crate) fn hand_over_chunk(&mut self) -> usize {
+        let buffer = &mut *self.0.lock();
+        let kept_bytes = core::mem::take(&mut buffer.lent_bytes).min(buffer.ahead_bytes);
+        buffer.ahead_bytes -= kept_bytes;
+        buffer.reserved_bytes -= kept_bytes;
         buffer.release_surplus();
+        kept_bytes
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
@@ -178,7 +197,7 @@ impl Drop for RequestStream {
         let buffer = &mut *self.0.lock();
         buffer.close(Ok(()));
         let unread_bytes = core::mem::take(&mut buffer.unread_bytes);
-        (buffer.chunks, buffer.lent_bytes) = (VecDeque::new(), 0);
+        (buffer.chunks, buffer.lent_bytes, buffer.ahead_bytes) = (VecDeque::new(), 0, 0);
         buffer.release_surplus();
         if unread_bytes > 0 {
             buffer.reopen_window(unread_bytes);

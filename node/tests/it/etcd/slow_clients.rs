@@ -1,15 +1,18 @@
 //! A tenant whose clients open many streams and do not read them, do not finish their requests, or ask for much at once.
 
 use super::{TIMEOUT, Watch, everything, put, watch_everything};
-use crate::common::http2::{self, DATA};
+use crate::common::http2::{self, DATA, END_STREAM, SETTINGS};
 use crate::common::launch;
 use core::time::Duration;
 use harness::address::address;
 use harness::process::Node;
+use prost::Message;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcd::etcdserverpb::request_op::Request as Op;
-use proto::etcd::etcdserverpb::{PutRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest};
+use proto::etcd::etcdserverpb::{
+    PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
+};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -39,6 +42,15 @@ async fn filled_node() -> (Node, u64) {
     }
     let resident_mib = node.resident_mib().unwrap();
     (node, resident_mib)
+}
+
+/// What a new connection sends before the message of a put.
+fn start_of_put(message_bytes: usize) -> Vec<u8> {
+    let prefix = [&[0][..], &u32::try_from(message_bytes).unwrap().to_be_bytes()].concat();
+    // Without this acknowledgement, the stream's window is 64 KiB.
+    let ack = http2::frame(SETTINGS, 1, 0, &[]);
+    [http2::preface(), ack, http2::call(1, "/etcdserverpb.KV/Put"), http2::frame(DATA, 0, 1, &prefix)]
+        .concat()
 }
 
 async fn assert_others_have_room(node: &Node, before_mib: u64) {
@@ -87,10 +99,7 @@ async fn snapshots_that_are_not_read_leave_memory_for_other_tenants() {
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_that_stall_on_new_connections_leave_memory_for_other_tenants() {
     let (node, before_mib) = filled_node().await;
-    let prefix = [&[0][..], &1_400_000u32.to_be_bytes()].concat();
-    let mut upload =
-        [http2::preface(), http2::call(1, "/etcdserverpb.KV/Put"), http2::frame(DATA, 0, 1, &prefix)]
-            .concat();
+    let mut upload = start_of_put(1_400_000);
     // Most of a flow-control window, and then nothing.
     upload.extend(http2::frame(DATA, 0, 1, &[0; 16_000]).repeat(60));
     let mut sockets = Vec::new();
@@ -100,6 +109,37 @@ async fn uploads_that_stall_on_new_connections_leave_memory_for_other_tenants() 
         sockets.push(socket);
     }
     assert_others_have_room(&node, before_mib).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_that_was_admitted_is_not_refused_halfway() {
+    let (node, _) = filled_node().await;
+    let request =
+        PutRequest { key: "upload".into(), value: vec![b'v'; 900_000].into(), ..Default::default() };
+    let message = request.encode_to_vec();
+    let start = start_of_put(message.len());
+    let mut sockets = Vec::new();
+    for count in [1, STREAMS] {
+        for _ in 0..count {
+            let mut socket = TcpStream::connect((node.ip(), 2379)).await.unwrap();
+            socket.write_all(&start).await.unwrap();
+            sockets.push(socket);
+        }
+        sleep(Duration::from_millis(500)).await;
+    }
+    let mut rest: Vec<u8> =
+        message.chunks(16_000).flat_map(|chunk| http2::frame(DATA, 0, 1, chunk)).collect();
+    rest.extend(http2::frame(DATA, END_STREAM, 1, &[]));
+    timeout(TIMEOUT, sockets[0].write_all(&rest)).await.unwrap().unwrap();
+    sleep(Duration::from_millis(500)).await;
+    sockets.truncate(1);
+    let count = RangeRequest { key: request.key, count_only: true, ..Default::default() };
+    let is_stored = async {
+        while !KvClient::new(slow(&node)).range(count.clone()).await.is_ok_and(|r| r.get_ref().count == 1) {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TIMEOUT, is_stored).await.expect("the first upload was stored");
 }
 
 #[tokio::test(flavor = "multi_thread")]
