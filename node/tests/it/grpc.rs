@@ -371,9 +371,12 @@ async fn an_expired_deadline_reports_an_unknown_outcome() {
 async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
     let node = fake_node_with_connection_limit(2).await;
     let get = || v1::GetRequest { key: "k".into(), stale: None };
-    let (mut a, b) = (KvClient::new(channel(node.addr).await), channel(node.addr).await);
+    let (mut a, mut b) = (KvClient::new(channel(node.addr).await), KvClient::new(channel(node.addr).await));
+    // A connection takes its slot when its first bytes are read, and IO threads read in any order.
+    for served in [&mut a, &mut b] {
+        assert_eq!(served.get(get()).await.unwrap_err().code(), Code::NotFound);
+    }
     let mut c = KvClient::new(channel(node.addr).await);
-    assert_eq!(a.get(get()).await.unwrap_err().code(), Code::NotFound);
     let e = c.get(get()).await.unwrap_err();
     assert_eq!(
         (e.code(), metadata_field(&e, "outcome").as_str()),
