@@ -1,6 +1,6 @@
 //! Node and ring status as text and JSON, shared by the command line and the dashboard.
 
-use crate::health::{self, Outage, Severity, durability_summary, health_summary, notes};
+use crate::health::{self, Line, Outage, durability_summary, health_summary, notes};
 use proto::v1;
 use serde_json::{Value as Json, json};
 
@@ -137,12 +137,10 @@ fn outage(o: &Outage) -> Json {
 
 /// The status of the node and its ring.
 pub fn status(s: &v1::StatusResponse) -> Json {
-    let report = health::report(s);
-    let severity = report.first().map_or(Severity::Good, |line| line.severity);
-    let report: Json =
-        report.iter().map(|line| json!({ "severity": line.severity.name(), "text": line.text })).collect();
+    let line = |line: Line| json!({ "severity": line.severity.name(), "text": line.text });
+    let report: Json = health::report(s).into_iter().map(line).collect();
     json!({
-        "sentence": health_summary(s), "severity": severity.name(), "report": report,
+        "sentence": health_summary(s), "severity": health::severity(s).name(), "report": report,
         "outage": health::outage(s).as_ref().map(outage),
         "node": id_of(s.node.as_ref()), "address": address_of(s.node.as_ref()), "phase": phase_name(s.phase),
         "ring": s.ring, "version": s.version, "uptime_seconds": s.uptime_seconds,

@@ -137,6 +137,7 @@ impl Status {
         table.extend(s.durability.iter().flat_map(durability_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.zones.iter().flat_map(zone_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.availability.iter().flat_map(availability_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        table.push(vec!["severity".to_owned(), health::severity(&s).name().to_owned()]);
         table.extend(health::outage(&s).map(|outage| vec!["outage".to_owned(), outage.summary]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));
         table.extend(health::notes(&s).into_iter().map(|n| vec!["note".to_owned(), n]));

@@ -28,6 +28,7 @@ pub(crate) const CASES: &[&str] = &[
     "copy_command::collections_leases_and_ttls_are_copied",
     "copy_from_etcd::the_source_has_tls_and_users",
     "monitoring::alert_rules_fire_when_they_should",
+    "observability::command_line_and_dashboard_agree",
     "manual::the_examples_run_as_written",
     // Deployments.
     "containers::compose_makes_a_durable_ring_with_tls",
