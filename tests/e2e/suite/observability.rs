@@ -17,6 +17,8 @@ const WATCHES: u32 = 4;
 /// Status fields that change from one moment to the next.
 const VOLATILE_FIELDS: [&str; 4] =
     ["uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
+/// Positions on the hash ring, for which tables show partitions.
+const JSON_ONLY_FIELDS: [&str; 4] = ["end", "position", "first_offset", "last_offset"];
 /// The number of keys that are checked.
 const KEYS: u32 = 40;
 /// The others detect a killed node within this time.
@@ -125,7 +127,10 @@ fn parsed(text: &str) -> Res<Json> {
 /// The texts and numbers of a JSON document that name or count something.
 fn words(json: &Json, out: &mut Vec<String>) {
     match json {
-        Json::Object(o) => o.values().for_each(|v| words(v, out)),
+        Json::Object(o) => o
+            .iter()
+            .filter(|(name, _)| !JSON_ONLY_FIELDS.contains(&name.as_str()))
+            .for_each(|(_, v)| words(v, out)),
         Json::Array(a) => a.iter().for_each(|v| words(v, out)),
         Json::String(s) if !s.is_empty() => out.push(s.clone()),
         Json::Number(n) => out.push(n.to_string()),
@@ -166,7 +171,7 @@ pub(crate) fn outputs_agree() -> Res<()> {
     Ok(())
 }
 
-/// The table contains everything in the JSON, and the plain output contains the main facts.
+/// The table contains everything in the JSON but positions, and the plain output contains the main facts.
 fn same_in_text(args: &[&str], json: &Json) -> Res<()> {
     let table = cli::run(&[args, &["-o", "table"]].concat())?.stdout;
     let plain = cli::run(args)?.stdout;
