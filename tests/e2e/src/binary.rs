@@ -33,6 +33,13 @@ pub fn scratch(name: &str) -> Res<PathBuf> {
     Ok(dir)
 }
 
+/// Like [`scratch`], but without the files of an earlier run.
+pub fn empty_scratch(name: &str) -> Res<PathBuf> {
+    let dir = scratch(name)?;
+    std::fs::remove_dir_all(&dir).map_err(|e| format!("cannot empty {}: {e}", dir.display()))?;
+    scratch(name)
+}
+
 /// The program that [`BINARY_VARIABLE`] names.
 pub fn given() -> Option<PathBuf> {
     std::env::var_os(BINARY_VARIABLE).map(PathBuf::from)

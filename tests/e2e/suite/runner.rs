@@ -64,7 +64,7 @@ impl Case {
 
     fn run_in_child(&self) -> Res<()> {
         let program = binary::given().map_or_else(|| binary::debug_kvnode().map(PathBuf::from), Ok)?;
-        let scratch = binary::scratch(&self.name.replace("::", "/"))?;
+        let scratch = binary::empty_scratch(&self.name.replace("::", "/"))?;
         // A pipe would stay open as long as any process that the case left behind.
         let path = scratch.join("output.log");
         let failed =

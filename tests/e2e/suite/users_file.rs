@@ -9,13 +9,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-/// An empty directory for one test.
-fn directory(name: &str) -> Res<PathBuf> {
-    let directory = binary::scratch(name)?;
-    fs::remove_dir_all(&directory).map_err(|e| format!("{}: {e}", directory.display()))?;
-    binary::scratch(name)
-}
-
 /// Runs `kvnode user` and returns what it prints.
 pub(crate) fn user(file: &Path, args: &[&str]) -> Res<String> {
     let out = cli::run(&[&["user", "--users", &file.to_string_lossy()], args].concat())?;
@@ -25,7 +18,7 @@ pub(crate) fn user(file: &Path, args: &[&str]) -> Res<String> {
 
 /// An edit through a symlink changes its target, which keeps its owner, group and mode.
 pub(crate) fn keeps_owner_and_symlink() -> Res<()> {
-    let directory = directory("users-owner")?;
+    let directory = binary::empty_scratch("users-owner")?;
     let (file, link) = (directory.join("users.toml"), directory.join("link.toml"));
     let failed = |e: std::io::Error| format!("{}: {e}", file.display());
     symlink("users.toml", &link).map_err(failed)?;
@@ -48,7 +41,7 @@ pub(crate) fn keeps_owner_and_symlink() -> Res<()> {
 
 /// No edit undoes another one that runs at the same time.
 pub(crate) fn concurrent_edits() -> Res<()> {
-    let file = directory("users-concurrent")?.join("users.toml");
+    let file = binary::empty_scratch("users-concurrent")?.join("users.toml");
     let names: Vec<String> = (0..16).map(|i| format!("user-{i:02}")).collect();
     std::thread::scope(|scope| {
         let edits: Vec<_> = names.iter().map(|name| scope.spawn(|| user(&file, &["add", name]))).collect();
@@ -95,7 +88,7 @@ impl Drop for Watcher {
 
 /// Open watches end for exactly the users who lost the permission or the token that they use; a broken file is a finding.
 pub(crate) fn streams_and_findings() -> Res<()> {
-    let directory = directory("users-streams")?;
+    let directory = binary::empty_scratch("users-streams")?;
     let file = directory.join("users.toml");
     let root = user(&file, &["add", "root", "--write", "", "--administer"])?;
     let names = ["promoted", "narrowed", "removed", "demoted", "rotated"];
