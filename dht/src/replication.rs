@@ -63,7 +63,7 @@ pub(crate) struct Replicas {
     pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
     /// The replicas that have not caught up with a leader since the restart.
     recovering: BTreeSet<PartitionId>,
-    /// The leaders of partitions of which this node is a target member without a replica yet.
+    /// The leaders of partitions of which this node is a target member, but not a member yet.
     leader_hints: BTreeMap<PartitionId, NodeRef>,
     /// When this node will campaign in each partition without a leader.
     elections: BTreeMap<PartitionId, Time>,
@@ -238,6 +238,7 @@ impl Replicas {
 
     fn remove(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
         let mut p = self.all.remove(id)?;
+        self.leader_hints.remove(&id);
         self.recovering.remove(&id);
         self.usage.replace(p.counted, ReplicaUsage::default());
         p.fail_pending(ctx);
@@ -283,14 +284,16 @@ impl Replicas {
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
-            let leader = self.leader_hints.get(&id).copied().filter(|l| ctx.is_live(l.id));
-            let hint = leader.or_else(|| ctx.target_members(id).first().copied());
+            let hint = self.hinted_leader(ctx, id).or_else(|| ctx.target_members(id).first().copied());
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(hint)));
         };
         if !p.log.is_leader() {
             // Name only a live leader. Redirects between members would loop without backoff while there is
             // none.
             let leader = p.log.leader().filter(|l| ctx.is_live(l.id));
+            // A learner gets no `Accept`, and waits for as long as the membership cannot change.
+            let is_learner = !p.log.is_member(&ctx.process);
+            let leader = leader.or_else(|| self.hinted_leader(ctx, id).filter(|_| is_learner));
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(leader)));
         }
         if let Some(rejection) = rejection {
@@ -322,9 +325,13 @@ impl Replicas {
 
     /// Records the leader of partitions of which this node is a target member.
     pub(crate) fn on_leader_hint(&mut self, ctx: &Context, from: NodeRef, partitions: Vec<PartitionId>) {
-        let hinted =
-            partitions.into_iter().filter(|id| ctx.partitions.contains(*id) && !self.all.contains(*id));
+        let is_member = |id: PartitionId| self.all.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
+        let hinted = partitions.into_iter().filter(|id| ctx.partitions.contains(*id) && !is_member(*id));
         self.leader_hints.extend(hinted.map(|id| (id, from)));
+    }
+
+    fn hinted_leader(&self, ctx: &Context, id: PartitionId) -> Option<NodeRef> {
+        self.leader_hints.get(&id).copied().filter(|l| ctx.is_live(l.id))
     }
 
     /// Proposes a command that has no caller. Returns false unless this node leads the partition.
@@ -532,7 +539,12 @@ impl Replicas {
                     continue;
                 }
                 if !self.may_campaign(ctx, id) {
-                    self.elections.insert(id, now + ctx.config.election_wait_max / 3);
+                    let wait = if self.delegate_election(ctx, id) {
+                        ctx.config.suspect_after
+                    } else {
+                        ctx.config.election_wait_max / 3
+                    };
+                    self.elections.insert(id, now + wait);
                     continue;
                 }
                 self.campaign(ctx, id);

@@ -145,6 +145,16 @@ impl Replicas {
         !ctx.is_disk_stalled() && members.nodes.iter().filter(is_greeted).count() >= members.quorum()
     }
 
+    /// Asks the best other member to campaign if this node's disk prevents it, and returns whether it did. The others
+    /// may still follow this node, and would start no election for as long as it responds.
+    pub(super) fn delegate_election(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
+        let Some(p) = self.all.get(id).filter(|_| !ctx.can_vote(ctx.me.id)) else { return false };
+        let voters = p.log.members().nodes.iter().copied().filter(|n| ctx.can_vote(n.id));
+        let Some(successor) = voters.min_by_key(|n| ctx.leader_rank(n.id)) else { return false };
+        self.drive(ctx, id, |p, _, out| p.log.request_election(successor, out));
+        true
+    }
+
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
         *self.election_attempts.entry(id).or_default() += 1;
         self.drive(ctx, id, |p, ctx, out| {

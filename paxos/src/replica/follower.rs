@@ -231,6 +231,11 @@ impl<C: Payload> Replica<C> {
         }
     }
 
+    /// Asks `node` to campaign, which it does only if it takes this replica for its leader.
+    pub fn request_election(&self, node: NodeRef, out: &mut Outbox<C>) {
+        self.send(node, PaxosBody::TransferLeadership, out);
+    }
+
     /// Asks `node` for newer decided entries. A replica that was removed, or has had no leader for a long
     /// time, asks the members and the nodes of the target placement.
     pub fn request_catch_up(&self, node: NodeRef, out: &mut Outbox<C>) {

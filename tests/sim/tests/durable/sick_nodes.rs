@@ -45,6 +45,36 @@ fn a_stalled_member_is_reported_by_the_others_and_then_replaced() {
     assert_writes(&mut h, 1);
 }
 
+/// The successor's ballot deposes the leader, but never reaches the other members.
+#[test]
+fn a_stalled_leader_that_hands_over_to_a_stalled_member_is_succeeded() {
+    for offset in 1..5 {
+        let mut h = ring(Hosts::with(1, Config { replication_factor: 5, ..config() }), 5);
+        let leader = (1..=5).find(|host| h.leads(*host)).expect("there is a leader");
+        let [successor, healthy] = [offset, offset % 4 + 1].map(|n| (leader + n - 1) % 5 + 1);
+        h.cluster.stall_disk(leader, true);
+        h.write(healthy, "before");
+        h.advance_ms(900);
+        h.cluster.stall_disk(successor, true);
+        h.advance_ms(5000);
+        assert_writes(&mut h, healthy);
+    }
+}
+
+/// The placement of some partitions keeps only the absent one of their members.
+#[test]
+fn learners_redirect_to_the_leader_while_a_member_is_absent() {
+    let mut h = ring(Hosts::with(1, Config { partitions: 64, ..durable_config() }), 3);
+    h.cut_power(3);
+    for host in 4..=7 {
+        h.start_durable(host, &[1]);
+    }
+    h.advance_ms(15_000);
+    for host in [1, 2, 4, 5, 6, 7] {
+        assert_writes(&mut h, host);
+    }
+}
+
 #[test]
 fn one_full_disk_refuses_no_write_and_its_node_is_replaced() {
     let mut h = replacing_ring(5);
