@@ -207,7 +207,9 @@ async fn fragmented_messages_are_accepted_and_compressed_ones_rejected() {
 #[ignore = "slow: cargo xtask test runs it"]
 async fn expensive_requests_do_not_block_small_writes() {
     let node = fake_node_profiled().await;
-    let kv = Client::connect([node.addr.to_string()]).await.unwrap();
+    // An unoptimised build takes seconds to convert the list, which may exceed the default deadline.
+    let connect = || Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120)).connect();
+    let kv = connect().await.unwrap();
     let list = Value::encode(&Data::List(vec![Data::Int(5.into()); 200_000]));
     let began = thread_cpu_time();
     assert!(prost::Message::encoded_len(&value_to_wire(&list)) > 0);
@@ -235,7 +237,7 @@ async fn expensive_requests_do_not_block_small_writes() {
             }
         }
     };
-    let small = Client::connect([node.addr.to_string()]).await.unwrap();
+    let small = connect().await.unwrap();
     let writing = async {
         loop {
             small.put("small", Value::int(1)).await.unwrap();
