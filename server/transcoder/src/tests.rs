@@ -145,3 +145,35 @@ fn text_is_reserved_before_it_is_written() {
     assert_eq!(with_limit(600_000).unwrap_err().message, "over the limit");
     assert!(with_limit(1_000_000).unwrap().len() > 600_000);
 }
+
+#[test]
+fn a_long_text_is_complete_and_takes_no_more_memory_than_was_reserved() {
+    let transcoder = native();
+    let batch = kind(&transcoder, "BatchRequest");
+    let put = json!({ "put": { "value": "\u{1}".repeat(10_000) } });
+    let request = json!({ "operations": vec![put; 100] });
+    let message = read(&transcoder, &batch, request.clone()).unwrap();
+    let reserved = Cell::new(0);
+    let reserve = |bytes| {
+        reserved.set(reserved.get() + u64::try_from(bytes).unwrap());
+        Ok(())
+    };
+    // The schema is built on first use, and belongs to no response.
+    proto::scan::Schema::get();
+    let mut text = Vec::new();
+    let peak = allocation_counter::measure(|| {
+        text = transcoder.write(&batch, message, ["[", "]"], &reserve).unwrap();
+    });
+    assert_eq!(serde_json::from_slice::<Json>(&text).unwrap(), json!([request]));
+    assert!(peak.bytes_max <= reserved.get(), "{} bytes allocated, {reserved:?} reserved", peak.bytes_max);
+}
+
+#[test]
+fn a_text_is_complete_on_both_sides_of_the_length_from_which_it_is_written_twice() {
+    let transcoder = native();
+    let put = kind(&transcoder, "PutRequest");
+    for quarters in 2..=5 {
+        let request = json!({ "key": "k".repeat(write::GROWING_BYTES_MAX / 4 * quarters), "value": "v" });
+        assert_eq!(write(&transcoder, &put, read(&transcoder, &put, request.clone()).unwrap()), request);
+    }
+}
