@@ -37,7 +37,7 @@ use http_server::body::read_to_end;
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as CoreRequest};
 use proto::v1;
-use response::{JsonResponse, api_error_json, error_json, into_response};
+use response::{JsonResponse, api_error_json, error_json, into_response, to_text};
 use runtime::{offload, request_budget};
 use serde_json::{Value as Json, json};
 use service::Api;
@@ -133,12 +133,12 @@ impl Dashboard {
             return backup::download_collection(&self.api, query.as_deref()).await;
         }
         if let Some(verb) = path.strip_prefix("/ui/api/") {
-            let (code, json) = if is_read {
+            let (code, text) = to_text(if is_read {
                 self.handle_get(verb, request.uri().query()).await
             } else {
                 self.handle_post(verb, request).await
-            };
-            return respond(code, "application/json", json.to_string());
+            });
+            return respond(code, "application/json", text);
         }
         if request.method() == Method::POST && path == FORMS_PATH {
             return self.form(request).await;

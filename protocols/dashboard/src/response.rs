@@ -2,7 +2,9 @@
 
 use errors::Diagnostic;
 use proto::error::ApiError;
+use runtime::request_budget;
 use serde_json::{Value as Json, json};
+use std::io;
 
 /// An HTTP status code and a JSON body.
 pub(super) type JsonResponse = (u16, Json);
@@ -27,6 +29,35 @@ pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
         }
     });
     (r.code.http, json)
+}
+
+/// The status and the body. The body is measured and reserved first, because escapes can make it six times as large as the tree.
+pub(super) fn to_text((code, json): JsonResponse) -> (u16, Vec<u8>) {
+    let write = |to: &mut dyn io::Write| {
+        serde_json::to_writer(to, &json).expect("neither a tree nor these writers can fail");
+    };
+    let mut length = ByteCount(0);
+    write(&mut length);
+    if let Err(report) = request_budget::reserve_response(length.0) {
+        let (code, error) = error_json(&report);
+        return (code, error.to_string().into());
+    }
+    let mut text = Vec::with_capacity(length.0);
+    write(&mut text);
+    (code, text)
+}
+
+struct ByteCount(usize);
+
+impl io::Write for ByteCount {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 pub(super) fn bad_request(cause: impl Into<String>) -> JsonResponse {

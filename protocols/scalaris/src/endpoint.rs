@@ -118,20 +118,22 @@ impl JsonRpc {
             Some(ParsedRpcBody::Other(calls)) => calls,
             Some(ParsedRpcBody::FastPath(..)) | None => {
                 let (this, body) = (Arc::clone(self), body.to_vec());
-                // The connection has one call at a time, so a quota for this call equals the connection's.
-                let reservation = ConnectionQuota::new(&self.0.node().info.memory_budget).new_reservation();
                 let answer = async move { this.0.answer_body(page, kind, &body).await };
-                return JsonRpcDispatch::General(start_inline(
-                    runtime,
-                    request_budget::scope(reservation, false, answer),
-                ));
+                return JsonRpcDispatch::General(start_inline(runtime, self.within_budget(answer)));
             }
         };
         let this = Arc::clone(self);
-        JsonRpcDispatch::General(start_inline(runtime, async move {
+        let answer = async move {
             offload::charge(bytes).await;
             this.0.answer_calls(calls).await
-        }))
+        };
+        JsonRpcDispatch::General(start_inline(runtime, self.within_budget(answer)))
+    }
+
+    /// Counts what a call allocates. Its connection has one call at a time, so a quota for the call equals the connection's.
+    fn within_budget<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
+        let reservation = ConnectionQuota::new(&self.info().memory_budget).new_reservation();
+        request_budget::scope(reservation, false, call)
     }
 
     /// Returns the JSON response for a small reply.

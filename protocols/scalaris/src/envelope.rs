@@ -184,8 +184,12 @@ pub fn answer(id: Json, outcome: Result<Json, Error>) -> Json {
 
 /// Serializes responses into a body, including its trailing line feed.
 pub fn body_of(answers: &RpcResponses) -> String {
-    // Enough for a typical response.
-    let mut out = String::with_capacity(256);
+    let bytes: usize = match answers {
+        RpcResponses::One(one) => one.as_ref().map_or(0, Json::size),
+        RpcResponses::Batch(all) => all.iter().map(|json| json.size() + 1).sum(),
+    };
+    // A buffer that grows is copied. The margin is for the escapes that the estimate leaves out.
+    let mut out = String::with_capacity(bytes + 256);
     match answers {
         RpcResponses::One(one) => {
             if let Some(json) = one {

@@ -15,6 +15,7 @@ mod fast_path;
 mod operations;
 mod page;
 mod range;
+mod response_budget;
 mod vm;
 
 pub use page::refusal;
@@ -28,6 +29,7 @@ use core::time::Duration;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
 use proto::error::ApiError;
+use response_budget::reserve_results;
 use scalaris_api::latencies::Latencies;
 use scalaris_api::operation::Outcome;
 use std::sync::Arc;
@@ -80,11 +82,13 @@ impl<N: Node> Server<N> {
             Calls::Batch(items) => {
                 let deadline = Instant::now() + BATCH_TIME_MAX;
                 let mut answers = Vec::with_capacity(items.len());
-                let mut bytes = 0;
+                let (mut bytes, mut is_full) = (0, false);
                 for item in items {
-                    let is_over = Instant::now() >= deadline || bytes > BATCH_BYTES_MAX;
+                    let is_over = is_full || Instant::now() >= deadline;
                     let answer = self.item(item, is_over.then(batch_too_long)).await;
-                    bytes += answer.as_ref().map_or(0, Json::size);
+                    let size = answer.as_ref().map_or(0, Json::size);
+                    bytes += size;
+                    is_full = is_full || bytes > BATCH_BYTES_MAX || reserve_results(size).is_err();
                     answers.extend(answer);
                 }
                 RpcResponses::Batch(answers)
@@ -163,7 +167,9 @@ fn batch_too_long() -> Error {
     refused(
         errors::NODE_BUSY,
         "the batch is too large; this call was not executed",
-        &format!("the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB"),
+        &format!(
+            "the calls before it took more than {seconds} s, or their responses exceed {mebibytes} MiB or the free memory"
+        ),
         "send smaller batches",
     )
 }

@@ -185,6 +185,35 @@ pub(crate) fn stored_values() -> Res<()> {
     within_bound(&node, "Get")
 }
 
+/// A short request asks for large values many times. Each request goes to a new node, so that its peak is its own.
+pub(crate) fn repeated_reads() -> Res<()> {
+    const KEYS: usize = 15;
+    let call = |method: &str, params: &str| format!(r#"{{"id":0,"method":"{method}","params":[{params}]}}"#);
+    let list = |element: &str, count| format!("[{}]", vec![element; count].join(","));
+    let reads = |count| list(r#"{"read":"k0"}"#, count);
+    let gets = format!(r#"{{"operations":{}}}"#, list(r#"{"do":"get","key":"k0"}"#, 100));
+    let complete = r#"\u0001"}}]"#;
+    for (path, body, expected) in [
+        ("/api/tx.yaws", call("req_list", &reads(60)), NO_MEMORY_FOR_ANSWER),
+        ("/api/tx.yaws", call("req_list_commit_each", &reads(60)), NO_MEMORY_FOR_ANSWER),
+        ("/api/tx.yaws", list(&call("read", r#""k0""#), 60), "this call was not executed"),
+        ("/api/dht_raw.yaws", call("range_read", "0,0"), NO_MEMORY_FOR_ANSWER),
+        ("/ui/api/transact", gets, NO_MEMORY_FOR_ANSWER),
+        ("/api/tx.yaws", call("req_list", &reads(5)), complete),
+        ("/api/tx.yaws", call("req_list_commit_each", &reads(5)), complete),
+    ] {
+        let node = small_node()?;
+        let client = Grpc::new(&node.endpoint())?;
+        for n in 0..KEYS {
+            // A control character takes six bytes as JSON.
+            let escaped = Value { kind: Some(Kind::StringValue("\u{1}".repeat(1 << 20))) };
+            client.put_value(&format!("k{n}"), escaped).map_err(|status| status.message().to_owned())?;
+        }
+        post(&node, path, JSON, body.as_bytes(), expected).map_err(|e| format!("{body:.60}: {e}"))?;
+    }
+    Ok(())
+}
+
 /// The event loop frees what other threads decoded. The allocator must reuse those blocks, or dead values stay resident.
 pub(crate) fn refused_values() -> Res<()> {
     const VALUE_BYTES: usize = 8 << 20;

@@ -184,6 +184,7 @@ const CASES: &[Case] = &[
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
     case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),
+    case("expansion::repeated_reads_stay_within_the_memory", expansion::repeated_reads, Need::Nothing),
     case("expansion::freed_values_do_not_stay_resident", expansion::refused_values, Need::Nothing),
     case("clocks::nothing_expires_early_when_clocks_jump", clocks::nothing_expires_early, Need::Clocks),
     quick(

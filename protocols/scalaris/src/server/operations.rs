@@ -1,5 +1,6 @@
 //! Operations on keys: auto-commit operations, transaction steps, and the delete that reports replica counts.
 
+use super::response_budget::ResponseBudget;
 use super::{Server, as_outcome};
 use crate::envelope::Error;
 use crate::error::unrepresentable_error;
@@ -32,7 +33,7 @@ impl<N: Node> Server<N> {
     pub(super) async fn commit_each(&self, operations: Vec<(String, Operation)>) -> Result<Json, Error> {
         self.node.executor().check_length(operations.len())?;
         let mut results = Vec::with_capacity(operations.len());
-        let mut bytes = 0;
+        let (mut bytes, budget) = (0, ResponseBudget::default());
         for some in operations.chunks(CONCURRENT_OPERATIONS_MAX) {
             let began = Instant::now();
             for (outcome, (key, _)) in self.node.executor().run_concurrently(some).await.into_iter().zip(some)
@@ -40,9 +41,12 @@ impl<N: Node> Server<N> {
                 let outcome = as_outcome(outcome, key);
                 bytes += outcome.value_bytes();
                 // The other operations were applied, so only this result reports that it cannot be returned.
-                let shown =
-                    if bytes > self.settings().values_bytes_max { None } else { outcome_json(&outcome).ok() };
-                results.push(shown.unwrap_or_else(omitted_result));
+                results.push(if bytes > self.settings().values_bytes_max {
+                    omitted_result()
+                } else {
+                    let render = || Ok(outcome_json(&outcome).unwrap_or_else(|_| omitted_result()));
+                    budget.render(outcome.value_bytes(), render)?
+                });
             }
             self.record_latency(began);
         }
@@ -52,7 +56,10 @@ impl<N: Node> Server<N> {
     /// A step of a transaction.
     pub(super) async fn req_list(&self, mut log: Log, requests: &[Request]) -> Result<Json, Error> {
         let began = Instant::now();
-        let render = |outcome: &Outcome| outcome_json(outcome).map_err(unrepresentable_error);
+        let budget = ResponseBudget::default();
+        let render = |outcome: &Outcome| {
+            budget.render(outcome.value_bytes(), || outcome_json(outcome).map_err(unrepresentable_error))
+        };
         let results = self.node.executor().req_list(&mut log, requests, render).await?;
         self.record_latency(began);
         Ok(Json::object([("tlog", Json::String(token_of_log(&log))), ("results", Json::Array(results))]))

@@ -4,6 +4,7 @@
 //! call merges the results. It works below the replication layer: a key is listed once per replica.
 
 use super::Server;
+use super::response_budget::{ResponseBudget, reserve_results};
 use crate::call::Page;
 use crate::envelope::Error;
 use crate::error::{refused, unrepresentable_error};
@@ -80,6 +81,7 @@ impl<N: Node> Server<N> {
                 found.is_complete = false;
                 continue;
             };
+            reserve_results(response.len())?;
             self.node.convert(response.len()).await;
             match parse_response(&response) {
                 Some(remote) => {
@@ -120,7 +122,7 @@ impl<N: Node> Server<N> {
 
 /// Scans one node page by page. Returns false if the node stopped during the scan.
 async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
-    let mut after = None;
+    let (mut after, budget) = (None, ResponseBudget::default());
     loop {
         let Ok(pending) = node.submit(Request::Scan { from, to, after }).await else { return Ok(false) };
         let Ok(reply) = pending.await else { return Ok(false) };
@@ -129,8 +131,9 @@ async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut Range
         };
         after = keys.last().map(|scanned| (scanned.position, scanned.key.clone()));
         for scanned in keys {
-            found.bytes += scanned.value.as_bytes().len();
-            found.entries.push((scanned.position, entry(&scanned)?));
+            let value_bytes = scanned.value.as_bytes().len();
+            found.bytes += value_bytes;
+            found.entries.push((scanned.position, budget.render(value_bytes, || entry(&scanned))?));
         }
         check_size(found)?;
         if !has_more || after.is_none() {
