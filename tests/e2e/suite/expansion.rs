@@ -194,9 +194,10 @@ pub(crate) fn repeated_reads() -> Res<()> {
     let gets = format!(r#"{{"operations":{}}}"#, list(r#"{"do":"get","key":"k0"}"#, 100));
     let complete = r#"\u0001"}}]"#;
     for (path, body, expected) in [
+        // These responses are below a batch's limit of 64 MiB, so only the memory budget can end it.
+        ("/api/tx.yaws", list(&call("read", r#""k0""#), 10), "this call was not executed"),
         ("/api/tx.yaws", call("req_list", &reads(60)), NO_MEMORY_FOR_ANSWER),
         ("/api/tx.yaws", call("req_list_commit_each", &reads(60)), NO_MEMORY_FOR_ANSWER),
-        ("/api/tx.yaws", list(&call("read", r#""k0""#), 60), "this call was not executed"),
         ("/api/dht_raw.yaws", call("range_read", "0,0"), NO_MEMORY_FOR_ANSWER),
         ("/ui/api/transact", gets, NO_MEMORY_FOR_ANSWER),
         ("/api/tx.yaws", call("req_list", &reads(5)), complete),
