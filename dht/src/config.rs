@@ -234,7 +234,7 @@ impl Default for Config {
             restart_delay: Duration::from_secs(2),
             ttl_checkpoint_interval: Duration::from_secs(300),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            peer_protocol_max: 4,
+            peer_protocol_max: 5,
         }
     }
 }

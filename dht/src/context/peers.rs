@@ -6,7 +6,7 @@ use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The newest peer protocol.
-const PROTOCOL_NEWEST: u32 = 4;
+const PROTOCOL_NEWEST: u32 = 5;
 /// The most nodes of an older protocol that are remembered as such.
 const OLDER_PEERS_MAX: usize = 16_384;
 

@@ -11,7 +11,7 @@ use ring::{NodeId, NodeKind, NodeRef, RingId};
 /// The oldest protocol version that this program supports.
 pub const PROTOCOL_MIN: u32 = 2;
 /// The newest protocol version that this program supports.
-pub const PROTOCOL_MAX: u32 = 4;
+pub const PROTOCOL_MAX: u32 = 5;
 /// The first protocol version whose nodes know that a node can return with its id, or hold no replicas.
 const PROTOCOL_DURABLE: u32 = 3;
 

@@ -29,7 +29,7 @@ impl Release {
     pub fn protocol_max(self) -> u32 {
         match self {
             Release::Previous => 3,
-            Release::Current => 4,
+            Release::Current => 5,
         }
     }
 }
