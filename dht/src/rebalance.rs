@@ -13,24 +13,24 @@
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/protocol.md`, "Reconfiguration".
 
+mod leadership;
 pub(crate) mod load;
 mod overrides;
+pub(crate) mod room;
 mod rules;
 pub(crate) mod snapshot_transfer;
 
 use crate::context::Context;
-use crate::context::fitness::{LeaderRank, has_room};
+use crate::rebalance::leadership::LeaderBalancer;
+use crate::rebalance::room::has_room;
 use crate::rebalance::snapshot_transfer::{SnapshotTransfers, is_last_copy};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::counters::RoundKind;
 use messages::message::Message;
 use ring::members::Member;
-use ring::{NodeId, NodeRef, PartitionId, Time, pick_preferred_leader};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How long to wait for a leadership transfer before trying it again.
-const LEADERSHIP_TRANSFER_WAIT: Duration = Duration::from_millis(500);
 
 /// How often leader hints are repeated, since a hint can be lost and the leader can change.
 const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub(crate) struct Rebalancer {
     notified_version: u64,
     /// The latest placement version for which all partitions were queued.
     checked_version: u64,
-    transfer_started: BTreeMap<PartitionId, Time>,
+    leadership: LeaderBalancer,
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
@@ -199,16 +199,10 @@ impl Rebalancer {
         let needs_only_transfer =
             targets.len() == present.len() || targets.len() == 1 && !is_in(&targets, &ctx.me);
         if !has_dead && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
-            return self.balance_leadership(ctx, replicas, id, &targets);
+            let is_placed = self.leadership.balance(ctx, replicas, id, &targets);
+            return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
         }
-        // A node that is impaired or has to stop soon cannot wait for the placement to be reached.
-        let own_rank = ctx.leader_rank(ctx.me.id);
-        let successor = present.iter().filter(|n| is_in(&targets, n)).map(|n| (ctx.leader_rank(n.id), n.id));
-        if let Some((_, next)) =
-            successor.min_by_key(|s| s.0).filter(|s| s.0 < own_rank && own_rank > LeaderRank::Degraded)
-        {
-            self.transfer_leadership(ctx, replicas, id, next);
-        }
+        self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
         self.send_snapshots(ctx, replicas, transfers, id, &targets);
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
@@ -249,52 +243,6 @@ impl Rebalancer {
             } else {
                 self.unplaced.entry(id).or_default().push(*to);
             }
-        }
-    }
-
-    fn balance_leadership(
-        &mut self,
-        ctx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        targets: &[NodeRef],
-    ) -> RebalanceProgress {
-        let Some(preferred) = pick_preferred_leader(id, targets) else { return RebalanceProgress::Done };
-        let candidates = targets.iter().cycle().skip_while(|n| n.id != preferred.id).take(targets.len());
-        let own_rank = ctx.leader_rank(ctx.me.id);
-        // Among impaired members, leadership stays where it is.
-        let is_better = |n: &NodeRef| ctx.leader_rank(n.id) < own_rank.max(LeaderRank::DiskFull);
-        let leader =
-            candidates.copied().min_by_key(|n| ctx.leader_rank(n.id)).filter(is_better).unwrap_or(ctx.me);
-        if leader.id == ctx.me.id {
-            // Keep polling a suspected preferred leader: its return does not change the placement version.
-            // That of an absent one does.
-            let is_absent = ctx.members.get(preferred.id).is_some_and(Member::is_absent);
-            return if ctx.is_responsive(preferred.id) || is_absent {
-                RebalanceProgress::Done
-            } else {
-                RebalanceProgress::Pending
-            };
-        }
-        self.transfer_leadership(ctx, replicas, id, leader.id);
-        RebalanceProgress::Pending
-    }
-
-    fn transfer_leadership(
-        &mut self,
-        ctx: &mut Context,
-        replicas: &mut Replicas,
-        id: PartitionId,
-        to: NodeId,
-    ) {
-        let is_recent =
-            self.transfer_started.get(&id).is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT);
-        if !is_recent
-            && ctx.is_responsive(to)
-            && replicas.checkpoint_for_handover(ctx, id)
-            && replicas.transfer_leadership(ctx, id, to)
-        {
-            self.transfer_started.insert(id, ctx.now);
         }
     }
 

@@ -4,8 +4,8 @@
 //! moves therefore end.
 
 use crate::context::Context;
-use crate::context::fitness::REPLICA_ROOM_PER_MILLE;
 use crate::partition::Partition;
+use crate::rebalance::room::REPLICA_ROOM_PER_MILLE;
 use ring::Load;
 
 /// From this feature level on, collections spread by size, and leaders by rate instead of by number.

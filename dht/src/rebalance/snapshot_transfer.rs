@@ -13,9 +13,9 @@
 //! Source: `docs/design/protocol.md`, "Reconfiguration".
 
 use crate::context::Context;
-use crate::context::fitness::has_room;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
+use crate::rebalance::room::has_room;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::Message;
