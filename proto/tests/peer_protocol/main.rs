@@ -1,4 +1,4 @@
-//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that version 3 adds.
+//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that versions 3 and 4 add.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
@@ -9,30 +9,27 @@ mod log;
 mod patch;
 mod samples;
 mod stale;
+mod version_4;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
-use messages::keys::{KeyPage, KeyQuery};
-use messages::message::{AttemptResult, PartitionOp};
-use messages::stale::{StaleAnswer, StaleData, StaleTarget};
 use messages::{Message, Trace};
 use proto::peer::{
     HandshakeRejection, Hello, Welcome, decode_frame, put_padding, put_ring, put_traced_message,
 };
-use ring::{NodeId, PartitionId, Partitions, RingId, Space};
+use ring::{NodeId, Partitions, RingId, Space};
 use std::collections::BTreeMap;
-use store::Key;
 
 const RING: Option<RingId> = Some(RingId(0x0102_0304_0506_0708));
 
 /// The golden byte strings whose label starts with `section/`, by the rest of the label.
 fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
-    let lines =
-        concat!(include_str!("version-2.txt"), include_str!("version-3.txt")).lines().filter_map(|line| {
-            let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
-            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
-            Some((label, (0..hex.len()).step_by(2).map(byte).collect()))
-        });
+    let files = [include_str!("version-2.txt"), include_str!("version-3.txt"), include_str!("version-4.txt")];
+    let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
+        let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
+        Some((label, (0..hex.len()).step_by(2).map(byte).collect()))
+    });
     lines.collect()
 }
 
@@ -85,25 +82,14 @@ fn stale_reads_keep_their_bytes_and_need_version_3() {
 }
 
 #[test]
-fn queries_of_plain_keys_need_version_4() {
-    let (query, page, partition) = (KeyQuery::One(Key::new(b"k")), KeyPage::default(), PartitionId(1));
-    let op = PartitionOp::Keys(Box::new(query.clone()));
-    for message in [
-        Message::Attempt { partition, operation: 1, attempt: 1, waits_for_locks: true, promise_count: 0, op },
-        Message::AttemptReply { operation: 1, attempt: 1, result: AttemptResult::Keys(page.clone()) },
-        Message::StaleRead { read: 1, partition, age_max: None, target: Box::new(StaleTarget::Keys(query)) },
-        Message::StaleReadReply { read: 1, answer: StaleAnswer::Data(StaleData::Keys(page), None) },
-    ] {
-        assert_eq!(message.protocol_min(), 4, "{message:?}");
+fn the_messages_of_version_4_keep_their_bytes_and_need_it() {
+    assert_frames("message-4", &version_4::all());
+    for (label, message) in version_4::all() {
+        assert_eq!(message.protocol_min(), 4, "{label}");
+        let mut adapted = message.clone();
+        assert!(adapted.adapt_to(4) && adapted == message, "{label}");
+        assert!(!adapted.adapt_to(3) || adapted != message, "{label}");
     }
-}
-
-#[test]
-fn the_announcement_of_a_sync_needs_version_4() {
-    let body = paxos::PaxosBody::Synced { ballot: paxos::Ballot::default(), up_to: 1 };
-    let mut message =
-        Message::Log { partition: PartitionId(1), message: paxos::PaxosMessage { membership: 0, body } };
-    assert!(message.adapt_to(4) && !message.adapt_to(3));
 }
 
 /// Only a ring at feature level 1 sends these. Its commands and snapshots are also stored in data directories.

@@ -92,7 +92,7 @@ pub(crate) fn all() -> Vec<(String, Message)> {
     groups.into_iter().flat_map(labelled).collect()
 }
 
-fn member(state: MemberState) -> MemberInfo {
+pub(crate) fn member(state: MemberState) -> MemberInfo {
     MemberInfo {
         node: node(1),
         client_addr: (state == MemberState::Alive).then_some(node(2).addr),
