@@ -19,7 +19,9 @@ use std::net::SocketAddr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// Release 0.3, with peer protocol 3 and feature level 1.
-    Previous,
+    V0_3,
+    /// Release 0.4, with peer protocol 4 and feature level 2.
+    V0_4,
     /// This release.
     Current,
 }
@@ -28,7 +30,8 @@ impl Release {
     /// The newest peer protocol that it offers.
     pub fn protocol_max(self) -> u32 {
         match self {
-            Release::Previous => 3,
+            Release::V0_3 => 3,
+            Release::V0_4 => 4,
             Release::Current => 5,
         }
     }

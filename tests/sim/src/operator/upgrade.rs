@@ -60,8 +60,16 @@ impl UpgradeFrom {
     pub(super) fn kind(self) -> Option<ProcessKind> {
         match self {
             UpgradeFrom::Old => Some(ProcessKind::Old),
-            UpgradeFrom::PreviousMemory => Some(ProcessKind::Memory),
-            UpgradeFrom::PreviousDurable => None,
+            UpgradeFrom::Memory(_) => Some(ProcessKind::Memory),
+            UpgradeFrom::Durable(_) => None,
+        }
+    }
+
+    /// What is installed on its hosts. A node of [`ProcessKind::Old`] ignores that.
+    pub(super) fn release(self) -> Release {
+        match self {
+            UpgradeFrom::Old => Release::V0_3,
+            UpgradeFrom::Memory(release) | UpgradeFrom::Durable(release) => release,
         }
     }
 }
@@ -89,7 +97,7 @@ impl Operator {
         {
             return Ok(());
         }
-        let old = self.pick_slot(|s| s.release == Release::Previous);
+        let old = self.pick_slot(|s| s.release != Release::Current);
         let new = self.pick_slot(|s| s.release == Release::Current);
         let without_disk = self.pick_slot(|s| s.kind == ProcessKind::Memory);
         let Some(upgrade) = &mut self.upgrade else { return Ok(()) };
@@ -106,7 +114,7 @@ impl Operator {
         if let Some(id) = new.filter(|_| may_roll_back && self.draw.chance(150)) {
             upgrade.rollbacks += 1;
             self.count("node rolled back");
-            return self.reinstall(cluster, id, from.kind(), Release::Previous);
+            return self.reinstall(cluster, id, from.kind(), from.release());
         }
         if let Some(id) = old {
             self.count("node upgraded");

@@ -118,13 +118,13 @@ fn reinstall(h: &mut Hosts, hosts: &[u16], release: Release) {
 #[test]
 fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_is_finished() {
     let mut h = hosts();
-    h.install(&ALL, Release::Previous);
+    h.install(&ALL, Release::V0_3);
     let mut h = ring(h, 3);
     reinstall(&mut h, &ALL, Release::Current);
     let mut keys = write_keys(&mut h, 1, "upgraded", 5);
     assert_eq!(h.status(1).durability.feature_level, 1);
 
-    reinstall(&mut h, &[2], Release::Previous);
+    reinstall(&mut h, &[2], Release::V0_3);
     let report = h.finish_upgrade(1, false);
     assert_eq!((report.level, report.old.len()), (1, 1));
     keys.extend(write_keys(&mut h, 2, "rolled back", 5));
@@ -133,7 +133,7 @@ fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_i
     assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
     h.until("the level is stored", Hosts::are_disks_idle);
     h.stop(3);
-    h.install(&[3], Release::Previous);
+    h.install(&[3], Release::V0_3);
     assert_eq!(h.start_from(3, 3, &[]), Err(Exit::FeatureLevel));
     assert_has_all(&mut h, 2, &keys);
 }

@@ -1,6 +1,7 @@
 //! Durable rings under restarts, disk faults and upgrades.
 
 use sim::coverage::Coverage;
+use sim::process::Release;
 use sim::settings::plan;
 use sim::settings::plan::UpgradeFrom;
 use sim::{Profile, Scenario, Settings, SimOutcome, Storage, run_nodes};
@@ -63,9 +64,28 @@ fn swarms_of_faults_lose_nothing() {
     }
 }
 
+const ORIGINS: [UpgradeFrom; 5] = [
+    UpgradeFrom::Old,
+    UpgradeFrom::Memory(Release::V0_3),
+    UpgradeFrom::Durable(Release::V0_3),
+    UpgradeFrom::Memory(Release::V0_4),
+    UpgradeFrom::Durable(Release::V0_4),
+];
+
+#[test]
+fn a_campaign_of_upgrades_starts_from_every_release() {
+    let origin = |seed| {
+        let settings = Settings::draw(seed, Profile::All, Scenario::Load, 3, 200);
+        settings.with_storage(Storage::Upgrade).with_liveness(1).plan?.upgrade_from
+    };
+    for from in ORIGINS {
+        assert!((1..=50).any(|seed| origin(seed) == Some(from)), "{from:?}");
+    }
+}
+
 #[test]
 fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
-    for from in [UpgradeFrom::Old, UpgradeFrom::PreviousMemory, UpgradeFrom::PreviousDurable] {
+    for from in ORIGINS {
         let mut rollbacks = 0;
         for seed in 1..=30 {
             if rollbacks > 0 && !crate::sample(1..13).contains(&seed) {
