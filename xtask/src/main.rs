@@ -13,8 +13,8 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions [COMMIT]
-                   upgrade rings of the last release, or of 3b00043, and roll them back; inject faults into mixed rings;
-                   and follow the upgrade steps of the Compose, three-host and Debian deployments
+                   upgrade rings of the last release, or of 1bafff40 (0.3) or 3b00043 (0.2), and roll them back; inject faults
+                   into mixed rings; and follow the upgrade steps of the Compose, three-host and Debian deployments
   lasting-faults [PART]...
                    run kube-apiserver through each lasting fault, on kvnode and on etcd, and print one table. A PART selects
                    a store (kvnode, etcd), a size (3, 5) or a fault (paused, inbound, outbound, link, stalled-disk,
@@ -151,9 +151,9 @@ fn mixed_versions(commit: Option<&str>) -> Result {
             }
         }
     }
-    ["previous_release", "upgrade_paths::"].into_iter().try_for_each(|filter| {
-        run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1").envs(previous_release(commit)))
-    })
+    ["previous_release", "release_0_3", "life_cycle::", "upgrade_paths::"].into_iter().try_for_each(
+        |filter| run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1").envs(previous_release(commit))),
+    )
 }
 
 fn lasting_faults(parts: &[&str]) -> Result {

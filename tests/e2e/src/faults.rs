@@ -240,7 +240,7 @@ impl Ring {
         (0..self.size).try_for_each(|index| self.stop(index).and_then(|()| self.start_node(index)))
     }
 
-    /// Runs `kvnode upgrade finish`, and checks that this is what raises the previous release's feature level.
+    /// Runs `kvnode upgrade finish`, and checks the feature level before and after it.
     pub fn finish_upgrade(&self) -> Res<()> {
         let have_level = |level: u32| {
             (0..self.size).try_for_each(|index| {

@@ -23,14 +23,16 @@ pub struct Release {
 
 /// Release 0.2. Its nodes are memory-only.
 pub const RELEASE_0_2: Release = Release { commit: "3b00043", feature_level: 0 };
-/// Release 0.3, which is also the default of `tests/build-previous`.
+/// Release 0.3.
 pub const RELEASE_0_3: Release = Release { commit: "1bafff40", feature_level: 1 };
+/// Release 0.4, which is also the default of `tests/build-previous`.
+pub const RELEASE_0_4: Release = Release { commit: "15e8c948", feature_level: 2 };
 
 impl Release {
     /// The release that the tests upgrade from: the last one, unless `WIRE_TEST_PREVIOUS_RELEASE` names another.
     pub fn previous() -> Res<Release> {
-        let Ok(commit) = std::env::var(RELEASE_VARIABLE) else { return Ok(RELEASE_0_3) };
-        let known = [RELEASE_0_3, RELEASE_0_2];
+        let Ok(commit) = std::env::var(RELEASE_VARIABLE) else { return Ok(RELEASE_0_4) };
+        let known = [RELEASE_0_4, RELEASE_0_3, RELEASE_0_2];
         known.into_iter().find(|release| release.commit == commit).ok_or_else(|| {
             format!("{RELEASE_VARIABLE} is {commit}, and not one of {:?}", known.map(|r| r.commit))
         })
@@ -51,6 +53,16 @@ pub fn previous_program() -> Res<PathBuf> {
         return Ok(program);
     }
     Err(format!("{} is missing: tests/build-previous builds it from commit {commit}", program.display()))
+}
+
+/// Why a test that needs an earlier release with data directories cannot run, if so.
+pub fn durable_missing() -> Option<String> {
+    match Release::previous() {
+        Ok(previous) if !previous.has_data_dirs() => {
+            Some(format!("{} has no data directories", previous.commit))
+        }
+        _ => previous_program().err(),
+    }
 }
 
 /// Why a test that needs exactly this release cannot run, if so.

@@ -430,7 +430,7 @@ const CASES: &[Case] = &[
     case("backlog::large_writes_behind_a_paused_node_block_nothing", backlog::behind_a_pause, Need::Faults),
     case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
     case(
-        "backlog::a_ring_that_the_previous_release_has_blocked_serves_after_the_upgrade",
+        "backlog::a_ring_that_release_0_3_has_blocked_serves_after_the_upgrade",
         backlog::upgraded,
         Need::FaultsAndRelease(RELEASE_0_3),
     ),
@@ -520,7 +520,7 @@ fn unmet(need: Need) -> Option<String> {
             kube_apiserver::missing().or_else(|| release::previous_program().err())
         }
         Need::AllLastingFaults => lasting_faults::missing().or_else(|| unmet(Need::KubeApiserverAndEtcd)),
-        Need::LifeCycle => unmet(Need::Consul(&[])).or_else(|| release::missing(RELEASE_0_3)),
+        Need::LifeCycle => unmet(Need::Consul(&[])).or_else(release::durable_missing),
         Need::Patroni => patroni::instance::missing(),
         Need::PatroniAndHaproxy => {
             patroni::instance::missing().or_else(|| unmet(Need::Consul(&["haproxy", "-v"])))
