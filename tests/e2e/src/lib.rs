@@ -19,6 +19,7 @@ pub mod faults;
 pub mod grpc;
 pub mod http;
 pub mod large_ring;
+pub mod links;
 pub mod load;
 pub mod machines;
 pub mod poll;

@@ -1,9 +1,10 @@
-//! Simulated machines with a Docker engine or systemd each, created by `tests/machines`. They share an
+//! Simulated machines, plain or with a Docker engine or systemd, created by `tests/machines`. They share an
 //! isolated network and consist of namespaces, which the kernel removes with everything in them.
 
 use crate::Res;
 use crate::binary::workspace;
-use crate::poll::until;
+use crate::poll::{ensure, until};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -60,6 +61,11 @@ pub fn in_private_network(program: &Path) -> Command {
     command
 }
 
+/// Whether this process runs in such a network.
+pub fn is_in_private_network() -> bool {
+    std::env::var("MACHINES").is_ok_and(|name| name.starts_with("kvnode-machines-"))
+}
+
 /// A running machine. Dropping it acts like a power failure: the disk is kept.
 #[derive(Debug)]
 pub struct Machine {
@@ -68,6 +74,15 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Starts the machine at 10.77.0.`last` without any program, and waits until it is on the network.
+    pub fn plain(last: u8) -> Res<Machine> {
+        let machine = Machine::start("plain", last, &[])?;
+        until("the machine has started", STARTS_WITHIN, || {
+            ensure(machine.run(&["hostname"])? == format!("machine-{last}"), || machine.log_tail())
+        })?;
+        Ok(machine)
+    }
+
     /// Starts the machine at 10.77.0.`last` with a Docker engine. A restarted machine keeps its disk.
     pub fn with_engine(last: u8) -> Res<Machine> {
         Machine::start("engine", last, &[])
@@ -117,6 +132,18 @@ impl Machine {
     /// Its address.
     pub fn address(&self) -> String {
         self.address.to_string()
+    }
+
+    /// Its IP address.
+    pub fn ip(&self) -> Ipv4Addr {
+        self.address
+    }
+
+    /// A command that runs `program` on this machine's network, as a child of this process.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--net", "--target", &self.process.id().to_string()]).arg(program);
+        command
     }
 
     /// The client address of a node on this machine.
