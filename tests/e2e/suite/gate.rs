@@ -31,6 +31,7 @@ pub(crate) const CASES: &[&str] = &[
     "observability::command_line_and_dashboard_agree",
     "manual::the_examples_run_as_written",
     // Deployments.
+    "overlay::a_join_restarts_and_a_cut_lose_nothing",
     "containers::compose_makes_a_durable_ring_with_tls",
     "container_discovery::compose_registers_labelled_containers",
     "manual::the_production_guide_runs_as_written",

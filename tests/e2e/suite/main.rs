@@ -39,6 +39,7 @@ mod memory;
 mod monitoring;
 mod multi_host;
 mod observability;
+mod overlay;
 mod overload;
 mod patroni;
 mod placement;
@@ -460,6 +461,9 @@ const CASES: &[Case] = &[
     case("multi_host::nine_nodes_lose_any_one_of_three_hosts", multi_host::nine_nodes, Need::Engines),
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
     case("multi_host::both_ways_work_with_tls_and_users", multi_host::secured, Need::Engines),
+    case("overlay::a_join_restarts_and_a_cut_lose_nothing", overlay::short, Need::Engines),
+    case("overlay::memory_only_nodes_outlast_long_cuts", overlay::memory_only, Need::Engines),
+    case("overlay::durable_nodes_outlast_long_cuts_and_packet_loss", overlay::durable, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
     case(
         "debian::the_previous_release_keeps_its_etcd_data",

@@ -1,0 +1,115 @@
+//! Clients that run transactions over gRPC. Each transaction writes a receipt and increments its client's counter.
+//!
+//! Invariants:
+//! 1. An acknowledged transaction has its receipt, and one that was reported as not applied has none.
+//! 2. A counter equals the number of its client's receipts, so each transaction took effect once and as a whole, or not at all.
+
+use crate::deployment::SETTLES_WITHIN;
+use client::{Client, Condition, Error, Operation, Outcome, Value};
+use harness::Res;
+use harness::poll::{ensure, until};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
+
+const PAUSE: Duration = Duration::from_millis(100);
+/// This many more commits prove that a client is served.
+const PROGRESS: usize = 3;
+
+/// The result of each transaction of one client, in order.
+#[derive(Clone)]
+pub(super) struct Ledger {
+    name: String,
+    results: Arc<Mutex<Vec<Result<(), Error>>>>,
+}
+
+impl Ledger {
+    fn results(&self) -> MutexGuard<'_, Vec<Result<(), Error>>> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn receipt(&self, number: usize) -> String {
+        format!("{}/{number}", self.name)
+    }
+
+    pub(super) fn commits(&self) -> usize {
+        self.results().iter().flatten().count()
+    }
+
+    pub(super) fn last_error(&self) -> Option<Error> {
+        self.results().iter().rev().find_map(|result| result.clone().err())
+    }
+
+    /// Checks the invariants, once the client has stopped.
+    pub(super) async fn verify(&self, kv: &Client) -> Res<()> {
+        let (results, mut reads) = (self.results().clone(), JoinSet::new());
+        for (number, result) in results.into_iter().enumerate() {
+            let (kv, key) = (kv.clone(), self.receipt(number));
+            reads.spawn(async move {
+                let exists = kv.get(&key).await.map_err(|e| format!("reading {key}: {e}"))?.is_some();
+                match result {
+                    Ok(()) if !exists => Err(format!("LOST: {key} was acknowledged")),
+                    Err(e) if exists && e.outcome() == Outcome::NotDone => {
+                        Err(format!("{key} exists after: {e}"))
+                    }
+                    Ok(()) | Err(_) => Ok(i64::from(exists)),
+                }
+            });
+        }
+        let receipts = reads.join_all().await.into_iter().sum::<Res<i64>>()?;
+        let counter = kv.get(&self.name).await.map_err(|e| e.to_string())?.map(|entry| entry.value);
+        ensure(counter == Some(Value::int(receipts)), || {
+            format!("{} has {receipts} receipts, and its counter is {counter:?}", self.name)
+        })
+    }
+}
+
+/// A running client.
+pub(super) struct Writer {
+    pub(super) ledger: Ledger,
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl Writer {
+    pub(super) fn start(name: &str, kv: Client, runtime: &Runtime) -> Writer {
+        let (ledger, stop) =
+            (Ledger { name: name.to_owned(), results: Arc::default() }, CancellationToken::new());
+        Writer { task: runtime.spawn(write(kv, ledger.clone(), stop.clone())), ledger, stop }
+    }
+
+    /// Lets its transaction end.
+    pub(super) async fn finish(self) -> Res<Ledger> {
+        self.stop.cancel();
+        self.task.await.map(|()| self.ledger).map_err(|e| e.to_string())
+    }
+}
+
+/// Waits until each of these clients has committed several more transactions.
+pub(super) fn wait_for_progress<'a>(writers: impl IntoIterator<Item = &'a Writer>) -> Res<()> {
+    let goals: Vec<_> = writers.into_iter().map(|w| (&w.ledger, w.ledger.commits() + PROGRESS)).collect();
+    goals.into_iter().try_for_each(|(ledger, goal)| {
+        until(&format!("{} commits", ledger.name), SETTLES_WITHIN, || {
+            ensure(ledger.commits() >= goal, || format!("its last error is {:?}", ledger.last_error()))
+        })
+    })
+}
+
+async fn write(kv: Client, ledger: Ledger, stop: CancellationToken) {
+    for number in (0..).take_while(|_| !stop.is_cancelled()) {
+        let one = Value::int(1);
+        let operations = &[
+            Operation::put(&ledger.receipt(number), &one, Condition::Always),
+            Operation::add_on_number(&ledger.name, &one),
+        ];
+        let result = kv
+            .transaction(
+                |tx| async move { tx.run(operations).await?.into_iter().try_for_each(|a| a.map(drop)) },
+            )
+            .await;
+        ledger.results().push(result);
+        tokio::time::sleep(PAUSE).await;
+    }
+}
