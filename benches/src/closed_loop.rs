@@ -146,6 +146,11 @@ impl LoadResult {
         Duration::from_micros(sorted.get(at).copied().map_or(0, u64::from))
     }
 
+    /// The number of successful calls that took at least this long.
+    pub fn count_from(&self, latency: Duration) -> usize {
+        self.micros.iter().filter(|micros| u128::from(**micros) >= latency.as_micros()).count()
+    }
+
     /// Awaits a call, and adds its result. Returns whether it has succeeded.
     pub async fn record(&mut self, call: impl Future<Output = Result<(), String>>) -> bool {
         let began = Instant::now();

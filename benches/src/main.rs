@@ -13,6 +13,7 @@ mod commands {
     pub(crate) mod echo;
     pub(crate) mod etcd;
     pub(crate) mod key_spaces;
+    pub(crate) mod network;
     pub(crate) mod noisy_neighbour;
     pub(crate) mod overload;
     pub(crate) mod scale;
@@ -21,7 +22,7 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    backup, compare, consul, consul_checks, contention, dns, durability, echo, etcd, key_spaces,
+    backup, compare, consul, consul_checks, contention, dns, durability, echo, etcd, key_spaces, network,
     noisy_neighbour, overload, scale, threads,
 };
 use std::process::ExitCode;
@@ -41,6 +42,8 @@ enum Command {
     KeySpaces(key_spaces::Settings),
     /// A quiet tenant's latency while another saturates the ring, compared with an etcd cluster that both share
     NoisyNeighbour(noisy_neighbour::Settings),
+    /// Joins, a far node and idle traffic on slow links, compared with etcd; needs root
+    Network(network::Settings),
     /// Backup and restore compared with etcd's snapshots, and with export, import and a restart
     Backup(backup::Settings),
     /// Writes and reads of Consul's keys on a durable ring, compared with Consul on the same disk
@@ -68,6 +71,7 @@ fn main() -> ExitCode {
         Command::Threads(settings) => threads::run(&settings),
         Command::KeySpaces(settings) => key_spaces::run(&settings),
         Command::NoisyNeighbour(settings) => noisy_neighbour::run(&settings),
+        Command::Network(settings) => network::run(&settings),
         Command::Backup(settings) => backup::run(settings),
         Command::Consul(settings) => consul::run(&settings),
         Command::ConsulChecks(settings) => consul_checks::run(&settings),
