@@ -60,16 +60,16 @@ impl UpgradeFrom {
     pub(super) fn kind(self) -> Option<ProcessKind> {
         match self {
             UpgradeFrom::Old => Some(ProcessKind::Old),
-            UpgradeFrom::Memory(_) => Some(ProcessKind::Memory),
-            UpgradeFrom::Durable(_) => None,
+            UpgradeFrom::Memory0_3 | UpgradeFrom::Memory0_4 => Some(ProcessKind::Memory),
+            UpgradeFrom::Durable0_3 | UpgradeFrom::Durable0_4 => None,
         }
     }
 
     /// What is installed on its hosts. A node of [`ProcessKind::Old`] ignores that.
     pub(super) fn release(self) -> Release {
         match self {
-            UpgradeFrom::Old => Release::V0_3,
-            UpgradeFrom::Memory(release) | UpgradeFrom::Durable(release) => release,
+            UpgradeFrom::Old | UpgradeFrom::Memory0_3 | UpgradeFrom::Durable0_3 => Release::V0_3,
+            UpgradeFrom::Memory0_4 | UpgradeFrom::Durable0_4 => Release::V0_4,
         }
     }
 }

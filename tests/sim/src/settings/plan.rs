@@ -2,7 +2,6 @@
 //! network, timeouts and workload with and without disks.
 
 use crate::fault::Fault;
-use crate::process::Release;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::{Profile, Storage};
 use crate::settings::Settings;
@@ -14,10 +13,14 @@ use core::time::Duration;
 pub enum UpgradeFrom {
     /// Release 0.2, which has no disks.
     Old,
-    /// A later release without disks.
-    Memory(Release),
-    /// A later release with disks. Its nodes keep their ids when they are upgraded or rolled back.
-    Durable(Release),
+    /// Release 0.3 without disks.
+    Memory0_3,
+    /// Release 0.3 with disks. Its nodes keep their ids when they are upgraded or rolled back.
+    Durable0_3,
+    /// Release 0.4 without disks.
+    Memory0_4,
+    /// Release 0.4 with disks.
+    Durable0_4,
 }
 
 /// A fault that the operator can inject.
@@ -121,13 +124,12 @@ impl Settings {
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
         // The seed shows the release. Regression seeds that were found with 0.3 rely on this rule.
-        let release = if self.seed.is_multiple_of(3) { Release::V0_3 } else { Release::V0_4 };
-        let origins = [
-            UpgradeFrom::Old,
-            UpgradeFrom::Memory(release),
-            UpgradeFrom::Durable(release),
-            UpgradeFrom::Durable(release),
-        ];
+        let (memory, durable) = if self.seed.is_multiple_of(3) {
+            (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3)
+        } else {
+            (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4)
+        };
+        let origins = [UpgradeFrom::Old, memory, durable, durable];
         let upgrade_from = d.pick(&origins).filter(|_| storage == Storage::Upgrade);
         self.plan = Some(Plan { storage, upgrade_from, upgrade_pause: None, faults, moves_addresses });
         self

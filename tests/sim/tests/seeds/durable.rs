@@ -1,7 +1,6 @@
 //! Durable rings under restarts, disk faults and upgrades.
 
 use sim::coverage::Coverage;
-use sim::process::Release;
 use sim::settings::plan;
 use sim::settings::plan::UpgradeFrom;
 use sim::{Profile, Scenario, Settings, SimOutcome, Storage, run_nodes};
@@ -66,10 +65,10 @@ fn swarms_of_faults_lose_nothing() {
 
 const ORIGINS: [UpgradeFrom; 5] = [
     UpgradeFrom::Old,
-    UpgradeFrom::Memory(Release::V0_3),
-    UpgradeFrom::Durable(Release::V0_3),
-    UpgradeFrom::Memory(Release::V0_4),
-    UpgradeFrom::Durable(Release::V0_4),
+    UpgradeFrom::Memory0_3,
+    UpgradeFrom::Durable0_3,
+    UpgradeFrom::Memory0_4,
+    UpgradeFrom::Durable0_4,
 ];
 
 #[test]
