@@ -3,6 +3,7 @@
 use core::time::Duration;
 use messages::storage::FEATURE_LEVEL_MAX;
 use paxos::MessageLimits;
+use ring::members::ZonePreference;
 use ring::{NodeId, Profile, Zone};
 
 /// A write is large if this many of its size reach a partition's limit on undecided entries.
@@ -32,6 +33,8 @@ pub struct Config {
     pub memory_bytes_max: usize,
     /// This node's failure domain.
     pub zone: Option<Zone>,
+    /// The zone whose members should lead, while they are fit to.
+    pub leader_zone: Option<Zone>,
     /// If this is a virtual node, the main node of its process.
     pub process: Option<NodeId>,
     /// A node sheds partitions above this share of its memory for data. It is well below the limit, because the data
@@ -168,6 +171,14 @@ impl Config {
         }
     }
 
+    pub(crate) fn zone_preference(&self) -> ZonePreference {
+        match &self.leader_zone {
+            None => ZonePreference::Unset,
+            zone if *zone == self.zone => ZonePreference::Inside,
+            Some(_) => ZonePreference::Outside,
+        }
+    }
+
     /// The profile of the node `id` with these settings.
     pub(crate) fn profile(&self, id: NodeId) -> Profile {
         let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);
@@ -187,6 +198,7 @@ impl Default for Config {
             value_bytes_max: 16 << 20,
             memory_bytes_max: usize::MAX,
             zone: None,
+            leader_zone: None,
             process: None,
             shed_above_per_mille: 600,
             spread_bytes_min: 256 << 10,

@@ -8,6 +8,7 @@ pub(crate) mod peers;
 mod placement;
 pub(crate) mod refusals;
 mod restarts;
+mod round_trips;
 
 use crate::config::Config;
 use crate::context::refusals::RefusedWrites;

@@ -6,6 +6,7 @@
 //! 2. The proposals and leadership checks of a batch of inputs are sent together, at the first
 //!    [`DhtNode::poll_effect`].
 
+mod claims;
 mod dispatch;
 mod durable;
 mod health;
@@ -134,6 +135,7 @@ impl DhtNode {
             profile: (config.peer_protocol_max >= 3).then(|| Arc::new(config.profile(me.id))),
             load: ring::Load::default(),
             health: None,
+            leadership: (config.peer_protocol_max >= 5).then(Arc::default),
         };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.

@@ -431,10 +431,15 @@ impl Message {
 
     /// The oldest peer protocol that has this message. It is dropped on a connection with an older one.
     pub fn protocol_min(&self) -> u32 {
+        if let Message::Relay { messages, .. } = self {
+            return messages.iter().map(Message::protocol_min).fold(4, u32::max);
+        }
+        if self.members().iter().any(|m| m.leadership.is_some()) {
+            return 5;
+        }
         let needs_version_4 = matches!(
             self,
-            Message::Relay { .. }
-                | Message::NoRoom { .. }
+            Message::NoRoom { .. }
                 | Message::LastCopy { .. }
                 | Message::LocalCollections { .. }
                 | Message::AttemptReply {
@@ -510,6 +515,12 @@ impl Message {
     pub fn adapt_to(&mut self, protocol: u32) -> bool {
         if let (Message::Join { info, .. }, ..3) = (&mut *self, protocol) {
             info.profile = None;
+        }
+        if protocol < 5 {
+            self.members_mut().iter_mut().for_each(|m| m.leadership = None);
+            if let Message::Relay { messages, .. } = self {
+                messages.retain_mut(|m| m.adapt_to(protocol));
+            }
         }
         if protocol < 4 {
             self.members_mut().iter_mut().for_each(|m| m.health = None);

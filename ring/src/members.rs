@@ -20,6 +20,7 @@
 //! Unlike Scalaris, which runs one heartbeat process per monitored node, this is one detector with indirect
 //! probes.
 
+mod claims;
 mod degraded;
 mod detector;
 mod detours;
@@ -28,20 +29,25 @@ mod gossip;
 mod health;
 mod holders;
 pub mod info;
+mod leadership;
 mod probing;
+mod round_trip;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use claims::Claims;
 pub use degraded::{Degradation, find_degraded};
 pub use detector::DetectorConfig;
 pub use gossip::Gossip;
 pub use health::{Health, Impairment};
 pub use info::{MemberInfo, MemberState};
+pub use leadership::{Fitness, Leadership, ZonePreference};
 pub use table::Member;
 
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
+use core::time::Duration;
 use detours::Detour;
 use exchange::RelayedProbe;
 use gossip::UpdateQueue;
@@ -98,6 +104,7 @@ pub struct Members {
     /// When a digest was last sent to a node that is not in the table.
     unknown_digest_sent_at: Option<Time>,
     deaths_refuted: u64,
+    round_trip_max: Duration,
     schedule: ProbeSchedule,
     rng: ChaCha8Rng,
     outputs: VecDeque<MembersOutput>,
@@ -113,6 +120,7 @@ impl Members {
             updates: UpdateQueue::default(),
             has_data: false,
             deaths_refuted: 0,
+            round_trip_max: Duration::ZERO,
             probe: 0,
             relays: BTreeMap::new(),
             probing: BTreeSet::new(),
@@ -128,6 +136,11 @@ impl Members {
     /// How often this node has learnt that it was considered dead.
     pub fn deaths_refuted(&self) -> u64 {
         self.deaths_refuted
+    }
+
+    /// The longest usual round trip to a member. It rises at once, and falls at the next anti-entropy round.
+    pub fn round_trip_max(&self) -> Duration {
+        self.round_trip_max
     }
 
     /// This node's own entry.

@@ -21,6 +21,7 @@ use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, Rejection};
 use ring::members::{Member, MemberEvent, MembersOutput};
 use ring::{Load, NodeId, NodeRef, Profile};
+use std::sync::Arc;
 use store::CommandResult;
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
@@ -442,9 +443,14 @@ impl DhtNode {
             ctx.recheck_placement();
         }
         let health = self.check_health();
+        let claims = self.claims();
         let ctx = &mut self.ctx;
         ctx.members.update_me(ctx.now, |m| {
             m.health = health;
+            if let Some(leadership) = m.leadership.as_mut().map(Arc::make_mut) {
+                leadership.claims = claims;
+                leadership.fitness.zone = ctx.config.zone_preference();
+            }
             (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);
             (m.scheduling_delay_ms, m.packet_bytes_max, m.load) = (late_ms, packet_bytes, load);
         });

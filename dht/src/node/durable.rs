@@ -164,6 +164,7 @@ impl DhtNode {
                 state: if is_kept { MemberState::Alive } else { m.info.state },
                 load: Load::default(),
                 health: None,
+                leadership: None,
                 ..m.info.clone()
             }
         };

@@ -71,8 +71,10 @@ impl LeaderBalancer {
         id: PartitionId,
         to: NodeId,
     ) {
-        let is_recent =
-            self.transfer_started.get(&id).is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT);
+        let is_recent = self
+            .transfer_started
+            .get(&id)
+            .is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT + 2 * ctx.round_trip_max());
         if !is_recent
             && ctx.is_responsive(to)
             && replicas.checkpoint_for_handover(ctx, id)

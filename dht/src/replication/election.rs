@@ -113,7 +113,7 @@ impl Replicas {
     /// attempts, so that one candidate can win before the next starts, however slow nodes, disks and network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
         let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
-        let trip = members.filter_map(|n| ctx.members.get(n.id)?.round_trip).max().unwrap_or_default();
+        let trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
         // Cap the round trip: an outlier caused by a stall says nothing about the network, and a member that
         // is always this slow gets suspected.
         let trip = trip.min(ctx.config.suspect_after);

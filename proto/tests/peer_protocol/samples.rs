@@ -108,6 +108,7 @@ pub(crate) fn member(state: MemberState) -> MemberInfo {
         profile: None,
         load: Load::default(),
         health: None,
+        leadership: None,
     }
 }
 

@@ -61,6 +61,7 @@ mod tests {
             profile: None,
             load: crate::Load::default(),
             health: None,
+            leadership: None,
         };
         let all: Vec<MemberInfo> = (0..).zip(all).map(member_info).collect();
         find_degraded(all.iter()).into_iter().map(|(n, why)| (n.id.0, why)).collect()

@@ -48,6 +48,7 @@ impl Members {
                 self.apply_updates(now, from, updates);
                 if let Some(m) = self.table.others.get_mut(&from.id) {
                     m.on_ack(now, probe);
+                    self.round_trip_max = self.round_trip_max.max(m.round_trip.unwrap_or_default());
                 }
                 // Pings and acks are never relayed, so the direct link works in both directions.
                 self.detours.remove(&from.id);

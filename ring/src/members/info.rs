@@ -1,6 +1,7 @@
 //! The information that a node gossips about itself. All of it is advisory.
 
 use super::health::{Health, Impairment};
+use super::leadership::{Fitness, Leadership};
 use crate::ident::NodeRef;
 use crate::profile::{Load, Profile};
 use crate::space::Position;
@@ -53,9 +54,16 @@ pub struct MemberInfo {
     pub load: Load,
     /// Its problems, if it has any. They need peer protocol 4.
     pub health: Option<Arc<Health>>,
+    /// What it leads, and how well it would lead. Every node of peer protocol 5 reports this, and no node stores it.
+    pub leadership: Option<Arc<Leadership>>,
 }
 
 impl MemberInfo {
+    /// How well it would lead.
+    pub fn fitness(&self) -> Option<&Fitness> {
+        self.leadership.as_ref().map(|l| &l.fitness)
+    }
+
     /// What is wrong with its disk.
     pub fn impairment(&self) -> Option<Impairment> {
         self.health.as_ref()?.impairment
@@ -97,14 +105,18 @@ enum Optional {
     ClientAddr(SocketAddr),
     WithProfile(Option<SocketAddr>, Arc<Profile>, Load),
     WithHealth(Option<SocketAddr>, Option<Arc<Profile>>, Load, Arc<Health>),
+    WithLeadership(Option<SocketAddr>, Option<Arc<Profile>>, Load, Option<Arc<Health>>, Arc<Leadership>),
 }
 
 impl From<MemberInfo> for Encoded {
     fn from(m: MemberInfo) -> Encoded {
-        let optional = match (m.profile, m.health) {
-            (profile, Some(health)) => Optional::WithHealth(m.client_addr, profile, m.load, health),
-            (Some(profile), None) => Optional::WithProfile(m.client_addr, profile, m.load),
-            (None, None) => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
+        let optional = match (m.profile, m.health, m.leadership) {
+            (profile, health, Some(leadership)) => {
+                Optional::WithLeadership(m.client_addr, profile, m.load, health, leadership)
+            }
+            (profile, Some(health), None) => Optional::WithHealth(m.client_addr, profile, m.load, health),
+            (Some(profile), None, None) => Optional::WithProfile(m.client_addr, profile, m.load),
+            (None, None, None) => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
         };
         Encoded {
             node: m.node,
@@ -124,11 +136,14 @@ impl From<MemberInfo> for Encoded {
 
 impl From<Encoded> for MemberInfo {
     fn from(m: Encoded) -> MemberInfo {
-        let (client_addr, profile, load, health) = match m.optional {
-            Optional::None => (None, None, Load::default(), None),
-            Optional::ClientAddr(addr) => (Some(addr), None, Load::default(), None),
-            Optional::WithProfile(addr, profile, load) => (addr, Some(profile), load, None),
-            Optional::WithHealth(addr, profile, load, health) => (addr, profile, load, Some(health)),
+        let (client_addr, profile, load, health, leadership) = match m.optional {
+            Optional::None => (None, None, Load::default(), None, None),
+            Optional::ClientAddr(addr) => (Some(addr), None, Load::default(), None, None),
+            Optional::WithProfile(addr, profile, load) => (addr, Some(profile), load, None, None),
+            Optional::WithHealth(addr, profile, load, health) => (addr, profile, load, Some(health), None),
+            Optional::WithLeadership(addr, profile, load, health, leadership) => {
+                (addr, profile, load, health, Some(leadership))
+            }
         };
         MemberInfo {
             node: m.node,
@@ -145,6 +160,7 @@ impl From<Encoded> for MemberInfo {
             profile,
             load,
             health,
+            leadership,
         }
     }
 }

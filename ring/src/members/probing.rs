@@ -293,6 +293,8 @@ impl Members {
     /// Expires old entries, then sends one random member a digest, and a ping to measure the round-trip time.
     fn anti_entropy(&mut self, now: Time) {
         self.table.forget(&self.config, now);
+        self.round_trip_max =
+            self.iter().filter(|m| m.is_in_ring()).filter_map(|m| m.round_trip).max().unwrap_or_default();
         for id in self.sample(1, self.me.node.id) {
             let Some(to) = self.get(id).map(|m| m.info.node) else { continue };
             self.ping(now, id);

@@ -8,12 +8,10 @@
 use crate::ident::NodeId;
 use crate::members::detector::{DetectorConfig, ProbeState};
 use crate::members::info::{MemberInfo, MemberState};
+use crate::members::round_trip::RoundTrips;
 use crate::time::Time;
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
-
-/// Maximum number of unanswered pings tracked per member for measuring the round-trip time.
-const IN_FLIGHT_MAX: usize = 8;
+use std::collections::BTreeMap;
 
 /// A known node.
 #[derive(Clone, Debug)]
@@ -24,7 +22,7 @@ pub struct Member {
     pub is_suspected: bool,
     /// The last evidence that it is alive: a direct message, an indirect ack, or its entry into the table.
     pub last_contact: Time,
-    /// The smoothed round-trip time of pings.
+    /// The usual round trip: the median of the latest pings.
     pub round_trip: Option<Duration>,
     /// When this node learned of the member's current state.
     pub since: Time,
@@ -46,7 +44,7 @@ pub struct Member {
     /// Whether it was already gone when this node first learned of it. Such entries are not gossiped, or they
     /// would circulate forever.
     is_second_hand: bool,
-    in_flight: VecDeque<(u64, Time)>,
+    pub(super) round_trips: RoundTrips,
 }
 
 impl Member {
@@ -67,7 +65,7 @@ impl Member {
             timeout_doublings: 0,
             last_relay: None,
             is_second_hand: false,
-            in_flight: VecDeque::new(),
+            round_trips: RoundTrips::default(),
         }
     }
 
@@ -89,10 +87,7 @@ impl Member {
 
     /// Notes that a ping was sent.
     pub(super) fn on_pinged(&mut self, now: Time, probe: u64) {
-        if self.in_flight.len() >= IN_FLIGHT_MAX {
-            self.in_flight.pop_front();
-        }
-        self.in_flight.push_back((probe, now));
+        self.round_trips.on_pinged(now, probe);
         self.last_exchange = now;
         self.unanswered_since.get_or_insert(now);
     }
@@ -112,15 +107,13 @@ impl Member {
     /// nodes share a CPU, and retrying earlier would make it longer.
     pub(super) fn is_ack_expected(&self, config: &DetectorConfig, now: Time) -> bool {
         let typical = self.round_trip.unwrap_or_default().min(config.suspect_after / 3);
-        self.in_flight.back().is_some_and(|(_, sent)| now.since(*sent) < typical)
+        self.round_trips.last_pinged().is_some_and(|sent| now.since(sent) < typical)
     }
 
-    /// Updates the smoothed round-trip time from an ack.
+    /// Updates the round trip from an ack.
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) {
-        let Some(i) = self.in_flight.iter().position(|(p, _)| *p == probe) else { return };
-        let Some((_, sent)) = self.in_flight.remove(i) else { return };
-        let sample = now.since(sent);
-        self.round_trip = Some(self.round_trip.map_or(sample, |old| (old * 7 + sample) / 8));
+        self.round_trips.on_ack(now, probe);
+        self.round_trip = self.round_trips.median();
     }
 }
 
@@ -178,9 +171,10 @@ impl MemberTable {
     /// Merges an entry if it is newer than the local one.
     pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> MergeOutcome {
         let Some(m) = self.others.get_mut(&info.node.id) else { return self.insert(config, now, info) };
-        // A node of an older protocol passes an entry on without its health.
-        let adds_health = rank(&info) == rank(&m.info) && info.health.is_some() && m.info.health.is_none();
-        if rank(&info) <= rank(&m.info) && !adds_health {
+        // A node of an older protocol passes an entry on without the parts that it does not know.
+        let adds_part = info.health.is_some() && m.info.health.is_none()
+            || info.leadership.is_some() && m.info.leadership.is_none();
+        if rank(&info) < rank(&m.info) || rank(&info) == rank(&m.info) && !adds_part {
             let is_contradiction = is_in_ring(info.state) && m.info.state == MemberState::Dead;
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }

@@ -31,6 +31,7 @@ fn info(i: u64, incarnation: u64, state: MemberState) -> MemberInfo {
         profile: None,
         load: crate::Load::default(),
         health: None,
+        leadership: None,
     }
 }
 

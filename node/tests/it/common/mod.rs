@@ -415,6 +415,7 @@ impl Map {
                 profile: None,
                 load: ring::Load::default(),
                 health: None,
+                leadership: None,
             },
             is_suspected: false,
             heard_ago: Duration::from_millis(3),

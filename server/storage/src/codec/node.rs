@@ -130,6 +130,7 @@ fn decode_member(member: &schema::Member) -> Result<MemberInfo, DecodeError> {
         scheduling_delay_ms: narrow(member.scheduling_delay_ms, "scheduling delay")?,
         packet_bytes_max: narrow(member.packet_bytes_max, "packet size")?,
         health: None,
+        leadership: None,
         profile: member.profile.as_deref().map(decode_profile).transpose()?.map(Arc::new),
         load: Load::default(),
     })

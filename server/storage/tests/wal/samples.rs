@@ -58,6 +58,7 @@ pub(crate) fn node_record() -> NodeRecord {
         profile: None,
         load: ring::Load::default(),
         health: None,
+        leadership: None,
     };
     let info = RingInfo {
         ring: RingId(10),
