@@ -11,7 +11,6 @@ use runtime::handle::NodeHandle;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
-use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -85,7 +84,7 @@ impl fmt::Display for HostPort {
 pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
     let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
     // Concurrently: the name of a node that is down may take the whole timeout.
-    let lookups = hosts.iter().map(|h| timeout(RESOLVE_TIMEOUT, lookup_host((h.host.clone(), h.port))));
+    let lookups = hosts.iter().map(|h| timeout(RESOLVE_TIMEOUT, net::resolve(&h.host, h.port)));
     for (h, result) in hosts.iter().zip(join_all(lookups.collect::<Vec<_>>()).await) {
         match result {
             Ok(Ok(addrs)) => found.extend(addrs),

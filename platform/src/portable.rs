@@ -120,6 +120,7 @@ pub fn abstract_socket_address(_name: &[u8]) -> io::Result<net::SocketAddr> {
 }
 
 /// The number of a network interface, for the zone of an IPv6 address.
+#[allow(clippy::disallowed_methods, reason = "the static program does not use the fallbacks")]
 pub fn interface_index(name: &str) -> Option<u32> {
     // The resolver translates the zone of a link-local address (RFC 4007, section 11).
     match (format!("fe80::1%{name}"), 0).to_socket_addrs().ok()?.next()? {

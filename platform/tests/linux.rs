@@ -11,7 +11,7 @@ use std::time::Duration;
 fn a_listener_that_drops_new_connections_keeps_its_backlog() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let early = TcpStream::connect(address).unwrap();
+    let early = TcpStream::connect_timeout(&address, Duration::from_secs(10)).unwrap();
     system::drop_new_connections(&listener).unwrap();
     assert!(TcpStream::connect_timeout(&address, Duration::from_millis(100)).is_err());
     assert_eq!(listener.accept().unwrap().1, early.local_addr().unwrap());

@@ -153,6 +153,7 @@ mod tests {
     #[tokio::test]
     async fn a_response_that_arrives_before_the_request_is_accepted() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        #[allow(clippy::disallowed_methods, reason = "an address needs no lookup")]
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.write_all(b"HTTP/1.0 200 OK\n\nall is well").await.unwrap();

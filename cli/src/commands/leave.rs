@@ -58,8 +58,8 @@ async fn members_named(name: &str, mut members: Vec<Member>) -> Vec<Member> {
     let addresses: Vec<SocketAddr> = match name.parse::<IpAddr>() {
         Ok(ip) => vec![SocketAddr::new(ip, 0)],
         Err(_) => {
-            let host = if name.contains(':') { name.to_owned() } else { format!("{name}:0") };
-            tokio::net::lookup_host(host).await.into_iter().flatten().collect()
+            let (host, port) = net::split_port(name).unwrap_or((name, 0));
+            net::resolve(host, port).await.unwrap_or_default()
         }
     };
     let is_named = |text: &str| {

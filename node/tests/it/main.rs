@@ -1,4 +1,5 @@
 //! Integration tests of the `kvnode` program, its ports and its protocols, built as one test binary.
+#![allow(clippy::disallowed_methods, reason = "tests may use the system's resolver")]
 
 mod allocation;
 mod availability;

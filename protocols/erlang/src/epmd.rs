@@ -103,7 +103,7 @@ async fn acquire(addr: SocketAddr, own: &Registration) -> io::Result<Role> {
         Err(error) => return Err(error),
     }
     let register = async {
-        let mut stream = TcpStream::connect(config::reachable(addr)).await?;
+        let mut stream = net::connect_any(&[config::reachable(addr)]).await?;
         stream.write_all(&sized(&[&[ALIVE2_REQUEST], &own.0[..]].concat())).await?;
         match (stream.read_u8().await?, stream.read_u8().await?) {
             (ALIVE2_X_RESPONSE, 0) => _ = stream.read_u32().await?,

@@ -9,11 +9,10 @@ use core::time::Duration;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
-use tokio::net::lookup_host;
 use tokio::time::{Instant, timeout};
 
 /// How long resolving the machine's host name may delay the start.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A Java client that rejects a name retries at once.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// How many rejections are remembered.
@@ -92,7 +91,7 @@ impl NodeNames {
 /// The addresses to which this machine's host name resolves.
 pub(crate) async fn host_addresses() -> Vec<IpAddr> {
     let host = platform::host_name();
-    let resolved = timeout(LOOKUP_TIMEOUT, lookup_host((host.as_str(), 0))).await;
+    let resolved = timeout(LOOKUP_TIMEOUT, net::resolve(&host, 0)).await;
     let mut addresses: Vec<IpAddr> = resolved.into_iter().flatten().flatten().map(|addr| addr.ip()).collect();
     addresses.sort_unstable();
     addresses.dedup();

@@ -14,7 +14,6 @@ use runtime::{listener, task};
 use rustix::process::{Resource, getrlimit};
 use scalaris_api::latencies::Latencies;
 use service::Api;
-use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -173,9 +172,8 @@ impl ServerState {
         slot: OwnedSemaphorePermit,
     ) -> io::Result<()> {
         let from = stream.peer_addr()?;
-        stream.set_nodelay(true)?;
+        net::configure(&stream)?;
         platform::set_send_timeout(&stream, UNRESPONSIVE_MAX)?;
-        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(UNRESPONSIVE_MAX))?;
         let handshake = handshake::accept(&mut stream, &self.names, self.cookie.as_str(), self.creation);
         let Some(accepted) =
             self.api.info().shutdown.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, handshake)).await

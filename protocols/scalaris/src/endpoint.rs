@@ -37,7 +37,6 @@ use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use telemetry::moment::Moment;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 
@@ -306,7 +305,7 @@ impl Node for ScalarisNode {
         let secure = self.info.tls().cloned();
         async move {
             let request = request.body(body).ok()?;
-            let socket = TcpStream::connect(client_addr).await.ok()?;
+            let socket = net::connect_any(&[client_addr]).await.ok()?;
             let stream = match secure {
                 Some(secure) => secure.connect(client_addr, socket).await.ok()?,
                 None => tls::MaybeTlsStream::Plain(socket),

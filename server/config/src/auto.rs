@@ -6,7 +6,7 @@
 
 use super::{CLIENT_PORT, Listen, Settings};
 use core::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// Addresses reserved for documentation. They follow the default route, and nothing is ever sent to them.
 const ROUTE_PROBE_ADDRESSES: [IpAddr; 2] =
@@ -117,7 +117,7 @@ impl Settings {
             Listen::Auto { port } => port,
         };
         let mut known =
-            self.join.iter().filter_map(|h| (h.host.as_str(), h.port).to_socket_addrs().ok()).flatten();
+            self.join.iter().filter_map(|h| net::resolve_blocking(&h.host, h.port).ok()).flatten();
         let picked =
             known.find_map(|h| AutoAddress::towards(h).ok()).unwrap_or_else(AutoAddress::without_seed);
         SocketAddr::new(picked.ip, port)

@@ -419,6 +419,6 @@ async fn accept_any(
 }
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+    net::configure(stream)?;
     platform::set_send_timeout(stream, UNREAD_MAX)
 }

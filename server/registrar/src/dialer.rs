@@ -11,11 +11,10 @@ use core::time::Duration;
 use formats::discovery::records::ProbeDefinition;
 use probe::check::{HealthCheck, Outcome};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tls::{Credentials, MaybeTlsStream};
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -117,7 +116,7 @@ impl Dialer {
                 destination(address.ip(), definition.agent_address, self.own_ip).map_err(io::Error::other)?,
             );
         }
-        let socket = TcpStream::connect(addresses.as_slice()).await?;
+        let socket = net::connect_any(&addresses).await?;
         let Some(alpn) = check.alpn() else { return Ok(MaybeTlsStream::Plain(socket)) };
         let config = match definition.tls_skip_verify {
             true => Credentials::danger_to_any_server(&[alpn]),
@@ -150,10 +149,10 @@ async fn resolve(host: &str, port: u16, permit: Option<OwnedSemaphorePermit>) ->
     if let Ok(ip) = host.parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let target = (host.to_owned(), port);
+    let host = host.to_owned();
     spawn_blocking(move || {
         let _permit = permit;
-        Ok(target.to_socket_addrs()?.collect())
+        net::resolve_blocking(&host, port)
     })
     .await?
 }

@@ -11,7 +11,6 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 use tls::{Files, MaybeTlsStream};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -71,7 +70,7 @@ impl Monitor<'_> {
     }
 
     async fn connect(&self, check: &HealthCheck) -> io::Result<MaybeTlsStream> {
-        let socket = TcpStream::connect((check.host(), check.port())).await?;
+        let socket = net::connect(check.host(), check.port()).await?;
         let Some(alpn) = check.alpn() else { return Ok(MaybeTlsStream::Plain(socket)) };
         let config = self.files.load().and_then(|c| c.to_server(&[alpn])).map_err(io::Error::other)?;
         tls::connect(config, check.host(), socket).await

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -158,7 +158,10 @@ impl Engine {
             Engine::Socket(file) => {
                 http_client::get(UnixStream::connect(file).await?, "docker", path).await?
             }
-            Engine::Tcp(host) => http_client::get(TcpStream::connect(host).await?, host, path).await?,
+            Engine::Tcp(host) => {
+                let (name, port) = net::split_port(host)?;
+                http_client::get(net::connect(name, port).await?, host, path).await?
+            }
         };
         let status = response.status;
         if status.is_success() {

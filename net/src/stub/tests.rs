@@ -1,0 +1,116 @@
+//! The resolver against name servers that these tests run on loopback.
+
+use super::*;
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::{RData, Record};
+use std::io::{Read, Write};
+use std::net::{TcpListener, UdpSocket};
+use std::thread;
+
+/// A response that has the addresses from 10.0.0.1 to 10.0.0.`count`.
+fn response(query: &Message, count: u8) -> Message {
+    let (mut response, question) = (query.clone().into_response(), &query.queries[0]);
+    for last in (1..=count).filter(|_| question.query_type == RecordType::A) {
+        response.add_answer(Record::from_rdata(
+            question.name.clone(),
+            1,
+            RData::A(Ipv4Addr::new(10, 0, 0, last).into()),
+        ));
+    }
+    response
+}
+
+/// A resolver whose server sends the datagrams of `answer`, and has 100 addresses for any name over TCP.
+fn resolver(settings: &str, mut answer: impl FnMut(&Message) -> Vec<Message> + Send + 'static) -> Resolver {
+    let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = tcp.local_addr().unwrap();
+    let udp = UdpSocket::bind(address).unwrap();
+    let mut buffer = [0; 512];
+    thread::spawn(move || {
+        while let Ok((length, from)) = udp.recv_from(&mut buffer) {
+            for message in answer(&Message::from_vec(&buffer[..length]).unwrap()) {
+                udp.send_to(&message.to_vec().unwrap(), from).unwrap();
+            }
+        }
+    });
+    thread::spawn(move || {
+        while let Ok((mut stream, _)) = tcp.accept() {
+            let length = stream.read(&mut buffer).unwrap();
+            let bytes = response(&Message::from_vec(&buffer[2..length]).unwrap(), 100).to_vec().unwrap();
+            stream.write_all(&u16::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
+            stream.write_all(&bytes).unwrap();
+        }
+    });
+    Resolver::new(&format!("nameserver 127.0.0.1\n{settings}"), "host", address.port())
+}
+
+#[test]
+fn addresses_and_names_of_the_hosts_file_need_no_server() {
+    for (host, address) in
+        [("127.1", "127.0.0.1:1"), ("0", "0.0.0.0:1"), ("::1", "[::1]:1"), ("fe80::3%2", "[fe80::3%2]:1")]
+    {
+        assert_eq!(literal(host, 1).unwrap().to_string(), address);
+    }
+    assert_eq!(literal("node.1", 1), None);
+    let file = "10.0.0.1 a Ring # b\nwrong ring\nfd00::2\tring\n#10.0.0.3 ring";
+    assert_eq!(["RING.", "a", "b", "localhost"].map(|host| in_hosts_file(host, file).len()), [2, 1, 0, 2]);
+}
+
+#[test]
+fn ndots_decides_whether_the_search_list_comes_first() {
+    let resolver = Resolver::new("unknown line\nsearch x y.\noptions unknown ndots:2", "host.z", DNS_PORT);
+    assert_eq!(resolver.candidates("a.b"), ["a.b.x.", "a.b.y.", "a.b."]);
+    assert_eq!(resolver.candidates("a.b.c"), ["a.b.c.", "a.b.c.x.", "a.b.c.y."]);
+    assert_eq!(resolver.candidates("a."), ["a."]);
+    assert_eq!(Resolver::new("", "host.z", DNS_PORT).candidates("a"), ["a.z.", "a."]);
+}
+
+#[test]
+fn the_search_passes_over_missing_names_and_failing_domains() {
+    let resolver = resolver("search missing failing good", |query| {
+        let (count, code) = match query.queries[0].name.to_ascii().as_str() {
+            "tasks.my_node.good." => (3, ResponseCode::NoError),
+            "tasks.my_node.failing." => (0, ResponseCode::ServFail),
+            _ => (0, ResponseCode::NXDomain),
+        };
+        let mut response = response(query, count);
+        response.metadata.response_code = code;
+        vec![response]
+    });
+    assert_eq!(resolver.search("tasks.my_node").unwrap().len(), 3);
+    assert_eq!(resolver.search("other").unwrap_err().kind(), io::ErrorKind::NotFound);
+}
+
+#[test]
+fn a_truncated_response_is_fetched_over_tcp() {
+    assert_eq!(resolver("", |query| vec![response(query, 1).truncate()]).search("a").unwrap().len(), 100);
+}
+
+#[test]
+fn responses_to_other_queries_are_ignored() {
+    let resolver = resolver("", |query| {
+        let (mut other_id, mut other_name) = (response(query, 2), response(query, 3));
+        other_id.metadata.id ^= 1;
+        other_name.queries[0].name = Name::root();
+        vec![other_id, other_name, query.clone(), response(query, 1)]
+    });
+    assert_eq!(resolver.search("a").unwrap().len(), 1);
+}
+
+#[test]
+fn a_lost_query_is_repeated_and_one_address_family_suffices() {
+    let mut received = 0;
+    let resolver = resolver("options timeout:1", move |query| {
+        received += 1;
+        Vec::from_iter((received == 3).then(|| response(query, 1)))
+    });
+    assert_eq!(resolver.search("a").unwrap().len(), 1);
+}
+
+#[test]
+fn the_next_server_replaces_a_silent_one() {
+    let mut silent = resolver("options timeout:1 attempts:1", |_| Vec::new());
+    assert_eq!(silent.search("a").unwrap_err().kind(), io::ErrorKind::TimedOut);
+    silent.servers.extend(resolver("", |query| vec![response(query, 1)]).servers);
+    assert_eq!(silent.search("a").unwrap().len(), 1);
+}
