@@ -30,6 +30,7 @@ USER 65532:65532
 EXPOSE 8000 14195
 STOPSIGNAL SIGTERM
 # Swarm kills unhealthy containers, and loading or receiving gigabytes takes minutes. The first success ends the start period.
+# From then on the check fails only for a process that has been stuck for a minute, and never for a lost quorum.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=1h --retries=3 CMD ["/kvnode", "healthcheck", "--or-awaiting-names"]
 ENTRYPOINT ["/kvnode"]
 

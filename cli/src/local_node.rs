@@ -10,23 +10,33 @@ use platform::PROCESS_DIRECTORY;
 use std::ffi::OsString;
 use std::fs::{read, read_dir, read_link, read_to_string};
 use std::os::unix::ffi::OsStringExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The settings of the node to check: this container's node, otherwise the machine's only node, otherwise the
 /// one whose listen address matches this environment. On `None`, the caller uses its own environment.
 pub(super) fn server_layers() -> Option<Layers> {
-    server_flags().map_or_else(|| find_on_host(Path::new(PROCESS_DIRECTORY?)), |flags| flags.layers().ok())
+    server().map(|(_, layers)| layers)
 }
 
-fn find_on_host(proc: &Path) -> Option<Layers> {
+/// Like [`server_layers`], with that node's directory in `/proc`.
+pub(super) fn server() -> Option<(PathBuf, Layers)> {
+    let proc = Path::new(PROCESS_DIRECTORY?);
+    match find_in_container(proc) {
+        Some((process, flags)) => Some((process, flags.layers().ok()?)),
+        None => find_on_host(proc),
+    }
+}
+
+fn find_on_host(proc: &Path) -> Option<(PathBuf, Layers)> {
     let wanted = listen_setting(&ServerFlags::default().layers().ok()?)?;
     let network = |pid: &str| read_link(proc.join(pid).join("ns/net")).ok();
     let here = network("self");
     let pids = read_dir(proc).ok()?.filter_map(|e| e.ok()?.file_name().into_string().ok());
     let pids = pids.filter(|n| n.bytes().all(|b| b.is_ascii_digit()) && network(n) == here);
-    let mut nodes: Vec<Layers> = pids.filter_map(|pid| layers_of(&proc.join(pid))).collect();
+    let mut nodes: Vec<_> =
+        pids.filter_map(|pid| Some((proc.join(&pid), layers_of(&proc.join(&pid))?))).collect();
     if nodes.len() > 1 {
-        nodes.retain(|l| listen_setting(l) == Some(wanted));
+        nodes.retain(|(_, l)| listen_setting(l) == Some(wanted));
     }
     if nodes.len() == 1 { nodes.pop() } else { None }
 }
@@ -52,14 +62,12 @@ pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Diagnostic>> 
 /// The flags of the node that is PID 1, or the only child of an init or shell that is PID 1. Returns `None`
 /// outside containers, where PID 1 has several children.
 pub(super) fn server_flags() -> Option<ServerFlags> {
-    container_flags(Path::new(PROCESS_DIRECTORY?))
+    find_in_container(Path::new(PROCESS_DIRECTORY?)).map(|(_, flags)| flags)
 }
 
-fn container_flags(proc: &Path) -> Option<ServerFlags> {
-    flags_of(&read(proc.join("1/cmdline")).ok()?).or_else(|| {
-        let only = only_child_of_init(proc)?;
-        flags_of(&read(proc.join(only).join("cmdline")).ok()?)
-    })
+fn find_in_container(proc: &Path) -> Option<(PathBuf, ServerFlags)> {
+    let node = |pid: &str| Some((proc.join(pid), flags_of(&read(proc.join(pid).join("cmdline")).ok()?)?));
+    node("1").or_else(|| node(&only_child_of_init(proc)?))
 }
 
 /// Parses `/proc/PID/cmdline`, if it is the command line of a server.
@@ -75,12 +83,16 @@ fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
     Options::try_parse_from(words).ok().map(|options| options.server)
 }
 
+/// A field of a process's `stat` file, by its number in proc(5).
+pub(super) fn process_stat_field(process: &Path, number: usize) -> Option<String> {
+    let stat = read_to_string(process.join("stat")).ok()?;
+    // The second field is the name in parentheses, which may contain anything.
+    stat.rsplit_once(") ")?.1.split(' ').nth(number.checked_sub(3)?).map(str::to_owned)
+}
+
 fn only_child_of_init(proc: &Path) -> Option<String> {
-    let is_child = |pid: &String| {
-        let stat = read_to_string(proc.join(pid).join("stat")).unwrap_or_default();
-        // The name before the last parenthesis may contain anything. The state and parent PID follow it.
-        stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(1)) == Some("1")
-    };
+    const PARENT_FIELD: usize = 4;
+    let is_child = |pid: &String| process_stat_field(&proc.join(pid), PARENT_FIELD).as_deref() == Some("1");
     let names = read_dir(proc).ok()?.filter_map(|e| e.ok()?.file_name().into_string().ok());
     let mut children = names.filter(|n| n.bytes().all(|b| b.is_ascii_digit())).filter(is_child);
     let first = children.next()?;
@@ -103,9 +115,9 @@ mod tests {
             write(dir.join("cmdline"), line).expect("written");
             write(dir.join("stat"), format!("{pid} (a) b) S {parent} 1 1 0")).expect("written");
         }
-        let flags = container_flags(&proc);
+        let flags = find_in_container(&proc);
         std::fs::remove_dir_all(&proc).expect("removed");
-        flags.map(|f| f.layers().expect("valid").get("http-listen").0.to_owned())
+        flags.map(|(_, f)| f.layers().expect("valid").get("http-listen").0.to_owned())
     }
 
     const SERVER: &[&str] = &["/kvnode", "--http-listen", "0.0.0.0:9000"];
@@ -137,7 +149,7 @@ mod tests {
             write(proc.join(pid).join("cmdline"), words.join("\0")).expect("written");
             write(proc.join(pid).join("environ"), environment).expect("written");
         };
-        let port = || find_on_host(&proc).map(|l| l.get("http-listen").0.to_owned());
+        let port = || find_on_host(&proc).map(|(_, l)| l.get("http-listen").0.to_owned());
         node("7", &["/bin/sh"], "");
         create_dir_all(proc.join("self")).expect("a folder");
         assert_eq!(port(), None);

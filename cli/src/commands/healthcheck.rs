@@ -1,4 +1,9 @@
 //! `healthcheck`: probes `/readyz` on the local node, so that images need no HTTP client.
+//!
+//! Swarm has one check for two questions: a rolling update waits for its first success, and a container is killed when it fails
+//! later. So `--or-awaiting-names` checks readiness until it has passed for a process, and from then on only liveness.
+
+mod record;
 
 use crate::local_node;
 use crate::options::ClientOptions;
@@ -9,11 +14,12 @@ use config::{Host, Settings};
 use errors::{Diagnostic, Exit};
 use http::StatusCode;
 use probe::http_client::{self, explain_tls_error};
+use record::Record;
 use serde_json::json;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tls::{Files, MaybeTlsStream};
-use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 
 /// Larger responses are truncated.
@@ -23,9 +29,10 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode healthcheck\n  kvnode healthcheck --endpoint 10.2.1.3:8000")]
 pub(crate) struct Healthcheck {
-    /// Also exit 0 while none of the node's join addresses resolves, or while
+    /// The check for containers. Also exit 0 while none of the node's join addresses resolves, or while
     /// a durable node runs and no node at those addresses is ready: some
-    /// platforms publish DNS names only for healthy containers
+    /// platforms publish DNS names only for healthy containers. Once it has
+    /// passed, fail only if the process has not been live for a minute
     #[arg(long)]
     or_awaiting_names: bool,
     /// Check liveness (/livez) instead of readiness
@@ -35,8 +42,9 @@ pub(crate) struct Healthcheck {
 
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for DNS lookups and probes of peers. Container engines allow three seconds for the whole check.
-const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for DNS lookups and probes of peers, and for the liveness probe of a container. The image and deployed stacks
+/// allow three seconds for the whole check, and a distant peer needs most of that.
+const CONTAINER_TIMEOUT: Duration = Duration::from_millis(2400);
 
 impl Healthcheck {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
@@ -57,13 +65,71 @@ impl Healthcheck {
             }
         };
         let timeout = target.timeout.unwrap_or(TIMEOUT);
-        let path = if self.live { "/livez" } else { "/readyz?verbose" };
-        let answer = tokio::time::timeout(timeout, probe(&endpoint, path, files)).await;
-        let has_answered = matches!(answer, Ok(Ok(_)));
-        let answer = match answer {
-            Ok(Ok(answer)) => answer,
+        let record = self.or_awaiting_names.then(local_record).flatten();
+        let has_passed = record.as_ref().is_some_and(Record::has_passed);
+        let timeout = if has_passed { timeout.min(CONTAINER_TIMEOUT) } else { timeout };
+        let check = async |is_live| Answer::of(&endpoint, is_live, files.clone(), timeout).await;
+        // The output always reports readiness, also when liveness decides the exit code.
+        let (Answer { is_ok, has_answered, text }, is_live) =
+            tokio::join!(check(self.live), async { has_passed && check(true).await.is_ok });
+        let is_waiting = !is_ok
+            && self.or_awaiting_names
+            && !has_passed
+            && match settings()? {
+                settings if settings.data_dir.is_some() => has_answered && awaits_peers(&settings).await,
+                settings => awaits_names(&settings).await,
+            };
+        let recorded = match &record {
+            Some(record) if is_ok || is_live || is_waiting => record.pass().map(|()| true),
+            Some(record) if has_passed => record.stall(),
+            Some(_) | None => Ok(is_ok || is_waiting),
+        };
+        // A record that cannot be written is no reason to kill a node.
+        let passes = *recorded.as_ref().unwrap_or(&true);
+        let summary = match is_ok {
+            true if self.live => "live",
+            true => "ready",
+            false if is_waiting => "waiting for its join addresses",
+            false if is_live => "live, but not ready",
+            false if passes => "not live for less than a minute",
+            false if self.live || has_passed => "not live",
+            false => "not ready",
+        };
+        let json = json!({ (if self.live { "live" } else { "ready" }): is_ok, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
+        let table = text.lines().map(|l| vec![l.to_owned()]).collect();
+        let mut output = Output::new(summary, json, rows(&["CHECK"], table));
+        output.notes.extend(
+            recorded
+                .err()
+                .map(|e| format!("the next check will not know this result: {e}; make /dev/shm writable")),
+        );
+        if !passes {
+            output.notes.extend(text.lines().map(str::to_owned));
+            output.exit = Exit::Internal;
+        }
+        Ok(output)
+    }
+}
+
+fn local_record() -> Option<Record> {
+    let (process, layers) = local_node::server()?;
+    Record::of(&process, Settings::from_layers(&layers).ok()?.listen)
+}
+
+/// The result of probing a node.
+struct Answer {
+    is_ok: bool,
+    has_answered: bool,
+    text: String,
+}
+
+impl Answer {
+    async fn of(endpoint: &str, is_liveness: bool, files: Option<Files>, timeout: Duration) -> Answer {
+        let path = if is_liveness { "/livez" } else { "/readyz?verbose" };
+        let (is_ok, text) = match tokio::time::timeout(timeout, probe(endpoint, path, files)).await {
+            Ok(Ok((is_ok, text))) => return Answer { is_ok, has_answered: true, text },
             // A restart would not fix an expired certificate. It would stop every node and lose the ring's data.
-            Ok(Err(e)) if self.live && tls::explain(&e, || None, "its certificate").is_some() => {
+            Ok(Err(e)) if is_liveness && tls::explain(&e, || None, "its certificate").is_some() => {
                 (true, format!("{endpoint} is not checked further: {}\n", explain_tls_error(e)))
             }
             Ok(Err(e)) => (false, format!("cannot probe {endpoint}: {}\n", explain_tls_error(e))),
@@ -71,28 +137,7 @@ impl Healthcheck {
                 (false, format!("{endpoint} did not answer within {}\n", errors::duration_text(timeout)))
             }
         };
-        let (is_ready, text) = answer;
-        let is_waiting = !is_ready
-            && self.or_awaiting_names
-            && match settings()? {
-                settings if settings.data_dir.is_some() => has_answered && awaits_peers(&settings).await,
-                settings => awaits_names(&settings).await,
-            };
-        let summary = match (is_ready, is_waiting) {
-            (true, _) if self.live => "live",
-            (false, _) if self.live => "not live",
-            (true, _) => "ready",
-            (false, true) => "waiting for its join addresses",
-            (false, false) => "not ready",
-        };
-        let json = json!({ (if self.live { "live" } else { "ready" }): is_ready, "endpoint": endpoint, "checks": text.lines().collect::<Vec<_>>() });
-        let table = text.lines().map(|l| vec![l.to_owned()]).collect();
-        let mut output = Output::new(summary, json, rows(&["CHECK"], table));
-        if !is_ready && !is_waiting {
-            output.notes.extend(text.lines().map(str::to_owned));
-            output.exit = Exit::Internal;
-        }
-        Ok(output)
+        Answer { is_ok, has_answered: false, text }
     }
 }
 
@@ -104,7 +149,7 @@ async fn awaits_names(settings: &Settings) -> bool {
     }
     let mut lookups = JoinSet::new();
     for Host { host, port } in settings.join.clone() {
-        lookups.spawn(async move { lookup_host((host, port)).await.is_ok_and(|mut a| a.next().is_some()) });
+        lookups.spawn(async move { net::resolve(&host, port).await.is_ok() });
     }
     !any_succeeds(lookups).await
 }
@@ -119,18 +164,18 @@ async fn awaits_peers(settings: &Settings) -> bool {
     for Host { host, .. } in settings.join.clone() {
         let files = files.clone();
         probes.spawn(async move {
-            for peer in lookup_host((host, port)).await.into_iter().flatten() {
-                if matches!(probe(&peer.to_string(), "/readyz", files.clone()).await, Ok((true, _))) {
-                    return true;
-                }
-            }
-            false
+            let is_ready = |peer: SocketAddr| {
+                let files = files.clone();
+                async move { matches!(probe(&peer.to_string(), "/readyz", files).await, Ok((true, _))) }
+            };
+            let peers = net::resolve(&host, port).await.unwrap_or_default();
+            any_succeeds(peers.into_iter().map(is_ready).collect()).await
         });
     }
     !probes.is_empty() && !any_succeeds(probes).await
 }
 
-/// Whether one of the tasks returns true within [`NAMES_TIMEOUT`].
+/// Whether one of the tasks returns true within [`CONTAINER_TIMEOUT`].
 async fn any_succeeds(mut tasks: JoinSet<bool>) -> bool {
     let any = async {
         while let Some(result) = tasks.join_next().await {
@@ -140,12 +185,13 @@ async fn any_succeeds(mut tasks: JoinSet<bool>) -> bool {
         }
         false
     };
-    tokio::time::timeout(NAMES_TIMEOUT, any).await.unwrap_or(false)
+    tokio::time::timeout(CONTAINER_TIMEOUT, any).await.unwrap_or(false)
 }
 
 /// Connects without verifying the certificate's host name, since the probe sends no secrets.
 async fn connect(endpoint: &str, files: Option<Files>) -> io::Result<MaybeTlsStream> {
-    let socket = TcpStream::connect(endpoint).await?;
+    let (host, port) = net::split_port(endpoint)?;
+    let socket = net::connect(host, port).await?;
     let Some(files) = files else { return Ok(MaybeTlsStream::Plain(socket)) };
     // The key may be readable only by the node, which may not require a client certificate anyway.
     let credentials = files.load().or_else(|_| Files { ca: files.ca.clone(), ..Files::default() }.load());
