@@ -18,7 +18,7 @@ pub(super) struct Addressed {
 impl Addressed {
     /// Connects to the node at `endpoint`.
     pub(super) async fn at(target: &ClientOptions, endpoint: String) -> Result<Addressed, Diagnostic> {
-        let client = target.client([&endpoint]).route_to_leader(false).connect().await.map_err(diagnose)?;
+        let client = target.connect_node(&endpoint).await.map_err(diagnose)?;
         let status = client.status().await.map_err(diagnose)?;
         Ok(Addressed { client, status, endpoint })
     }

@@ -38,7 +38,7 @@ pub(super) struct ClientOptions {
     )]
     pub(super) endpoint: Vec<String>,
     /// Timeout for each operation, including retries
-    /// [env: KVNODE_TIMEOUT] [default: 10s]
+    /// [env: KVNODE_TIMEOUT] [default: 10s, and longer while data flows]
     #[arg(long, global = true, value_name = "TIME", help_heading = "Client",
         value_parser = duration)]
     pub(super) timeout: Option<Duration>,
@@ -153,7 +153,7 @@ impl ClientOptions {
     /// A client builder for `endpoints` with the configured timeout, TLS files and token.
     pub(super) fn client<E: Into<String>>(&self, endpoints: impl IntoIterator<Item = E>) -> client::Builder {
         let builder = client::Client::builder(endpoints).deadline(self.timeout()).files(self.files.clone());
-        let builder = self.adapt_to_local(builder);
+        let builder = self.adapt_to_local(builder).wait_for_transfers(self.timeout.is_none());
         match &self.token {
             Some(token) => builder.token(token.clone()),
             None => builder,
@@ -165,6 +165,11 @@ impl ClientOptions {
     fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {
         let is_local = self.local.is_some();
         builder.danger_skip_host_verification(is_local).falls_back_to_plain(is_local)
+    }
+
+    /// A client whose calls all go to one node, even if `endpoint` is a name with several addresses.
+    pub(super) async fn connect_node(&self, endpoint: &str) -> Result<client::Client, client::Error> {
+        self.client([endpoint]).expand_names(false).route_to_leader(false).connect().await
     }
 
     /// A client for one command.

@@ -15,9 +15,12 @@ use formats::status::node_list;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::v1;
 use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 /// How long a node may take to report its status, so that a paused one delays an error only briefly.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long connecting may take before that: a lookup and two handshakes with a distant node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// One line names at most this many missing nodes.
 const NAMED_MAX: usize = 8;
 /// The errors that a missing quorum can cause.
@@ -36,18 +39,16 @@ async fn find_in_status<T>(
     find: impl Fn(&v1::StatusResponse) -> Option<T>,
 ) -> Option<T> {
     let status = async |endpoint: String| {
-        let client = target.client([endpoint]).route_to_leader(false).connect().await.ok()?;
-        client.status().await.ok()
+        let began = Instant::now();
+        let client = timeout(CONNECT_TIMEOUT, target.connect_node(&endpoint)).await.ok()?.ok()?;
+        timeout(STATUS_TIMEOUT + began.elapsed(), client.status()).await.ok()?.ok()
     };
     let mut statuses: FuturesUnordered<_> = target.endpoints().into_iter().map(status).collect();
-    let first = async {
-        loop {
-            if let Some(found) = statuses.next().await?.as_ref().and_then(&find) {
-                return Some(found);
-            }
+    loop {
+        if let Some(found) = statuses.next().await?.as_ref().and_then(&find) {
+            return Some(found);
         }
-    };
-    tokio::time::timeout(STATUS_TIMEOUT, first).await.ok()?
+    }
 }
 
 /// Whether the error comes from an outage that an endpoint confirms.
@@ -113,7 +114,7 @@ fn with_outage(report: Diagnostic, outage: &Outage) -> Diagnostic {
 
 /// A warning for a command that answers from one node's knowledge, and so succeeds in an outage.
 pub(super) async fn warning(client: &Client) -> Option<String> {
-    let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await.ok()?.ok()?;
+    let status = timeout(STATUS_TIMEOUT, client.status()).await.ok()?.ok()?;
     let outage = health::outage(&status)?;
     Some(format!("{}{}; 'kvnode status' says what to do", outage.summary, missing_text(&outage)))
 }

@@ -2,6 +2,7 @@
 
 use crate::channel::Channel;
 use crate::error::Error;
+use crate::link::timeout_moving;
 use crate::{Client, Condition, Deleted, Entry, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::v1;
@@ -10,6 +11,7 @@ use proto::v1::collections_client::CollectionsClient;
 use proto::v1::kv_client::KvClient;
 use proto::v1::patch_request::Format;
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::{Response, Status};
 
 pub(crate) fn kv(channel: Channel) -> KvClient<Channel> {
@@ -246,14 +248,13 @@ impl Client {
         &self,
         call: impl AsyncFnOnce(ClusterClient<Channel>) -> Result<Response<T>, Status>,
     ) -> Result<T, Error> {
-        let Some(node) = self.0.configured.first() else {
-            return Err(Error::CannotConnect { tried: Vec::new() });
-        };
+        let node = &self.0.first;
         let cluster = ClusterClient::new(node.channel().await?);
-        match tokio::time::timeout(self.0.config.deadline, call(cluster)).await {
+        let (sent, limit) = (Instant::now(), self.0.config.deadline);
+        match timeout_moving(|| self.deadline_at(node, sent, sent + limit), call(cluster)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(node.failed(&status, false).error),
-            Err(_) => Err(Error::timed_out(&node.address, self.0.config.deadline)),
+            Err(_) => Err(Error::timed_out(&node.address, sent.elapsed())),
         }
     }
 }

@@ -8,8 +8,10 @@
 use crate::attempts::{Effect, Failures};
 use crate::channel::Channel;
 use crate::error::{Error, FailedAttempt};
+use crate::link::timeout_moving;
 use crate::pool::Node;
 use crate::{BACKOFF_MAX, BACKOFF_MIN, Client, jittered};
+use core::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -77,10 +79,15 @@ impl Client {
             if busy.is_empty() && (idle.is_empty() || next_start >= deadline) {
                 return Err(failures.into_error());
             }
+            let last_deadline = || {
+                busy.iter()
+                    .map(|(node, sent)| self.deadline_at(node, *sent, deadline))
+                    .fold(deadline, Instant::max)
+            };
             let (node, result) = tokio::select! {
                 biased;
                 Some(done) = attempts.next() => done,
-                () = sleep_until(deadline) => {
+                _ = timeout_moving(last_deadline, pending::<()>()) => {
                     if let Some((silent, _)) = busy.first().filter(|_| !is_final) {
                         failures.record(Error::timed_out(&silent.address, begin.elapsed()));
                     }
@@ -125,8 +132,8 @@ impl Client {
 
     /// Every known node once: the key's owner first, and those that failed recently last.
     fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
-        let learned = self.0.discovered.read();
-        let mut all: Vec<&Arc<Node>> = self.0.configured.iter().chain(learned.values()).collect();
+        let (configured, learned) = (self.0.endpoints.nodes(), self.0.discovered.read());
+        let mut all: Vec<&Arc<Node>> = configured.iter().chain(learned.values()).collect();
         let start_index = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
         all.rotate_left(start_index);
         all.sort_by_cached_key(|node| !node.is_healthy());
@@ -142,17 +149,17 @@ impl Client {
 
     /// Makes later calls start at this node.
     fn prefer(&self, node: &Arc<Node>) {
-        let learned = self.0.discovered.read();
+        let (configured, learned) = (self.0.endpoints.nodes(), self.0.discovered.read());
         if let Some(start_index) =
-            self.0.configured.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node))
+            configured.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node))
         {
             self.0.cursor.store(start_index, Ordering::Relaxed);
         }
     }
 
-    /// Whether there is more than one node to choose from, or routing may discover more.
+    /// Whether there is more than one node to choose from, or lookups or routing may discover more.
     pub(crate) fn can_fail_over(&self) -> bool {
-        self.0.configured.len() > 1 || self.0.config.is_routing
+        self.0.endpoints.nodes().len() > 1 || self.0.endpoints.has_names() || self.0.config.is_routing
     }
 }
 

@@ -27,14 +27,16 @@ mod calls;
 mod channel;
 mod collection;
 mod collection_admin;
+mod connector;
+mod endpoints;
 mod error;
 mod hedge;
+mod link;
 mod plain_keys;
 mod pool;
 mod raw;
 mod route;
 mod stale;
-mod tls_connector;
 mod transaction;
 
 pub use backup::Backup;
@@ -55,9 +57,12 @@ pub use tls::Files;
 pub use transaction::Transaction;
 
 use attempts::{Effect, Failures};
+use connector::{ClientTlsOptions, Scheme};
+use endpoints::Endpoints;
 use error::FailedAttempt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::HeaderValue;
+use link::timeout_moving;
 use parking_lot::RwLock;
 use pool::Node;
 use proto::v1::cluster_client::ClusterClient;
@@ -69,7 +74,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tls_connector::{ClientTlsOptions, Scheme};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -103,7 +107,9 @@ pub struct Deleted {
 pub struct Builder {
     endpoints: Vec<String>,
     deadline: Duration,
-    connect_timeout: Duration,
+    waits_for_transfers: bool,
+    connect_timeout: Option<Duration>,
+    expands_names: bool,
     connections: usize,
     is_routing: bool,
     pub(crate) security: ClientTlsOptions,
@@ -133,9 +139,24 @@ impl Builder {
         self
     }
 
-    /// Sets the timeout for establishing a connection. Default: 1 s.
+    /// Whether the deadline is postponed, by up to five minutes, while data flows to or from the node. Large values and
+    /// batches then succeed on a slow link. Default: false.
+    pub fn wait_for_transfers(mut self, waits: bool) -> Builder {
+        self.waits_for_transfers = waits;
+        self
+    }
+
+    /// Whether each address of a host name is an endpoint of its own. Otherwise all calls for that name share the connection
+    /// to one of them. Default: true.
+    pub fn expand_names(mut self, expands: bool) -> Builder {
+        self.expands_names = expands;
+        self
+    }
+
+    /// Sets the timeout for establishing a connection. By default, the lookup and the TCP and TLS handshakes may each take 4 s
+    /// for the first connection. Later handshakes get 1 s and two round trips.
     pub fn connect_timeout(mut self, timeout: Duration) -> Builder {
-        self.connect_timeout = timeout;
+        self.connect_timeout = Some(timeout);
         self
     }
 
@@ -205,28 +226,17 @@ impl Builder {
         let authorization = authorization.transpose().map_err(|e| Error::CannotConnect {
             tried: vec![("the token".to_owned(), format!("it cannot be sent: {e}"))],
         })?;
-        let node = |e: &String| Arc::new(Node::new(e, &self, authorization.clone()));
-        let given: Vec<Arc<Node>> = self.endpoints.iter().map(node).collect();
-        let client = Client(Arc::new(Inner {
-            configured: given,
+        let endpoints = Arc::new(Endpoints::new(&self, authorization.as_ref()));
+        Ok(Client(Arc::new(Inner {
+            first: endpoints.connect().await?,
+            endpoints,
             discovered: RwLock::new(BTreeMap::new()),
             routes: RwLock::new(None),
             refreshed: RwLock::new(None),
             cursor: AtomicUsize::new(0),
             config: self,
             authorization,
-        }));
-        let (mut tried, mut refused) = (Vec::new(), None);
-        for node in &client.0.configured {
-            match node.channel().await {
-                Ok(_) => return Ok(client),
-                Err(Error::CannotConnect { tried: why }) => tried.extend(why),
-                // Another endpoint may have a valid certificate.
-                Err(other) => refused = refused.or(Some(other)),
-            }
-            node.start_cooldown();
-        }
-        Err(refused.unwrap_or(Error::CannotConnect { tried }))
+        })))
     }
 }
 
@@ -236,7 +246,9 @@ pub struct Client(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    configured: Vec<Arc<Node>>,
+    endpoints: Arc<Endpoints>,
+    /// The node for calls that never fail over.
+    first: Arc<Node>,
     /// Members that are reachable at their advertised address, by node ID.
     discovered: RwLock<BTreeMap<String, Arc<Node>>>,
     routes: RwLock<Option<Arc<Routes>>>,
@@ -251,16 +263,17 @@ impl Inner {
     /// Creates a node for a discovered member, with the scheme of the first configured endpoint.
     fn new_member_node(&self, address: &str) -> Node {
         let new = |endpoint: &str| Node::new(endpoint, &self.config, self.authorization.clone());
-        match self.configured.first().map(|n| n.scheme) {
-            Some(Scheme::Https) => new(&format!("https://{address}")),
-            Some(Scheme::Http) => new(&format!("http://{address}")),
-            Some(Scheme::Either) | None => new(address),
+        match self.first.scheme() {
+            Scheme::Https => new(&format!("https://{address}")),
+            Scheme::Http => new(&format!("http://{address}")),
+            Scheme::Either => new(address),
         }
     }
 }
 
 impl Client {
     /// Connects with the defaults to any of `endpoints`, each `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
+    /// A name with several addresses is several endpoints.
     pub async fn connect<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Result<Client, Error> {
         Client::builder(endpoints).connect().await
     }
@@ -270,7 +283,9 @@ impl Client {
         Builder {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             deadline: Duration::from_secs(10),
-            connect_timeout: Duration::from_secs(1),
+            waits_for_transfers: false,
+            connect_timeout: None,
+            expands_names: true,
             connections: 1,
             is_routing: true,
             token: None,
@@ -292,11 +307,11 @@ impl Client {
         {
             return Some(Arc::clone(leader));
         }
-        let learned = inner.discovered.read();
-        let all = || inner.configured.iter().chain(learned.values());
+        let (configured, learned) = (inner.endpoints.nodes(), inner.discovered.read());
+        let all = || configured.iter().chain(learned.values());
         // Try the endpoints in order, starting at the current one. Those that failed recently come last.
         let start_index = inner.cursor.load(Ordering::Relaxed);
-        let n = inner.configured.len() + learned.len();
+        let n = configured.len() + learned.len();
         let rotated = || all().cycle().skip(start_index % n.max(1)).take(n);
         let fit = rotated().find(|node| node.is_healthy());
         fit.or_else(|| rotated().next()).cloned()
@@ -332,7 +347,7 @@ impl Client {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let endpoints = u32::try_from(self.0.configured.len()).unwrap_or(u32::MAX);
+        let endpoints = u32::try_from(self.0.endpoints.nodes().len()).unwrap_or(u32::MAX);
         let attempt_max = self.0.config.deadline / endpoints.clamp(1, 4);
         Ok(self.run_within(attempt_max, None, Effect::Read, call).await?.0.into_inner())
     }
@@ -342,16 +357,22 @@ impl Client {
         if is_brief { self.attempt_timeout() } else { self.0.config.deadline }
     }
 
-    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node. It is a
-    /// little more than half of the deadline, because by default a node reports a missing quorum after exactly half.
+    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node, if there is another.
+    /// It is a little more than half of the deadline, because by default a node reports a missing quorum after exactly half.
     pub(crate) fn attempt_timeout(&self) -> Duration {
-        self.0.config.deadline / 20 * 11
+        let has_other = self.0.endpoints.nodes().len() > 1 || self.0.discovered.read().len() > 1;
+        if has_other { self.0.config.deadline / 20 * 11 } else { self.0.config.deadline }
     }
 
-    /// Like [`Client::run`], but abandons an attempt after `attempt_max`.
+    /// When an attempt at `node` is abandoned that was `sent` with time `until`.
+    fn deadline_at(&self, node: &Node, sent: Instant, until: Instant) -> Instant {
+        if self.0.config.waits_for_transfers { node.link().postpone(sent, until) } else { until }
+    }
+
+    /// Like [`Client::run`], but abandons an attempt after `attempt_max`. That doubles when every endpoint has been too slow.
     pub(crate) async fn run_within<T, F, A>(
         &self,
-        attempt_max: Duration,
+        mut attempt_max: Duration,
         key: Option<&str>,
         effect: Effect,
         call: F,
@@ -364,7 +385,7 @@ impl Client {
         let begin = Instant::now();
         let deadline = begin + self.0.config.deadline;
         let mut pause = BACKOFF_MIN;
-        let mut attempt = 0;
+        let (mut attempt, mut timeouts) = (0, 0);
         let is_repeatable = effect != Effect::Write;
         let mut failures = Failures::new(effect);
         // How long a node took to answer that there is no quorum.
@@ -373,6 +394,7 @@ impl Client {
             let Some(node) = self.pick(key, attempt) else {
                 return Err(Error::CannotConnect { tried: Vec::new() });
             };
+            let configured = self.0.endpoints.nodes();
             let channel = match node.channel().await {
                 // Another refusal would come too late, and "not applied" would become "outcome unknown".
                 Ok(channel)
@@ -381,8 +403,8 @@ impl Client {
                 {
                     node.confirm_again(channel).await
                 }
-                Ok(channel) if !is_repeatable && self.0.configured.len() > 1 => {
-                    node.confirm(channel, attempt + 1 >= self.0.configured.len()).await
+                Ok(channel) if !is_repeatable && configured.len() > 1 => {
+                    node.confirm(channel, attempt + 1 >= configured.len()).await
                 }
                 channel => channel,
             };
@@ -391,26 +413,32 @@ impl Client {
                 Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
                 Ok(channel) => {
                     let until = deadline.min(sent + attempt_max);
-                    match tokio::time::timeout_at(until, call(channel)).await {
+                    match timeout_moving(|| self.deadline_at(&node, sent, until), call(channel)).await {
                         Ok(Ok(answer)) => return Ok((answer, node)),
                         Ok(Err(status)) => node.failed(&status, is_repeatable),
-                        Err(_) => FailedAttempt {
-                            error: Error::timed_out(&node.address, begin.elapsed()),
-                            is_safe_to_retry: is_repeatable,
-                            is_connection: true,
-                        },
+                        Err(_) => {
+                            timeouts += 1;
+                            if timeouts % configured.len() == 0 {
+                                attempt_max *= 2;
+                            }
+                            FailedAttempt {
+                                error: Error::timed_out(&node.address, begin.elapsed()),
+                                is_safe_to_retry: is_repeatable,
+                                is_connection: true,
+                            }
+                        }
                     }
                 }
             };
             if failed.is_connection {
                 node.start_cooldown();
             }
-            let is_routed = attempt == 0 && !self.0.configured.iter().any(|g| Arc::ptr_eq(g, &node));
+            let is_routed = attempt == 0 && !configured.iter().any(|g| Arc::ptr_eq(g, &node));
             if !is_routed {
                 self.0.cursor.fetch_add(1, Ordering::Relaxed);
             }
             attempt += 1;
-            let is_untried = failed.is_connection && attempt <= self.0.configured.len();
+            let is_untried = failed.is_connection && attempt <= configured.len();
             let wait = if is_untried { Duration::ZERO } else { jittered(pause) };
             // Waiting cannot fix a certificate error, but an untried node may accept the connection.
             let is_permanent = !is_untried && failed.error.is_tls_failure();
@@ -432,8 +460,9 @@ impl Client {
         }
     }
 
-    /// Refreshes the members and routes in a background task if they are stale.
+    /// Refreshes the endpoints, members and routes in a background task if they are stale.
     fn refresh_in_background(&self) {
+        self.0.endpoints.refresh_in_background();
         if !self.0.config.is_routing {
             return;
         }
@@ -461,7 +490,7 @@ impl Client {
             // An older server lacks this call. Its members still serve for failover.
             Some((members, cluster.leaders(v1::LeadersRequest {}).await.ok()))
         };
-        let Ok(answer) = tokio::time::timeout(REFRESH_INTERVAL, refresh_call).await else {
+        let Ok(answer) = tokio::time::timeout(node.link().allow(REFRESH_INTERVAL), refresh_call).await else {
             // The node may be paused, and only another one can then tell who took over its partitions.
             self.0.cursor.fetch_add(1, Ordering::Relaxed);
             return;
@@ -489,13 +518,12 @@ impl Client {
 
     /// Connects to a member at its advertised address and verifies its node ID.
     async fn connect_member(&self, id: &str, address: &str) -> Option<Arc<Node>> {
-        let config = &self.0.config;
-        let given = self.0.configured.iter().find(|n| n.address == address).cloned();
+        let given = self.0.endpoints.nodes().iter().find(|n| n.address == address).cloned();
         let node = given.unwrap_or_else(|| Arc::new(self.0.new_member_node(address)));
         let channel = node.channel().await.ok()?;
         let mut cluster = ClusterClient::new(channel);
         let status = cluster.status(v1::StatusRequest {});
-        let status = tokio::time::timeout(config.connect_timeout, status).await.ok()?.ok()?.into_inner();
+        let status = tokio::time::timeout(node.answer_timeout(), status).await.ok()?.ok()?.into_inner();
         (status.node?.id == id).then_some(node)
     }
 }

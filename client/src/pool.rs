@@ -1,16 +1,19 @@
-//! Endpoints and their connections.
+//! A node and the connections to it.
 
 pub(crate) mod probe;
 
 use crate::Builder;
 use crate::channel::Channel;
+use crate::connector::{self, Connector, LastTlsError, STEP_TIMEOUT, Scheme};
 use crate::error::{Error, FailedAttempt, failed};
-use crate::tls_connector::{ClientTlsOptions, Connector, LastTlsError, Scheme};
+use crate::link::Link;
 use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use parking_lot::Mutex;
 use probe::Probe;
 use std::error::Error as _;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,6 +27,9 @@ use tonic_health::pb::health_client::HealthClient;
 
 /// How long an unreachable endpoint is tried only as a last resort.
 const COOLDOWN: Duration = Duration::from_secs(2);
+/// A silent connection with open calls is pinged after this, and closed if it stays silent as long again. On a slow link,
+/// the ping waits for seconds behind an upload.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// One server and the connections to it.
 #[derive(Debug)]
@@ -35,12 +41,10 @@ pub(crate) struct Node {
     /// Held while connecting, so that concurrent callers share the new connections.
     connecting: tokio::sync::Mutex<()>,
     connections: usize,
-    connect_timeout: Duration,
+    connect_timeout: Option<Duration>,
     /// The `Authorization` header of each call.
     authorization: Option<HeaderValue>,
-    pub(crate) scheme: Scheme,
-    security: ClientTlsOptions,
-    refusal: LastTlsError,
+    connector: Connector,
     /// Changes whenever the node is found to have stalled.
     stalls: watch::Sender<()>,
     /// When it last answered a hedged call or sent a watch's message.
@@ -54,6 +58,42 @@ impl Node {
     /// Creates an unconnected node for `HOST:PORT`, which may have a scheme.
     pub(crate) fn new(address: &str, config: &Builder, authorization: Option<HeaderValue>) -> Node {
         let (scheme, address) = Scheme::of(address, &config.security);
+        let connector = Connector {
+            security: config.security.clone(),
+            scheme,
+            refusal: LastTlsError::default(),
+            link: Arc::default(),
+            addresses: Vec::new(),
+            step_timeout: config.connect_timeout.unwrap_or(STEP_TIMEOUT),
+            first_step_timeout: None,
+        };
+        Node::with(address, connector, config.connections.max(1), config.connect_timeout, authorization)
+    }
+
+    /// Creates an unconnected node for some of the addresses of this one's name.
+    pub(crate) fn at(&self, addresses: Vec<SocketAddr>) -> Node {
+        let connector = Connector {
+            addresses,
+            refusal: LastTlsError::default(),
+            link: Arc::default(),
+            ..self.connector.clone()
+        };
+        Node::with(
+            self.address.clone(),
+            connector,
+            self.connections,
+            self.connect_timeout,
+            self.authorization.clone(),
+        )
+    }
+
+    fn with(
+        address: String,
+        connector: Connector,
+        connections: usize,
+        connect_timeout: Option<Duration>,
+        authorization: Option<HeaderValue>,
+    ) -> Node {
         Node {
             address,
             channels: Mutex::new(Vec::new()),
@@ -61,16 +101,41 @@ impl Node {
             cooldown_until: Mutex::new(None),
             connecting: tokio::sync::Mutex::new(()),
             authorization,
-            connections: config.connections.max(1),
-            connect_timeout: config.connect_timeout,
-            scheme,
-            security: config.security.clone(),
-            refusal: LastTlsError::default(),
+            connections,
+            connect_timeout,
+            connector,
             stalls: watch::Sender::new(()),
             last_answer: Mutex::default(),
             probe: Mutex::default(),
             is_confirmed: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn scheme(&self) -> Scheme {
+        self.connector.scheme
+    }
+
+    /// See [`Node::at`].
+    pub(crate) fn addresses(&self) -> &[SocketAddr] {
+        &self.connector.addresses
+    }
+
+    pub(crate) fn link(&self) -> &Link {
+        &self.connector.link
+    }
+
+    /// The timeout for a call that the node answers at once.
+    pub(crate) fn answer_timeout(&self) -> Duration {
+        self.connector.step_timeout()
+    }
+
+    /// All addresses of the node's name.
+    pub(crate) async fn resolve(&self, limit: Duration) -> io::Result<Vec<SocketAddr>> {
+        connector::resolve(self.endpoint().map_err(io::Error::other)?.uri(), limit).await
+    }
+
+    pub(crate) fn cannot_connect(&self, why: String) -> Error {
+        Error::CannotConnect { tried: vec![(self.address.clone(), why)] }
     }
 
     /// Whether the node may be tried first, because it has not failed recently.
@@ -126,7 +191,7 @@ impl Node {
         let _guard = self.connecting.lock().await;
         match self.ready() {
             Some(channel) => Ok(channel),
-            None => self.connect_boxed().await,
+            None => self.connect(None).await,
         }
     }
 
@@ -139,7 +204,7 @@ impl Node {
             return Ok(channel);
         }
         let mut health = HealthClient::new(channel.clone());
-        let check = tokio::time::timeout(self.connect_timeout, health.check(HealthCheckRequest::default()));
+        let check = tokio::time::timeout(self.answer_timeout(), health.check(HealthCheckRequest::default()));
         let why = match check.await {
             // Only transport errors have a source.
             Ok(Err(status)) if status.source().is_some() => {
@@ -149,7 +214,9 @@ impl Node {
                 }
                 innermost(&status)
             }
-            Err(_) if !is_last_resort => format!("no response within {:?}", self.connect_timeout),
+            Err(_) if !is_last_resort => {
+                format!("no response within {}", errors::duration_text(self.answer_timeout()))
+            }
             Ok(Ok(health)) if !is_last_resort && health.get_ref().status() == ServingStatus::NotServing => {
                 "it is not ready".to_owned()
             }
@@ -158,7 +225,7 @@ impl Node {
                 return Ok(channel);
             }
         };
-        Err(Error::CannotConnect { tried: vec![(self.address.clone(), why)] })
+        Err(self.cannot_connect(why))
     }
 
     /// Like [`Node::confirm`], but an earlier check does not count, and a node that is not ready never passes.
@@ -174,42 +241,37 @@ impl Node {
     }
 
     /// An `async fn` is compiled again in each crate that awaits it, and this one contains the whole HTTP/2 client.
-    fn connect_boxed(&self) -> BoxFuture<'_, Result<Channel, Error>> {
-        Box::pin(self.connect())
+    pub(crate) fn connect(
+        &self,
+        first_step_timeout: Option<Duration>,
+    ) -> BoxFuture<'_, Result<Channel, Error>> {
+        Box::pin(self.connect_with(Connector { first_step_timeout, ..self.connector.clone() }))
     }
 
-    async fn connect(&self) -> Result<Channel, Error> {
-        let refused = |why: String| Error::CannotConnect { tried: vec![(self.address.clone(), why)] };
-        let scheme = if self.scheme == Scheme::Http { "http" } else { "https" };
+    fn endpoint(&self) -> Result<Endpoint, String> {
+        let scheme = if self.scheme() == Scheme::Http { "http" } else { "https" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", self.address))
-            .map_err(|e| refused(format!("not an address: {e}")))?
-            .tcp_nodelay(true)
-            .connect_timeout(self.connect_timeout)
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(5));
+            .map_err(|e| format!("not an address: {e}"))?
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE);
+        Ok(match self.connect_timeout {
+            Some(limit) => endpoint.connect_timeout(limit),
+            None => endpoint,
+        })
+    }
+
+    async fn connect_with(&self, connector: Connector) -> Result<Channel, Error> {
+        let endpoint = self.endpoint().map_err(|why| self.cannot_connect(why))?;
+        let failed = |e: tonic::transport::Error| match connector.security.find_tls_error(&e) {
+            Some(problem) => Error::tls_failure(&self.address, &problem),
+            None => self.cannot_connect(innermost(&e)),
+        };
         let mut opened = Vec::with_capacity(self.connections);
         for _ in 0..self.connections {
-            let connecting = async {
-                match self.scheme {
-                    Scheme::Http => endpoint.connect().await,
-                    Scheme::Https | Scheme::Either => {
-                        let (security, refusal) = (self.security.clone(), self.refusal.clone());
-                        let connector = Connector { security, scheme: self.scheme, refusal };
-                        endpoint.connect_with_connector(connector).await
-                    }
-                }
-            };
-            match tokio::time::timeout(self.connect_timeout, connecting).await {
-                Ok(Ok(channel)) => opened.push(Channel::new(channel, self.authorization.clone())),
-                Ok(Err(e)) => {
-                    let problem = self.security.find_tls_error(&e);
-                    return Err(problem
-                        .map_or_else(|| refused(innermost(&e)), |p| Error::tls_failure(&self.address, &p)));
-                }
-                Err(_) => return Err(refused(format!("no connection within {:?}", self.connect_timeout))),
-            }
+            let channel = endpoint.connect_with_connector(connector.clone()).await.map_err(failed)?;
+            opened.push(Channel::new(channel, self.authorization.clone()));
         }
-        let first = opened.first().cloned().ok_or_else(|| refused("no connection".into()))?;
+        let first = opened.first().cloned().ok_or_else(|| self.cannot_connect("no connection".into()))?;
         let mut channels = self.channels.lock();
         if channels.is_empty() {
             *channels = opened;
@@ -224,8 +286,13 @@ impl Node {
         let is_refused = |p: &tls::Error| !matches!(p, tls::Error::NoTls | tls::Error::Other(_));
         // Only transport errors have a source; a status sent by the server has none.
         let broke = status.source().is_some();
-        let problem =
-            || self.security.find_tls_error(status).or_else(|| self.refusal.get()).filter(is_refused);
+        let problem = || {
+            self.connector
+                .security
+                .find_tls_error(status)
+                .or_else(|| self.connector.refusal.get())
+                .filter(is_refused)
+        };
         match broke.then(problem).flatten() {
             Some(problem) => FailedAttempt {
                 error: Error::tls_failure(&self.address, &problem),

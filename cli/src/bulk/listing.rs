@@ -121,7 +121,7 @@ impl KeyScanner {
         let members = self.client.members().await.map_err(diagnose)?;
         let mut given = BTreeMap::new();
         for endpoint in &self.given {
-            if let Ok(client) = self.connect(endpoint).await
+            if let Ok(client) = self.target.connect_node(endpoint).await
                 && let Ok(members) = client.members().await
                 && let Some(node) = members.into_iter().find(|m| m.is_self).and_then(|m| m.node)
             {
@@ -138,7 +138,8 @@ impl KeyScanner {
             let client = match given.remove(id) {
                 Some(client) => client,
                 None => self
-                    .connect(&self.with_given_scheme(&m.client_address))
+                    .target
+                    .connect_node(&self.with_given_scheme(&m.client_address))
                     .await
                     .map_err(|e| unreachable_node(m, e))?,
             };
@@ -151,10 +152,6 @@ impl KeyScanner {
     fn with_given_scheme(&self, address: &str) -> String {
         let scheme = self.given.first().and_then(|g| g.split_once("://"));
         scheme.map_or_else(|| address.to_owned(), |(scheme, _)| format!("{scheme}://{address}"))
-    }
-
-    async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
-        self.target.client([endpoint]).route_to_leader(false).connect().await
     }
 }
 

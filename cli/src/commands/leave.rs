@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 const NOT_LEFT: &str = "no node has left";
 /// How long an endpoint may take to say which node it is.
-const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Make a node hand over its data and leave the ring.
 #[derive(Debug, Args)]
@@ -98,11 +98,10 @@ async fn connect_member(member: &Member, target: &ClientOptions) -> Result<Addre
         return Err(Diagnostic::new(errors::LEAVE_REFUSED, NOT_LEFT, cause, fix));
     }
     // The advertised address may be unreachable from here, or missing from the certificate.
-    for endpoint in target.endpoints() {
-        let node = tokio::time::timeout(ENDPOINT_TIMEOUT, Addressed::at(target, endpoint)).await;
-        if let Ok(Ok(node)) = node.map(|node| node.and_then(|node| node.expecting(&id))) {
-            return Ok(node);
-        }
+    let ask = async |endpoint| Addressed::at(target, endpoint).await?.expecting(&id);
+    let any = net::first_success(Duration::ZERO, target.endpoints().into_iter().map(ask).collect());
+    if let Ok(Ok(node)) = tokio::time::timeout(ENDPOINT_TIMEOUT, any).await {
+        return Ok(node);
     }
     let is_https = target.endpoints().first().is_some_and(|first| first.starts_with("https://"));
     let endpoint = format!("{}{}", if is_https { "https://" } else { "" }, member.client_address);

@@ -10,6 +10,7 @@ use super::{Collection, CollectionsClient};
 use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::{Detail, Error, failed};
+use crate::link::timeout_moving;
 use crate::pool::Node;
 use crate::pool::probe::Probe;
 use proto::etcd::etcdserverpb as etcd;
@@ -19,7 +20,7 @@ use ring::RingId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, Streaming};
 
 /// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
@@ -74,11 +75,11 @@ struct Stream {
 impl Stream {
     /// The next message, or `None` if the stream has ended or the node has stalled. Cancel safe.
     async fn next(&mut self) -> Result<Option<v1::WatchResponse>, Status> {
+        let deadline = || self.node.link().postpone(self.last_message, self.last_message + SILENCE_MAX);
         let message = tokio::select! {
             biased;
-            message = self.messages.message() => message,
+            message = timeout_moving(deadline, self.messages.message()) => message.unwrap_or(Ok(None)),
             _ = self.stalls.changed() => Ok(None),
-            () = sleep_until(self.last_message + SILENCE_MAX) => Ok(None),
         };
         self.last_message = Instant::now();
         message
@@ -180,6 +181,7 @@ impl Watch {
                 }
             };
             stream.node.answered();
+            self.collection.client.0.endpoints.refresh_in_background();
             let endpoint = &stream.node.address;
             let is_new = message.revision >= self.next;
             let event = |e: v1::Event| {

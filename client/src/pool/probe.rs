@@ -1,17 +1,18 @@
 //! Detects that a node with open watches is paused or has lost its quorum. The streams themselves just stay silent then.
 
 use super::Node;
+use crate::link::timeout_moving;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The pause between two health checks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A node that takes longer than this to answer has stalled.
+/// A nearby node that takes longer than this to answer has stalled.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks a node's health until it is dropped. All watches at the node share one.
@@ -36,7 +37,9 @@ async fn run(node: Arc<Node>) {
         sleep(INTERVAL).await;
         let Ok(channel) = node.channel().await else { continue };
         let sent = Instant::now();
-        match timeout(TIMEOUT, HealthClient::new(channel).check(HealthCheckRequest::default())).await {
+        let deadline = || node.link().postpone(sent, sent + node.link().allow(TIMEOUT));
+        match timeout_moving(deadline, HealthClient::new(channel).check(HealthCheckRequest::default())).await
+        {
             Ok(Ok(answer)) => {
                 // Only the change counts: a node that is not ready may still serve the watched collection.
                 let is_serving = answer.get_ref().status() == ServingStatus::Serving;

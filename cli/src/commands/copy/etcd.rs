@@ -85,7 +85,7 @@ impl EtcdFlags {
         is_human_readable: bool,
     ) -> Result<Output, Diagnostic> {
         let began = Instant::now();
-        let source = self.connect(from, target.timeout()).await?;
+        let source = self.connect(from, target).await?;
         let ring = rings::connect(to, target).await?;
         // This call makes sure that the destination is not etcd. The copy itself does not need the permission for it.
         match rings::ring_of(&ring, "to").await {
@@ -118,7 +118,8 @@ impl EtcdFlags {
     }
 
     /// The source gets neither the token nor the certificate that are meant for the destination.
-    async fn connect(&self, endpoints: &[String], timeout: Duration) -> Result<Connection, Diagnostic> {
+    async fn connect(&self, endpoints: &[String], target: &ClientOptions) -> Result<Connection, Diagnostic> {
+        let timeout = target.timeout();
         let files = tls::Files {
             ca: self.from_ca_file.clone(),
             certificate: self.from_cert_file.clone(),
@@ -131,8 +132,11 @@ impl EtcdFlags {
             _ => None,
         };
         let addresses = endpoints.iter().map(|endpoint| endpoint.trim_start_matches(SCHEME));
-        let builder =
-            client::Client::builder(addresses).deadline(timeout).files(files).route_to_leader(false);
+        let builder = client::Client::builder(addresses)
+            .deadline(timeout)
+            .wait_for_transfers(target.timeout.is_none())
+            .files(files)
+            .route_to_leader(false);
         let client = builder.connect().await.map_err(|e| connection::unanswered(connection::SOURCE, e))?;
         Ok(Connection::new(client, connection::SOURCE, login, timeout))
     }

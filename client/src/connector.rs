@@ -1,17 +1,26 @@
-//! TLS connections, with an optional fallback to plaintext.
+//! Opens the connections to a node: the lookup, TCP, and TLS with an optional fallback to plaintext.
 
+use crate::link::Link;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use std::error::Error as StdError;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tls::{Files, MaybeTlsStream, explain};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Uri;
 use tower_service::Service;
+
+/// How long a step of connecting to a nearby node may take, before another node is tried.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same while nothing is known of the path. It covers two lost packets at a round trip of 600 ms.
+pub(crate) const SLOW_STEP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The client's TLS settings.
 #[derive(Clone, Debug, Default)]
@@ -52,28 +61,6 @@ impl Scheme {
 }
 
 impl ClientTlsOptions {
-    async fn connect(&self, uri: &Uri, scheme: Scheme) -> io::Result<MaybeTlsStream> {
-        let host = uri.host().unwrap_or_default();
-        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host).to_owned();
-        let port = uri.port_u16().unwrap_or(443);
-        let open = async || {
-            let socket = TcpStream::connect((host.as_str(), port)).await?;
-            socket.set_nodelay(true).map(|()| socket)
-        };
-        let credentials = self.files.load().map_err(io::Error::other)?;
-        let config = if self.skips_host_verification {
-            credentials.to_node(&["h2"])
-        } else {
-            credentials.to_server(&["h2"])
-        };
-        match tls::connect(config.map_err(io::Error::other)?, &host, open().await?).await {
-            Err(e) if scheme == Scheme::Either && tls::is_plain(&e) => {
-                open().await.map(MaybeTlsStream::Plain)
-            }
-            connected => connected,
-        }
-    }
-
     /// Finds the TLS error, if any, in the source chain of `e`.
     pub(crate) fn find_tls_error(&self, e: &(dyn StdError + 'static)) -> Option<tls::Error> {
         let mut next = Some(e);
@@ -107,6 +94,70 @@ pub(crate) struct Connector {
     pub(crate) security: ClientTlsOptions,
     pub(crate) scheme: Scheme,
     pub(crate) refusal: LastTlsError,
+    pub(crate) link: Arc<Link>,
+    /// The addresses of its name that stand for this node; none if any will do.
+    pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) step_timeout: Duration,
+    /// Replaces `step_timeout` for a client's first connection, whose `addresses` have just been looked up.
+    pub(crate) first_step_timeout: Option<Duration>,
+}
+
+impl Connector {
+    pub(crate) fn step_timeout(&self) -> Duration {
+        self.link.allow(self.first_step_timeout.unwrap_or(self.step_timeout))
+    }
+
+    /// The addresses to call. One that the name has lost may belong to another service by now.
+    async fn current_addresses(&self, uri: &Uri) -> io::Result<Vec<SocketAddr>> {
+        if self.addresses.is_empty() {
+            return resolve(uri, self.step_timeout().max(SLOW_STEP_TIMEOUT)).await;
+        }
+        if self.first_step_timeout.is_none()
+            && let Ok(current) = resolve(uri, self.step_timeout()).await
+            && !self.addresses.iter().all(|address| current.contains(address))
+        {
+            return Ok(current);
+        }
+        Ok(self.addresses.clone())
+    }
+
+    async fn open(&self, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+        let began = Instant::now();
+        let socket = step("no connection", self.step_timeout(), net::connect_any(addresses)).await?;
+        self.link.set_round_trip(began.elapsed().min(STEP_TIMEOUT));
+        Ok(socket)
+    }
+
+    async fn connect(&self, uri: &Uri) -> io::Result<MaybeTlsStream> {
+        let addresses = self.current_addresses(uri).await?;
+        if self.scheme != Scheme::Http {
+            let credentials = self.security.files.load().map_err(io::Error::other)?;
+            let config = match self.security.skips_host_verification {
+                true => credentials.to_node(&["h2"]),
+                false => credentials.to_server(&["h2"]),
+            };
+            let host = net::bare_host(uri.host().unwrap_or_default());
+            let handshake =
+                tls::connect(config.map_err(io::Error::other)?, host, self.open(&addresses).await?);
+            match step("no TLS handshake", self.step_timeout(), handshake).await {
+                Err(e) if self.scheme == Scheme::Either && tls::is_plain(&e) => {}
+                connected => return connected,
+            }
+        }
+        self.open(&addresses).await.map(MaybeTlsStream::Plain)
+    }
+}
+
+pub(crate) async fn resolve(uri: &Uri, limit: Duration) -> io::Result<Vec<SocketAddr>> {
+    let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 });
+    step("no answer from DNS", limit, net::resolve(uri.host().unwrap_or_default(), port)).await
+}
+
+async fn step<T>(failure: &str, limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| {
+        io::Error::new(io::ErrorKind::TimedOut, format!("{failure} within {}", errors::duration_text(limit)))
+    };
+    timeout(limit, work).await.map_err(late)?
 }
 
 impl Service<Uri> for Connector {
@@ -119,22 +170,25 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Connector { security, scheme, refusal } = self.clone();
+        let connector = self.clone();
+        self.first_step_timeout = None;
         Box::pin(async move {
-            let stream = security.connect(&uri, scheme).await?;
+            let stream = connector.connect(&uri).await?;
+            let Connector { security, refusal, link, .. } = connector;
             let ended = Arc::default();
             *refusal.0.lock() = Arc::clone(&ended);
-            Ok(TokioIo::new(MonitoredStream { stream, security, ended }))
+            Ok(TokioIo::new(MonitoredStream { stream, security, ended, link }))
         })
     }
 }
 
-/// A connection that records the TLS error that closed it.
+/// A connection that records its traffic, and the TLS error that closed it.
 #[derive(Debug)]
 pub(crate) struct MonitoredStream {
     stream: MaybeTlsStream,
     security: ClientTlsOptions,
     ended: Arc<OnceLock<tls::Error>>,
+    link: Arc<Link>,
 }
 
 impl AsyncRead for MonitoredStream {
@@ -143,7 +197,9 @@ impl AsyncRead for MonitoredStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        self.link.count(buffer.filled().len() - before);
         if let Err(e) = &read
             && let Some(problem) = self.security.find_tls_error(e)
         {
@@ -160,7 +216,8 @@ impl AsyncWrite for MonitoredStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes));
+        Poll::Ready(written.inspect(|bytes| self.link.count(*bytes)))
     }
 
     fn poll_write_vectored(
@@ -168,7 +225,8 @@ impl AsyncWrite for MonitoredStream {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, parts));
+        Poll::Ready(written.inspect(|bytes| self.link.count(*bytes)))
     }
 
     fn is_write_vectored(&self) -> bool {
