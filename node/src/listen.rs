@@ -1,23 +1,32 @@
 //! Finding and binding the addresses of a node.
+//!
+//! An overlay network may come up after the node: WireGuard at boot, or Weave in a container that already runs. So the node
+//! waits for a configured address, and revises an automatic one until it first serves.
 
 use crate::run_error::RunError;
 use crate::seeds::{HostPort, resolve};
 use crate::settings::{Listen, RunSettings};
 use config::erlang::ErlangSettings;
 use config::{AutoAddress, CLIENT_PORT};
+use core::pin::pin;
 use core::time::Duration;
 use runtime::listener;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use tokio::net::TcpListener;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
+
+/// How often a starting node checks whether its address has appeared or changed.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node's listening sockets and advertised addresses.
 pub(crate) struct Sockets {
     /// For other nodes.
     pub(crate) overlay: TcpListener,
     pub(crate) bound: SocketAddr,
+    /// The join address whose route has selected `bound`, with `--listen auto`.
+    pub(crate) selected_by: Option<SocketAddr>,
     /// Where other nodes reach it.
     pub(crate) addr: SocketAddr,
     pub(crate) clients: TcpListener,
@@ -33,10 +42,30 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
+    /// Binds all ports. Until the join timeout, it waits for an address that this machine does not have yet.
     pub(crate) async fn open(settings: &RunSettings) -> Result<Sockets, RunError> {
-        let at = match (settings.listen, settings.advertise) {
+        let began = Instant::now();
+        let has_time = || settings.join_timeout.is_none_or(|limit| began.elapsed() < limit);
+        loop {
+            match Sockets::bind_all(settings).await {
+                Err(ref error @ RunError::NotOurs { addr, .. }) if has_time() && !is_example(addr.ip()) => {
+                    warn!(fix = error.fix(), "waiting for the address to appear: {error}");
+                    sleep(ADDRESS_CHECK_INTERVAL).await;
+                    while has_time()
+                        && UdpSocket::bind(addr).is_err_and(|e| e.kind() == io::ErrorKind::AddrNotAvailable)
+                    {
+                        sleep(ADDRESS_CHECK_INTERVAL).await;
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn bind_all(settings: &RunSettings) -> Result<Sockets, RunError> {
+        let (at, selected_by) = match (settings.listen, settings.advertise) {
             // A separate address is advertised, so the bind address may be a wildcard.
-            (Listen::At(at), Some(_)) => at,
+            (Listen::At(at), Some(_)) => (at, None),
             _ => overlay_address(settings.listen, &settings.join, settings.join_timeout).await?,
         };
         let overlay = bind(at, "overlay", "--listen (LISTEN_ADDRESS)").await?;
@@ -66,7 +95,40 @@ impl Sockets {
             }
             None => None,
         };
-        Ok(Sockets { overlay, bound, addr, clients, clients_bound, client_addr, etcd, dns, erlang })
+        Ok(Sockets {
+            overlay,
+            bound,
+            selected_by,
+            addr,
+            clients,
+            clients_bound,
+            client_addr,
+            etcd,
+            dns,
+            erlang,
+        })
+    }
+}
+
+/// Whether an address is reserved for documentation, so that no network will provide it.
+fn is_example(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V4(ip) if ip.is_documentation())
+}
+
+/// The address that the route to `seed` selects instead of `bound`, if that changes before `serving` completes.
+pub(crate) async fn better_address(
+    bound: IpAddr,
+    seed: SocketAddr,
+    serving: impl Future<Output = ()>,
+) -> Option<IpAddr> {
+    let mut serving = pin!(serving);
+    loop {
+        // The new route may be what has let the node join, so it is checked once more then.
+        let serves = timeout(ADDRESS_CHECK_INTERVAL, &mut serving).await.is_ok();
+        let better = AutoAddress::towards(seed).ok().map(|picked| picked.ip).filter(|ip| *ip != bound);
+        if serves || better.is_some() {
+            return better;
+        }
     }
 }
 
@@ -80,25 +142,25 @@ fn local_addr(listener: &TcpListener) -> Result<SocketAddr, RunError> {
     listener.local_addr().map_err(|e| RunError::Internal { cause: e.to_string() })
 }
 
-/// The overlay address to bind and advertise.
+/// The overlay address to bind and advertise, and the join address that has selected it.
 async fn overlay_address(
     listen: Listen,
     join: &[HostPort],
     join_timeout: Option<Duration>,
-) -> Result<SocketAddr, RunError> {
+) -> Result<(SocketAddr, Option<SocketAddr>), RunError> {
     match listen {
         Listen::At(addr) if addr.ip().is_unspecified() || addr.ip().is_multicast() => {
             Err(RunError::NotAdvertisable { addr })
         }
-        Listen::At(addr) => Ok(addr),
-        Listen::Auto { port } if join.is_empty() => Ok(log_picked(AutoAddress::without_seed(), port)),
+        Listen::At(addr) => Ok((addr, None)),
+        Listen::Auto { port } if join.is_empty() => Ok((log_picked(AutoAddress::without_seed(), port), None)),
         Listen::Auto { port } => {
             let began = Instant::now();
             loop {
                 let (seeds, mut reasons) = resolve(join).await;
                 for seed in &seeds {
                     match AutoAddress::towards(*seed) {
-                        Ok(picked) => return Ok(log_picked(picked, port)),
+                        Ok(picked) => return Ok((log_picked(picked, port), Some(*seed))),
                         Err(e) => reasons.push(format!("no route to {seed}: {e}")),
                     }
                 }

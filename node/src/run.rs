@@ -14,7 +14,7 @@ mod load;
 mod repair;
 mod stop;
 
-use crate::listen::Sockets;
+use crate::listen::{Sockets, better_address};
 use crate::run_error::RunError;
 use crate::seeds::{HostPort, StartMode, StartRequest, start_and_resolve};
 use crate::settings::RunSettings;
@@ -109,6 +109,8 @@ struct NodeProcess {
     repairing: JoinSet<()>,
     /// Has a task that ends with the address of another process with this node's id, if this one has to stop for it.
     superseded: JoinSet<SocketAddr>,
+    /// Has a task until a node with an automatic address first serves. It ends with a better address, if one has appeared.
+    readdressed: JoinSet<Option<IpAddr>>,
     /// Background tasks. Dropping the set aborts them.
     tasks: JoinSet<()>,
     clients: JoinSet<()>,
@@ -167,6 +169,8 @@ impl NodeProcess {
         let internal = RunError::internal;
         let server =
             ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
+        let seed = sockets.selected_by.filter(|_| start.mode != StartMode::Create);
+        let readdressed = seed.map(|seed| better_address(sockets.bound.ip(), seed, server.first_read()));
         let opened = gate::open(start.mode == StartMode::Create, server.first_read(), &shutdown);
         let server = server.with_etcd_listeners(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
@@ -221,6 +225,7 @@ impl NodeProcess {
             wal_threads,
             repairing,
             superseded,
+            readdressed: JoinSet::from_iter(readdressed),
             tasks,
             clients,
         })
@@ -256,10 +261,15 @@ impl NodeProcess {
                 error = wal_failure(&mut self.wal_threads) => return Err(error),
                 Some(confirmed) = self.repairing.join_next() => {
                     confirmed.map_err(RunError::internal)?;
-                    self.leave_as_gateway().await;
+                    self.leave_before_restart().await;
                     self.restart = Some(Restart { join_at: None, directory: Disposal::SetAside });
                 }
                 Some(Ok(at)) = self.superseded.join_next() => return Err(copies::id_in_use(self.node.id, at, &self.settings)),
+                Some(better) = self.readdressed.join_next() => {
+                    if let Some(address) = better.map_err(RunError::internal)? {
+                        self.move_to(address).await;
+                    }
+                }
                 cause = self.running.ended() => return Err(RunError::Internal { cause }),
                 Some(ended) = self.tasks.join_next() => ended.map_err(RunError::internal)?,
                 Some(_) = self.clients.join_next() => return Err(RunError::internal("the client listener stopped")),

@@ -12,7 +12,7 @@ use core::time::Duration;
 use messages::{Reply, Request};
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::signals::{StopSignal, StopSignals};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -83,13 +83,22 @@ impl NodeProcess {
         Ok(RunOutcome::Restart(Box::new(settings)))
     }
 
-    /// Takes the process's gateways out of the ring, before it starts over as a durable node.
-    pub(super) async fn leave_as_gateway(&self) {
+    /// Starts over, so that `--listen auto` selects `address`. Only a durable node keeps its id.
+    pub(super) async fn move_to(&mut self, address: IpAddr) {
+        info!(%address, "another network now leads to the join address: starting over there");
+        if *self.joined.borrow() && !self.node.id.is_durable() {
+            self.leave_before_restart().await;
+        }
+        self.restart = Some(Restart { join_at: None, directory: Disposal::Keep });
+    }
+
+    /// Takes the process's nodes out of the ring, before it starts over with another id.
+    pub(super) async fn leave_before_restart(&self) {
         let leaving = async {
             self.drain.before_exit().await;
             tokio::join!(self.handle.request(Request::Leave), self.virtual_nodes.leave_all())
         };
-        // A gateway holds nothing, so a timeout loses nothing.
+        // They are gateways or have only just joined, so a timeout loses nothing.
         let _ = timeout(self.settings.leave_timeout, leaving).await;
     }
 

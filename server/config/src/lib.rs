@@ -374,7 +374,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_JOIN_TIMEOUT"],
         "TIME",
         "60s",
-        "Exit with code 11 if the node has not joined a ring within this time; 0 retries forever",
+        "Exit with code 11 if the node has not joined a ring within this time, or 10 if its address has not appeared; 0 retries forever",
     ),
     setting(
         "otlp-endpoint",
