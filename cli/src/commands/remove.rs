@@ -9,6 +9,8 @@ use clap::Args;
 use errors::Diagnostic;
 use formats::health;
 use formats::status::{self, address_of, id_of};
+use proto::v1::member::State;
+use proto::v1::{Member, NodeKind};
 use serde_json::json;
 
 /// Retire a node that is down for good.
@@ -19,7 +21,8 @@ use serde_json::json;
     data directory. Make sure that it is off: a node that is only cut off may hold the newest copy of some keys. To take out \
     a running node, use 'kvnode leave NODE'.\n\nIf the members that this node cannot reach are a quorum, they may still be \
     serving, and the removal is only pending: contact with the member cancels it. It becomes final once enough other \
-    members are back, or by 'kvnode salvage --yes' at the same node.",
+    members are back, or by 'kvnode salvage --yes' at the same node. If they are exactly half, as in a ring of two, \
+    the removal is final: never run it on both sides of a network partition.",
     after_help = "Examples:\n  kvnode remove n-5c1f0e8a7b3d2946\n  kvnode remove 10.2.1.5 --yes"
 )]
 pub(crate) struct Remove {
@@ -30,14 +33,30 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
+const EVEN_SPLIT: &str = "Half of the replicas are unreachable, so this node cannot tell whether they are down or only cut off. If the \
+    removed node still runs, and this one is removed there too, both sides accept writes, and the writes of one side must later be \
+    discarded. Check on its machine that it is off.";
+
+/// Whether the unreachable members may be exactly half of a partition's. Then neither side has a quorum, and each can remove the other.
+fn is_even_split(members: &[Member], replication_factor: u32) -> bool {
+    let holders = members.iter().filter(|m| m.state() != State::Left && m.kind() != NodeKind::Gateway);
+    let unreachable = holders.clone().filter(|m| matches!(m.state(), State::Dead | State::Suspected)).count();
+    let (holders, factor) = (holders.count(), usize::try_from(replication_factor).unwrap_or(usize::MAX));
+    unreachable > 0 && [holders, holders.min(factor)].contains(&(2 * unreachable))
+}
+
 impl Remove {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let mut node = Addressed::first(target).await?;
+        // The removal does not depend on the warning.
+        let members = node.client.members().await.unwrap_or_default();
+        let mut risk = is_even_split(&members, node.status.replication_factor).then_some(EVEN_SPLIT);
         let mut r = node.client.remove_member(&self.node, self.yes).await.map_err(diagnose_new_call)?;
         if !r.executed && !r.already_gone {
             let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
+            let risk = risk.take().map(|risk| format!(" {risk}")).unwrap_or_default();
             confirm(&format!(
-                "{id} at {address} must be off for good: once removed, it can never return with its data."
+                "{id} at {address} must be off for good: once removed, it can never return with its data.{risk}"
             ))?;
             node = node.again(target).await?;
             r = node.client.remove_member(&id, true).await.map_err(diagnose_new_call)?;
@@ -66,6 +85,7 @@ impl Remove {
             "status": after.as_ref().map(status::status),
         });
         let table = rows(&["NODE", "OVERLAY", "EXECUTED"], vec![vec![id, address, r.executed.to_string()]]);
-        Ok(Output { has_changed: r.executed, ..Output::new(lines.join("\n"), json, table) })
+        let notes = Vec::from_iter(risk.filter(|_| r.executed && !r.pending).map(str::to_owned));
+        Ok(Output { has_changed: r.executed, notes, ..Output::new(lines.join("\n"), json, table) })
     }
 }

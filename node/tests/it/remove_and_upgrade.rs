@@ -1,7 +1,7 @@
 //! `kvnode remove`, `kvnode upgrade` and `kvnode salvage` on real processes.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use crate::common::folder::Folder;
+use crate::common::folder::{Folder, on_terminal};
 use crate::common::launch::{self, wait};
 use crate::data_commands::{error_code, run};
 use harness::address::addresses;
@@ -30,6 +30,8 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     assert!(status().1["findings"].to_string().contains(&format!("durable member {id}")));
     assert_eq!(error_code(&["salvage", "--yes", &endpoint]), "KV-NODE-012");
     assert_eq!(error_code(&["remove", &second, &endpoint]), "KV-CFG-006");
+    let (exit, question) = on_terminal(&format!("remove {second} {endpoint}"), "no\n");
+    assert!(exit == Some(2) && question.contains("both sides accept writes"), "{question}");
 
     wait("it is removed", || run(&["remove", &second, "--yes", &endpoint]).1["executed"] == true);
     let (exit, again) = run(&["remove", &id, "--yes", &endpoint]);
