@@ -85,7 +85,8 @@ impl Remove {
             "status": after.as_ref().map(status::status),
         });
         let table = rows(&["NODE", "OVERLAY", "EXECUTED"], vec![vec![id, address, r.executed.to_string()]]);
-        let notes = Vec::from_iter(risk.filter(|_| r.executed && !r.pending).map(str::to_owned));
+        let notes =
+            Vec::from_iter(risk.filter(|_| r.executed && !r.pending).map(|risk| format!("warning: {risk}")));
         Ok(Output { has_changed: r.executed, notes, ..Output::new(lines.join("\n"), json, table) })
     }
 }
