@@ -10,6 +10,7 @@ use crate::settings::RunSettings;
 use core::future::pending;
 use core::time::Duration;
 use messages::{Reply, Request};
+use ring::members::MemberState;
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::signals::{StopSignal, StopSignals};
 use std::net::{IpAddr, SocketAddr};
@@ -20,8 +21,10 @@ use tracing::{info, warn};
 
 /// Timeout for the status request that precedes leaving.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a node that has left still answers messages in flight; longer than peers need to learn of it.
+/// How long a node that has left still answers messages in flight, beyond the round trip that peers need to learn of it.
 const LINGER: Duration = Duration::from_millis(250);
+/// A longer round trip is that of a member that was paused.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// How long the last messages to peers may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Within this after the first signal the process ends.
@@ -108,6 +111,22 @@ impl NodeProcess {
         matches!(status, Ok(Ok(Reply::Status(s))) if s.members_alive <= 1 && s.members_lost == 0)
     }
 
+    /// The longest round trip to a live member.
+    async fn round_trip(&self) -> Duration {
+        let Ok(Ok(Reply::Members(members))) =
+            timeout(STATUS_TIMEOUT, self.handle.request(Request::Members)).await
+        else {
+            return Duration::ZERO;
+        };
+        members
+            .iter()
+            .filter(|m| m.info.state == MemberState::Alive)
+            .filter_map(|m| m.round_trip)
+            .max()
+            .unwrap_or_default()
+            .min(ROUND_TRIP_MAX)
+    }
+
     /// Hands over and returns the exit code. A second signal exits immediately.
     pub(super) async fn stop(mut self, signal: StopSignal, mut signals: StopSignals) -> Result<u8, RunError> {
         notify::send_state(notify::STOPPING);
@@ -116,7 +135,8 @@ impl NodeProcess {
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
         let leave_timeout = self.settings.leave_timeout;
         let (was_joined, is_durable) = (*self.joined.borrow(), self.node.id.is_durable());
-        let is_last = self.dir.is_none() && self.is_last().await;
+        let (is_last, round_trip) =
+            tokio::join!(async { self.dir.is_none() && self.is_last().await }, self.round_trip());
         let what = match (is_durable, is_last) {
             (true, _) => "shutting down: handing over leadership",
             (false, true) => "shutting down",
@@ -151,8 +171,9 @@ impl NodeProcess {
         };
         self.log_end(left, was_joined, is_last);
         // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
+        let spare = (STOP_TIMEOUT - LINGER - FLUSH_TIMEOUT).saturating_sub(began.elapsed());
         tokio::select! {
-            () = sleep(LINGER) => {}
+            () = sleep(LINGER + round_trip.min(spare)) => {}
             second = signals.next() => return Ok(second.exit_code()),
         }
         // A member that stays has nothing that its peers must still learn.

@@ -9,7 +9,6 @@ use http_server::body::{ClientBody, read_to_end};
 use hyper::body::Body as _;
 use runtime::{offload, request_budget};
 use serde_json::Value as Json;
-use tokio::time::timeout;
 
 /// Consul's limit for a value and for a transaction. Terraform splits its state into values of exactly this size.
 pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
@@ -22,7 +21,7 @@ pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Byte
     }
     let late =
         |_| malformed(format!("the body did not arrive within {}", errors::duration_text(BODY_TIMEOUT)));
-    let bytes = match timeout(BODY_TIMEOUT, read_to_end(body, bytes_max)).await.map_err(late)? {
+    let bytes = match read_to_end(body, bytes_max, BODY_TIMEOUT).await.map_err(late)? {
         Ok(bytes) => bytes,
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {
             return Err(Error::body_too_large(bytes_max));

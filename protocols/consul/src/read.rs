@@ -16,7 +16,7 @@ use service::discovery::{Revisions, View};
 use tokio::time::{sleep, timeout};
 
 /// How long a stale query waits for the catalog to reach an index that the client has from another node.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a query returns that may have missed a change, or may not. It keeps its client from spinning while other services change.
 const UNCERTAIN_PAUSE: Duration = Duration::from_millis(100);
 

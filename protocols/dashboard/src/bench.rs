@@ -30,7 +30,6 @@ const NODES_MAX: usize = 8;
 /// The time that one chart point covers.
 const POINT_INTERVAL: Duration = Duration::from_secs(1);
 const OPERATION_DEADLINE: Duration = Duration::from_secs(5);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The running or most recent benchmark. Clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -275,8 +274,7 @@ async fn connect(api: &Api) -> Vec<Client> {
     }
     let mut clients = Vec::new();
     for address in addresses {
-        let client =
-            api.info().client_of(address).deadline(OPERATION_DEADLINE).connect_timeout(CONNECT_TIMEOUT);
+        let client = api.info().client_of(address).deadline(OPERATION_DEADLINE);
         let client = match api.handle().caller().token() {
             Some(token) => client.token(token),
             None => client,

@@ -372,7 +372,7 @@ where
     B: hyper::body::Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    match tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, limit)).await {
+    match read_to_end(body, limit, BODY_TIME_MAX).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Diagnostic::new(
             errors::VALUE_TOO_LONG,

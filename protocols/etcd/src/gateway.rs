@@ -239,7 +239,7 @@ async fn read(
     bytes_max: usize,
     kind: &MessageDescriptor,
 ) -> Result<Bytes, Status> {
-    let body = tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, bytes_max)).await;
+    let body = read_to_end(body, bytes_max, BODY_TIME_MAX).await;
     let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?;
     offload::charge(body.len()).await;

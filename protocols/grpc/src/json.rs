@@ -222,7 +222,7 @@ async fn read_body(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Sta
         .into(),
         Err(e) => incomplete(e.to_string()),
     };
-    match tokio::time::timeout(BODY_TIME_MAX, read_to_end(body, bytes_max)).await {
+    match read_to_end(body, bytes_max, BODY_TIME_MAX).await {
         Ok(read) => read.map_err(failed),
         Err(_) => Err(incomplete(format!("its body did not arrive within {}", duration_text(BODY_TIME_MAX)))),
     }

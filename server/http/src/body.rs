@@ -9,6 +9,7 @@ use crate::request_stream::RequestStream;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
+use core::time::Duration;
 use errors::Diagnostic;
 use http::Request;
 use http::header::CONTENT_LENGTH;
@@ -16,19 +17,32 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use proto::error::ApiError;
 use runtime::memory_budget::Reservation;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
 
-/// Reads a whole body of at most `bytes_max`. Each frame is copied at once, since a list of tiny ones takes many times their size.
-pub async fn read_to_end<B>(body: B, bytes_max: usize) -> Result<Bytes, BoxError>
+/// The time that each byte adds to a body's timeout: what it takes at 1 Mbit/s.
+const TIME_PER_BYTE: Duration = Duration::from_micros(8);
+
+/// Reads a whole body of at most `bytes_max`. It may take `timeout`, and the time that the bytes so far need on a slow link.
+/// Each frame is copied at once, since a list of tiny ones takes many times their size.
+pub async fn read_to_end<B>(
+    body: B,
+    bytes_max: usize,
+    timeout: Duration,
+) -> Result<Result<Bytes, BoxError>, Elapsed>
 where
     B: HttpBody<Error: Into<BoxError>>,
 {
     let (mut body, mut bytes) = (pin!(Limited::new(body, bytes_max)), BytesMut::new());
-    while let Some(frame) = body.frame().await {
-        if let Ok(data) = frame?.into_data() {
-            bytes.put(data);
+    let deadline = Instant::now() + timeout;
+    loop {
+        let earned = TIME_PER_BYTE * u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        match timeout_at(deadline + earned, body.frame()).await? {
+            Some(Ok(frame)) => frame.into_data().into_iter().for_each(|data| bytes.put(data)),
+            Some(Err(error)) => return Ok(Err(error)),
+            None => return Ok(Ok(bytes.freeze())),
         }
     }
-    Ok(bytes.freeze())
 }
 
 /// The body of a client's request.
@@ -141,6 +155,25 @@ impl HttpBody for ClientBody {
         match &self.source {
             Source::Http1(body) => body.size_hint(),
             Source::Http2(body) => body.announced.map_or_else(SizeHint::default, SizeHint::with_exact),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::stream::{self, StreamExt};
+    use http_body_util::StreamBody;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_may_arrive_over_a_slow_link_but_not_trickle() {
+        for (bytes_per_s, is_in_time) in [(250_000, true), (1000, false)] {
+            let frames = stream::iter(0..60).then(|_| async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                Ok::<_, BoxError>(Frame::data(Bytes::from(vec![0; bytes_per_s])))
+            });
+            let read = read_to_end(StreamBody::new(frames), usize::MAX, crate::BODY_TIME_MAX).await;
+            assert_eq!(matches!(read, Ok(Ok(_))), is_in_time);
         }
     }
 }

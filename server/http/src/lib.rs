@@ -68,7 +68,7 @@ const FIRST_BYTE_AT_SHUTDOWN: Duration = Duration::from_secs(1);
 const ACCEPT_GRACE: Duration = Duration::from_millis(20);
 /// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
-/// How long the body of an HTTP request may take to arrive.
+/// How long the body of an HTTP request may take to arrive, beyond what its size needs on a slow link.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
 /// not distinguish it from a client that has gone.

@@ -20,7 +20,7 @@ const CALLS_PER_INTERVAL_MAX: usize = 25;
 /// be delayed at the same moment.
 const CALL_BURST_MAX: usize = 8;
 const CALL_PAUSE: Duration = Duration::from_millis(200);
-/// Timeout for polling one node.
+/// Timeout for polling a nearby node.
 const CALL_DEADLINE: Duration = Duration::from_millis(900);
 
 /// Takes this node's samples and polls the other members for theirs, until `shutdown`. One task does both,
@@ -101,9 +101,8 @@ impl SamplePoller {
             self.last.clone_from(&m.client_address);
             let Some(node) = &m.node else { continue };
             let after = info.history.last_timestamp_ms(&node.id);
-            match fetch_history(&mut self.clients, info, &m.client_address, after, info.access.nodes_token())
-                .await
-            {
+            let round_trip = Duration::from_micros(m.round_trip_microseconds());
+            match fetch_history(&mut self.clients, info, &m.client_address, after, round_trip).await {
                 Some(answer) if answer.node.as_ref() == Some(node) => {
                     info.recent.add(node, answer.transactions, answer.hot_keys);
                     info.history.add(node, with_local_times(answer.samples));
@@ -127,15 +126,17 @@ async fn fetch_history(
     info: &ServerInfo,
     address: &str,
     after: u64,
-    token: Option<String>,
+    round_trip: Duration,
 ) -> Option<proto::v1::HistoryResponse> {
     if !clients.contains_key(address) {
+        // The handshakes take two round trips, and the first response several, because of slow start.
+        let deadline = CALL_DEADLINE + 4 * round_trip.min(CALL_DEADLINE);
         let builder = info
             .client_of(address.to_owned())
-            .deadline(CALL_DEADLINE)
-            .connect_timeout(CALL_DEADLINE)
+            .deadline(deadline)
+            .connect_timeout(deadline)
             .route_to_leader(false);
-        let builder = match token {
+        let builder = match info.access.nodes_token() {
             Some(token) => builder.token(token),
             None => builder,
         };

@@ -81,8 +81,7 @@ impl<N: Node> Server<N> {
         if is_chunked || announced > u64::try_from(limit).unwrap_or(u64::MAX) {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
-        let collected = read_to_end(body, limit);
-        match tokio::time::timeout(self.settings().body_time_max, collected).await {
+        match read_to_end(body, limit, self.settings().body_time_max).await {
             Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body).await),
             Ok(Err(e)) if e.is::<LengthLimitError>() => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(Err(_)) => closing(StatusCode::BAD_REQUEST),

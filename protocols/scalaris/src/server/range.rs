@@ -19,8 +19,8 @@ use ring::Position;
 use scalaris_api::process::{ReplicaEntry, ReplicaListing};
 use tokio::time::timeout;
 
-/// How long the other processes may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the other processes may take: [`LOCAL_TIMEOUT`], and the handshakes and the call over a distant link.
+const TIMEOUT: Duration = Duration::from_secs(7);
 /// How long one process may take to read its own memory.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// A result with more entries or bytes is rejected; the client must split the range.

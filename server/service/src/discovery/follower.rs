@@ -15,6 +15,7 @@ use crate::error::collection_error;
 use core::convert::Infallible;
 use core::future::pending;
 use core::time::Duration;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use messages::Failure;
 use messages::api::Phase;
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ use tracing::{debug, warn};
 
 /// The time between two reads that confirm the copy.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
+/// How many of those may overlap. In sequence, reads at a distant leader would let the copy age by twice their time.
+const CONFIRMATIONS_MAX: usize = 3;
 /// The age at which the copy counts as stale. It is longer than an ordinary failover.
 pub const STALE_AFTER: Duration = Duration::from_secs(2);
 /// How long [`Follower::sync`] waits for a quorum and for the copy. It is longer than [`RECOVERY_GRACE`].
@@ -174,16 +177,23 @@ impl<C: Contents> Follower<C> {
     }
 
     async fn confirm_periodically(&self) {
+        let (mut reads, mut next) = (FuturesUnordered::new(), Instant::now());
         loop {
-            let next = Instant::now() + CONFIRM_INTERVAL;
-            match timeout(SYNC_TIMEOUT, self.confirm()).await {
+            let confirmed = tokio::select! {
+                () = sleep_until(next), if reads.len() < CONFIRMATIONS_MAX => {
+                    next = Instant::now() + CONFIRM_INTERVAL;
+                    reads.push(timeout(SYNC_TIMEOUT, self.confirm()));
+                    continue;
+                }
+                Some(confirmed) = reads.next() => confirmed,
+            };
+            match confirmed {
                 Ok(Err(CollectionError::Closed(_))) => return,
                 Ok(Err(CollectionError::Failure(Failure::NotReady { phase: Phase::Left }))) => {
                     *self.freshness.lock() = Freshness::default();
                 }
                 Ok(_) | Err(_) => {}
             }
-            sleep_until(next).await;
         }
     }
 

@@ -6,7 +6,11 @@
 
 use super::{FinishedSpan, WallClockOffset};
 use crate::metrics::Traffic;
+use core::pin::Pin;
+use core::task::{Context, Poll};
 use core::time::Duration;
+use http::Uri;
+use hyper_util::rt::TokioIo;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
@@ -16,7 +20,9 @@ use opentelemetry_proto::tonic::trace::v1::{
     ResourceSpans, ScopeSpans, Span as WireSpan, Status, span::SpanKind, status::StatusCode,
 };
 use ring::{NodeRef, Time};
+use std::io;
 use std::sync::Arc;
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
@@ -26,8 +32,8 @@ use tracing::warn;
 const BATCH_MAX: usize = 512;
 /// How long a partial batch waits for more spans.
 const BATCH_PAUSE: Duration = Duration::from_millis(500);
-/// Timeout for connecting and for one export call.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for connecting and for one export call, which over a distant link takes several round trips.
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// Export failures are logged at most once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The W3C trace flag "sampled".
@@ -41,6 +47,25 @@ pub(super) struct Exporter {
     offset: WallClockOffset,
     traffic: Arc<Traffic>,
     warned_at: Option<Instant>,
+}
+
+/// Replaces tonic's connector, which has a resolver of its own.
+struct Connector;
+
+impl tower_service::Service<Uri> for Connector {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        Box::pin(async move {
+            net::connect(uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80)).await.map(TokioIo::new)
+        })
+    }
 }
 
 fn attribute(key: &str, value: Value) -> KeyValue {
@@ -59,7 +84,8 @@ impl Exporter {
         traffic: Arc<Traffic>,
     ) -> Result<Exporter, String> {
         let target = Endpoint::from_shared(endpoint.to_owned()).map_err(|e| e.to_string())?;
-        let channel = target.connect_timeout(CALL_TIMEOUT).timeout(CALL_TIMEOUT).connect_lazy();
+        let channel =
+            target.connect_timeout(CALL_TIMEOUT).timeout(CALL_TIMEOUT).connect_with_connector_lazy(Connector);
         let resource = Resource {
             attributes: vec![
                 text("service.name", "kvnode"),
