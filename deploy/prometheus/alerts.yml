@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'A partition has pending entries and decides nothing'
-          description: 'kvnode status names it and its leader. Read the log of the leader, and restart it if this lasts.'
+          description: 'kvnode status names it and its leader. Check the links of the leader with kvnode members, and read its log.'
       - alert: KvnodeReplicaStopped
         expr: 'max by (job) (kvnode_replicas_failed) > 0'
         for: 1m
@@ -73,6 +73,13 @@ groups:
         annotations:
           summary: 'Members have no room for replicas that they should hold'
           description: 'Add a node, raise --max-memory, free disk space or delete keys.'
+      - alert: KvnodeTransferOutrun
+        expr: 'kvnode_transfer_outrun > 0'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Writes are faster than the transfer from {{ $labels.instance }} to {{ $labels.node }}'
+          description: 'kvnode members --links at the sender shows the rate and the remainder. Write less until it has finished, or use a faster link.'
       - alert: KvnodeReplacementStuck
         expr: 'max by (job) (kvnode_replicas{state="incomplete"}) > 0'
         for: 10m

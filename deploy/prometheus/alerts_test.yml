@@ -507,7 +507,7 @@ tests:
           - exp_labels: {severity: critical, job: kvnode}
             exp_annotations:
               summary: 'A partition has pending entries and decides nothing'
-              description: 'kvnode status names it and its leader. Read the log of the leader, and restart it if this lasts.'
+              description: 'kvnode status names it and its leader. Check the links of the leader with kvnode members, and read its log.'
   - name: KvnodeReplicaStopped fires
     interval: 1m
     input_series:
@@ -570,6 +570,22 @@ tests:
             exp_annotations:
               summary: 'Members have no room for replicas that they should hold'
               description: 'Add a node, raise --max-memory, free disk space or delete keys.'
+  - name: KvnodeTransferOutrun fires, except after a burst of writes
+    interval: 1m
+    input_series:
+      - series: 'kvnode_transfer_outrun{instance="a",job="kvnode",node="b"}'
+        values: '1x2 0x3 1x10'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: KvnodeTransferOutrun
+        exp_alerts: []
+      - eval_time: 15m
+        alertname: KvnodeTransferOutrun
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode, instance: a, node: b}
+            exp_annotations:
+              summary: 'Writes are faster than the transfer from a to b'
+              description: 'kvnode members --links at the sender shows the rate and the remainder. Write less until it has finished, or use a faster link.'
   - name: KvnodeCertificateExpiresSoon fires, except for a renewed certificate
     interval: 1m
     input_series:

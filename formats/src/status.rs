@@ -45,13 +45,14 @@ pub fn impairment_name(impairment: v1::Impairment) -> Option<&'static str> {
     }
 }
 
-/// One word for each kind of problem that a member reports.
+/// One word for each kind of problem that a member has.
 pub fn problems(m: &v1::Member) -> Vec<&'static str> {
     let others = [
         (m.replicas_refused > 0, "no_room"),
         (!m.relayed.is_empty(), "relayed_link"),
         (!m.stuck.is_empty(), "stuck_partition"),
         (!m.stopped.is_empty(), "stopped_replica"),
+        (m.transfer.is_some_and(|t| t.is_outrun), "slow_transfer"),
     ];
     let others = others.into_iter().filter_map(|(applies, word)| applies.then_some(word));
     impairment_name(m.impairment()).into_iter().chain(others).collect()
@@ -154,6 +155,20 @@ pub fn status(s: &v1::StatusResponse) -> Json {
     })
 }
 
+fn link(l: &v1::Link) -> Json {
+    json!({
+        "round_trip_microseconds": l.round_trip_microseconds, "bytes_per_second": l.bytes_per_second,
+        "backlog_bytes": l.backlog_bytes, "sent_bytes": l.sent_bytes,
+    })
+}
+
+fn transfer(t: &v1::Transfer) -> Json {
+    json!({
+        "partitions": t.partitions, "sent_bytes": t.sent_bytes, "remaining_bytes": t.remaining_bytes,
+        "remaining_seconds": t.remaining_seconds, "is_outrun": t.is_outrun,
+    })
+}
+
 /// The member list.
 pub fn members(members: &[v1::Member]) -> Json {
     let one = |m: &v1::Member| {
@@ -164,6 +179,7 @@ pub fn members(members: &[v1::Member]) -> Json {
             "round_trip_microseconds": m.round_trip_microseconds, "end": m.end, "is_self": m.is_self,
             "kind": kind_name(m.kind()), "version": m.version, "is_old": m.is_old, "is_absent": m.is_absent,
             "zone": m.zone, "bytes_max": m.bytes_max, "problems": problems(m),
+            "link": m.link.as_ref().map(link), "transfer": m.transfer.as_ref().map(transfer),
         })
     };
     json!({ "members": members.iter().map(one).collect::<Vec<_>>() })

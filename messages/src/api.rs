@@ -3,11 +3,13 @@
 mod address;
 mod availability;
 pub mod backup;
+mod links;
 mod status;
 mod tx_steps;
 
 pub use address::AddressReport;
 pub use availability::AvailabilityStatus;
+pub use links::{LinkStatus, TransferStatus};
 pub use ring::members::{Degradation, Impairment};
 pub use status::{
     DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,

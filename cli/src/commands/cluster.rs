@@ -9,11 +9,16 @@ use errors::{Diagnostic, rounded_size_text};
 use formats::status::{self, address_of, id_of, kind_name, state_name, version_text, zone_text};
 use proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{IsTerminal, stdout};
 
 /// List the members of the ring.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode members\n  kvnode members -o table")]
-pub(crate) struct Members {}
+pub(crate) struct Members {
+    /// Show only the node's links to the other members, and the replicas that it is sending over them.
+    #[arg(long)]
+    links: bool,
+}
 
 /// Show which nodes hold each range of partitions.
 #[derive(Debug, Args)]
@@ -77,14 +82,54 @@ fn member_rows(
     rows(&head, members.iter().map(row).collect())
 }
 
+/// The cells for a transfer: its partitions, the bytes that are done and left, and the time that is left.
+fn transfer_cells(t: v1::Transfer, size: fn(u64) -> String) -> [String; 4] {
+    let time_left = match t.remaining_seconds {
+        _ if t.is_outrun => "outrun".to_owned(),
+        Some(seconds) => format!("{seconds}s"),
+        None => "-".to_owned(),
+    };
+    [t.partitions.to_string(), size(t.sent_bytes), size(t.remaining_bytes), time_left]
+}
+
+fn link_rows(members: &[v1::Member], size: fn(u64) -> String) -> Vec<Vec<String>> {
+    let dash = || "-".to_owned();
+    let row = |m: &v1::Member| {
+        let link = m.link.unwrap_or_default();
+        let mut cells = vec![
+            address_of(m.node.as_ref()),
+            link.round_trip_microseconds
+                .map_or_else(dash, |us| format!("{}.{:02}ms", us / 1000, us % 1000 / 10)),
+            format!("{}/s", size(link.bytes_per_second)),
+            size(link.backlog_bytes),
+            size(link.sent_bytes),
+        ];
+        cells
+            .extend(m.transfer.map_or_else(|| core::array::from_fn(|_| dash()), |t| transfer_cells(t, size)));
+        cells
+    };
+    let head = ["LINK_TO", "RTT", "RATE", "BACKLOG", "SENT", "TRANSFERS", "DONE", "LEFT", "TIME_LEFT"];
+    rows(&head, members.iter().filter(|m| m.link.is_some() || m.transfer.is_some()).map(row).collect())
+}
+
 impl Members {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let client = target.connect().await?;
         let members = client.members().await.map_err(diagnose)?;
-        let held = partitions_held(&client.ring().await.map_err(diagnose)?);
-        let plain = columns(&member_rows(&members, held.as_ref(), rounded_size_text));
         // Scripts read the table, so its sizes are exact.
-        let table = member_rows(&members, held.as_ref(), |bytes| bytes.to_string());
+        let exact = |bytes: u64| bytes.to_string();
+        let links = link_rows(&members, rounded_size_text);
+        let (plain, table) = if self.links {
+            (columns(&links), link_rows(&members, exact))
+        } else {
+            let held = partitions_held(&client.ring().await.map_err(diagnose)?);
+            let mut plain = columns(&member_rows(&members, held.as_ref(), rounded_size_text));
+            // In a pipe, each line is a member.
+            if links.len() > 1 && stdout().is_terminal() {
+                plain = format!("{plain}\n{}", columns(&links));
+            }
+            (plain, member_rows(&members, held.as_ref(), exact))
+        };
         let mut output = Output::new(plain, status::members(&members), table);
         output.warnings.extend(outage::warning(&client).await);
         Ok(output)

@@ -167,6 +167,8 @@ impl DhtNode {
             durability: self.durability_status(),
             zones: self.zone_status(),
             availability: self.availability(s.under_replicated),
+            links: Vec::new(),
+            transfers: Vec::new(),
         }
     }
 

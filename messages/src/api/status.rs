@@ -1,6 +1,6 @@
 //! Status reports about a node and its ring.
 
-use super::{AvailabilityStatus, Phase};
+use super::{AvailabilityStatus, LinkStatus, Phase, TransferStatus};
 use crate::counters::{Rounds, Totals};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
@@ -142,9 +142,10 @@ pub struct NodeStatus {
     pub is_fully_replicated: bool,
     /// Partitions of the ring.
     pub partitions: usize,
-    /// Partitions that can be neither read nor written, because no quorum of their members is alive and can vote.
+    /// Partitions that can be neither read nor written: no quorum of their members is alive and can vote, or no leader claims them.
     pub partitions_without_quorum: usize,
-    /// Partitions whose target placement includes this node, but of which it is not a member yet.
+    /// Partitions whose target placement includes this node, but of which it is not a member yet. A memory-only node
+    /// that has just started also awaits the under-replicated partitions of other nodes.
     pub partitions_awaited: usize,
     /// Keys in all replicas on this node, including the keys of collections.
     pub keys: u64,
@@ -171,6 +172,10 @@ pub struct NodeStatus {
     pub zones: ZoneStatus,
     /// Lasting faults.
     pub availability: AvailabilityStatus,
+    /// This node's links to the other members.
+    pub links: Vec<LinkStatus>,
+    /// The snapshots that it is sending, by receiver.
+    pub transfers: Vec<TransferStatus>,
 }
 
 /// Replicas in this node's memory by state.

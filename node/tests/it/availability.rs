@@ -5,7 +5,7 @@ use crate::common::folder::run;
 use crate::common::launch::{self, Requests, kvnode, wait};
 use crate::common::{FakeNode, fake_node, http1};
 use harness::process::Node;
-use messages::api::{Impairment, NodeStatus};
+use messages::api::{Impairment, LinkStatus, NodeStatus, TransferStatus};
 use ring::{NodeId, NodeRef, PartitionId};
 use serde_json::Value as Json;
 use std::net::SocketAddr;
@@ -147,6 +147,52 @@ async fn a_node_is_ready_exactly_if_it_serves_every_partition_with_a_quorum() {
         wait_readiness(&node, is_ready, case).await;
         node.stop.cancel();
     }
+}
+
+fn add_transfer(s: &mut NodeStatus, is_outrun: bool) {
+    // The fake node lists only the members that refuse replicas.
+    s.availability.replicas_refused.push((member(2), 1));
+    s.links.push(LinkStatus {
+        peer: member(2),
+        round_trip: Some(Duration::from_micros(80_050)),
+        bytes_per_second: 2 << 20,
+        backlog_bytes: 4096,
+        sent_bytes: 9 << 20,
+    });
+    s.transfers.push(TransferStatus {
+        to: member(2),
+        partitions: 3,
+        sent_bytes: 8 << 20,
+        remaining_bytes: 25 << 20,
+        remaining: Some(Duration::from_millis(12_500)),
+        is_outrun,
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn links_and_transfers_are_in_members_and_the_metrics() {
+    let node = fake_node().await;
+    *node.fault.lock().unwrap() = |s| add_transfer(s, false);
+    let links = cli(&node, &["members", "--links"]).await.1;
+    let row: Vec<&str> = links.lines().skip(1).flat_map(str::split_whitespace).collect();
+    assert_eq!(row.join(" "), "10.0.0.2:14195 80.05ms 2MiB/s 4KiB 9MiB 3 8MiB 25MiB 13s");
+    let piped = cli(&node, &["members"]).await.1;
+    assert!(piped.lines().count() == 3 && !piped.contains("BACKLOG"), "{piped}");
+    let json: Json = serde_json::from_str(&cli(&node, &["members", "-o", "json"]).await.1).unwrap();
+    let receiver = json["members"].as_array().unwrap().iter().find(|m| m["is_self"] == false).unwrap();
+    assert!(
+        receiver["link"]["backlog_bytes"] == 4096 && receiver["transfer"]["remaining_seconds"] == 13,
+        "{json}"
+    );
+    let metrics = http1::get(node.addr, "/metrics").await.body;
+    for (name, value) in [("link_backlog_bytes", "4096"), ("transfer_remaining_seconds", "12.5")] {
+        assert!(metrics.contains(&format!("kvnode_{name}{{node=\"10.0.0.2:14195\"}} {value}\n")), "{name}");
+    }
+
+    let finding = "writes are faster than the transfer of replicas to 10.0.0.2:14195 (25MiB left)";
+    assert!(!cli(&node, &["status"]).await.1.contains(finding));
+    *node.fault.lock().unwrap() = |s| add_transfer(s, true);
+    assert!(cli(&node, &["status"]).await.1.contains(finding));
 }
 
 #[test]

@@ -1415,10 +1415,11 @@ pub struct Availability {
     /// Partitions with fewer members that can still vote than they should have.
     #[prost(uint32, tag = "6")]
     pub partitions_under_replicated: u32,
-    /// Partitions that can be neither read nor written, for lack of a quorum.
+    /// Partitions that can be neither read nor written, for lack of a quorum or of
+    /// a leader.
     #[prost(uint32, tag = "7")]
     pub partitions_without_quorum: u32,
-    /// Partitions that have a quorum, and that the responding node cannot serve.
+    /// Partitions that other nodes serve, and that the responding node cannot.
     #[prost(uint32, tag = "8")]
     pub partitions_unserved: u32,
     /// While partitions have no quorum: the members that do not respond.
@@ -1623,6 +1624,13 @@ pub struct Member {
     /// The first few of its replicas that have stopped.
     #[prost(uint32, repeated, tag = "20")]
     pub stopped: ::prost::alloc::vec::Vec<u32>,
+    /// The responding node's link to it. Unset if there is none, or if the node is
+    /// too old to say.
+    #[prost(message, optional, tag = "21")]
+    pub link: ::core::option::Option<Link>,
+    /// The snapshots that the responding node is sending to it, if there are any.
+    #[prost(message, optional, tag = "22")]
+    pub transfer: ::core::option::Option<Transfer>,
 }
 /// Nested message and enum types in `Member`.
 pub mod member {
@@ -1681,6 +1689,41 @@ pub mod member {
             }
         }
     }
+}
+/// The link from the responding node to a member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Link {
+    /// The round-trip time, once it is measured.
+    #[prost(uint64, optional, tag = "1")]
+    pub round_trip_microseconds: ::core::option::Option<u64>,
+    /// The rate at which the link has recently carried data.
+    #[prost(uint64, tag = "2")]
+    pub bytes_per_second: u64,
+    /// The bytes that wait to be delivered.
+    #[prost(uint64, tag = "3")]
+    pub backlog_bytes: u64,
+    /// The bytes sent so far.
+    #[prost(uint64, tag = "4")]
+    pub sent_bytes: u64,
+}
+/// The snapshots that the responding node is sending to a member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Transfer {
+    /// The number of partitions that the member has yet to receive.
+    #[prost(uint32, tag = "1")]
+    pub partitions: u32,
+    /// The bytes sent so far.
+    #[prost(uint64, tag = "2")]
+    pub sent_bytes: u64,
+    /// The bytes that are left.
+    #[prost(uint64, tag = "3")]
+    pub remaining_bytes: u64,
+    /// The time that is left at the present rate, if that can be estimated.
+    #[prost(uint64, optional, tag = "4")]
+    pub remaining_seconds: ::core::option::Option<u64>,
+    /// Whether writes add to the remainder faster than the link carries it.
+    #[prost(bool, tag = "5")]
+    pub is_outrun: bool,
 }
 /// The request for Ring.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

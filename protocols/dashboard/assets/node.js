@@ -41,6 +41,30 @@ function drain() {
     h("p", { class: "soft" }, "Drain the node to remove it permanently, or before maintenance if it has no data directory."), open, dialog, said);
 }
 
+/** The replicas that this node is sending, by receiver. The card is hidden while there are none. */
+function transfers() {
+  const t = table("Transfers", [["Receiver"], ["Progress"], ["Partitions left", "num"], ["Time left", "num"]]);
+  const element = h("section", { class: "card", hidden: true }, h("h2", {}, "Transfers from this node"), scroll(t, "Transfers"));
+  const rowOf = (m) => {
+    const { partitions, sent_bytes: sent, remaining_bytes: left, remaining_seconds: seconds, is_outrun: isOutrun } = m.transfer;
+    const words = `${bytes(sent)} of ${bytes(sent + left)}`;
+    const bar = () => h("div", { class: "quota" }, words, h("progress", { max: 1, value: sent / (sent + left || 1), "aria-hidden": "true" }));
+    return {
+      key: m.node,
+      cells: [
+        { text: m.overlay_address, dot: colour(m.node) }, { text: words, make: bar }, { text: count(partitions), cls: "num" },
+        isOutrun ? { text: "writes are faster", badge: "bad", cls: "num" } : { text: seconds === null ? "–" : span(seconds), cls: "num" },
+      ],
+    };
+  };
+  const update = (members) => {
+    const receivers = members.filter((m) => m.transfer);
+    element.hidden = receivers.length === 0;
+    patchRows(t.body, receivers.map(rowOf));
+  };
+  return { element, update };
+}
+
 export function node() {
   const title = h("h1", {}, "…");
   const who = facts([
@@ -66,7 +90,9 @@ export function node() {
     ["Consensus rounds", (x) => Object.entries(x.inside.rounds).map(([k, n]) => `${k} ${count(n)}`).join(", ")],
   ]);
   const peers = table("Peers", [["Peer", "", "minmax(0, 1.3fr)"], ["Clients", "", "minmax(0, 1fr)"], ["State", "", "6rem"],
-    ["Round trip", "num", "6rem"], ["Last seen", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
+    ["Round trip", "num", "6rem"], ["Rate", "num", "6.5rem"], ["Backlog", "num", "5.5rem"],
+    ["Last seen", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
+  const sending = transfers();
   const pieces = table("Ranges", [["Replica"], ["First offset"], ["Last offset"], ["Share", "num"]]);
   const noPieces = h("p", { class: "empty" }, "This node owns no ranges.");
   const checks = table("Readiness", [["Check"], ["State"], ["Reason"]]);
@@ -93,6 +119,7 @@ export function node() {
     text(title, `Node ${state.status.address}`);
     who.update(state);
     work.update(state);
+    sending.update(state.members);
     patchRows(checks.body, state.ready.map((c) => ({
       key: c.name, cells: [c.name, { text: c.ok ? "ok" : "not ok", badge: c.ok ? "good" : "bad" }, { text: c.reason, cls: "wrap" }],
     })));
@@ -103,6 +130,7 @@ export function node() {
         m.client_address ? { text: m.client_address, href: `http:${"//"}${m.client_address}/#node`, cls: "wide" } : "–",
         stateCell(m),
         { text: m.is_self || isGone(m) ? "–" : micros(m.round_trip_microseconds), cls: "num" },
+        { text: m.link ? `${bytes(m.link.bytes_per_second)}/s` : "–", cls: "num" }, { text: bytes(m.link?.backlog_bytes), cls: "num" },
         { text: m.is_self ? "–" : `${m.heard_ago_milliseconds < 60000 ? `${(m.heard_ago_milliseconds / 1000).toFixed(1)} s` : span(Math.round(m.heard_ago_milliseconds / 60000) * 60)} ago`, cls: "num" },
         { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
       ],
@@ -122,7 +150,7 @@ export function node() {
     "Command line: ", h("code", {}, `kvnode status --endpoint ${location.host}`))),
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "This node"), who.element),
     h("section", { class: "card" }, h("h2", {}, "Internals"), work.element)),
-  h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall")),
+  h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall")), sending.element,
   h("section", { class: "card" }, h("h2", {}, "Owned ranges"), scroll(pieces, "Ranges", " tall"), noPieces),
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Readiness"), scroll(checks, "Readiness")), drain()),
   tail.element, h("section", { class: "card" }, h("h2", {}, "Settings"), settingsView.element));

@@ -137,11 +137,18 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<Line> {
     });
     let refused =
         refusals(&a.replicas_refused).map(|named| format!("replicas do not fit: {named}; {ROOM_FIX}"));
+    let outrun: Vec<_> = s.transfers.iter().filter(|t| t.is_outrun).collect();
+    let outrun = named(&outrun, |t| format!("{} ({} left)", t.to.addr, rounded_size_text(t.remaining_bytes))).map(|named| {
+        format!("writes are faster than the transfer of replicas to {named}: write less until it has finished, or use a faster link")
+    });
     let critical = [stuck, unserved, stopped]
         .into_iter()
         .flatten()
         .chain(a.impaired.iter().map(|member| impaired_finding(s, member)));
-    critical.map(Line::critical).chain([relayed, refused].into_iter().flatten().map(Line::warning)).collect()
+    critical
+        .map(Line::critical)
+        .chain([relayed, refused, outrun].into_iter().flatten().map(Line::warning))
+        .collect()
 }
 
 fn refusals(refused: &[(NodeRef, usize)]) -> Option<String> {

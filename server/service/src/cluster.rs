@@ -7,10 +7,11 @@ use crate::convert::{kind, node, to_u32};
 use crate::slot_ranges::{self, SlotRange};
 use crate::{durability, findings};
 use auth::Caller;
+use core::time::Duration;
 use errors::Diagnostic;
 use formats::health::{Severity, contents};
 use formats::status::node_list;
-use messages::api::{MemberView, NodeStatus, Phase, ZoneStatus};
+use messages::api::{LinkStatus, MemberView, NodeStatus, Phase, TransferStatus, ZoneStatus};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1::member::State;
@@ -83,7 +84,30 @@ fn salvage_blocked(absent: &[NodeRef]) -> Diagnostic {
     )
 }
 
-fn member(m: &MemberView, me: NodeRef) -> v1::Member {
+fn microseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn link(l: &LinkStatus) -> v1::Link {
+    v1::Link {
+        round_trip_microseconds: l.round_trip.map(microseconds),
+        bytes_per_second: l.bytes_per_second,
+        backlog_bytes: l.backlog_bytes,
+        sent_bytes: l.sent_bytes,
+    }
+}
+
+fn transfer(t: &TransferStatus) -> v1::Transfer {
+    v1::Transfer {
+        partitions: t.partitions,
+        sent_bytes: t.sent_bytes,
+        remaining_bytes: t.remaining_bytes,
+        remaining_seconds: t.remaining.map(|time| microseconds(time).div_ceil(1_000_000)),
+        is_outrun: t.is_outrun,
+    }
+}
+
+fn member(m: &MemberView, own: &NodeStatus) -> v1::Member {
     let state = match (m.info.state, m.is_suspected) {
         (MemberState::Alive, true) => State::Suspected,
         (MemberState::Alive, false) => State::Alive,
@@ -99,9 +123,9 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         keys: m.info.keys,
         bytes: m.info.bytes,
         heard_ago_milliseconds: u64::try_from(m.heard_ago.as_millis()).unwrap_or(u64::MAX),
-        round_trip_microseconds: m.round_trip.map(|d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX)),
+        round_trip_microseconds: m.round_trip.map(microseconds),
         end: format!("{:032x}", m.info.position),
-        is_self: m.info.node == me,
+        is_self: m.info.node == own.node,
         kind: i32::from(kind(m.info.node.id)),
         version: m.version.clone().unwrap_or_default(),
         is_old: m.is_old,
@@ -113,6 +137,8 @@ fn member(m: &MemberView, me: NodeRef) -> v1::Member {
         relayed: health.relayed.iter().map(ToString::to_string).collect(),
         stuck: health.stuck.iter().map(|partition| partition.0).collect(),
         stopped: health.stopped.iter().map(|partition| partition.0).collect(),
+        link: own.links.iter().find(|l| l.peer.id == m.info.node.id).map(link),
+        transfer: own.transfers.iter().find(|t| t.to.id == m.info.node.id).map(transfer),
     }
 }
 
@@ -228,11 +254,11 @@ impl Api {
     /// The members of the ring, by ID.
     pub async fn members(&self) -> Result<Vec<v1::Member>, ApiError> {
         let api = self.for_placement();
-        let me = api.node_status().await?.node;
+        let own = api.node_status().await?;
         let reply = api.call_core(Request::Members).await?;
         let Reply::Members(mut views) = reply else { return Err(unexpected(&reply)) };
         views.sort_by_key(|v| v.info.node.id);
-        let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, me)).collect();
+        let mut members: Vec<v1::Member> = views.iter().map(|v| member(v, &own)).collect();
         // Gossip carries only large changes of load. The figures polled for the history are more recent.
         let loads = self.info.history.loads();
         for m in members.iter_mut().filter(|m| !m.is_self) {

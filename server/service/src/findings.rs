@@ -147,6 +147,8 @@ mod tests {
             durability: Default::default(),
             zones: Default::default(),
             availability: Default::default(),
+            links: Vec::new(),
+            transfers: Vec::new(),
         }
     }
 

@@ -367,6 +367,8 @@ impl Map {
             durability: Default::default(),
             zones: Default::default(),
             availability: Default::default(),
+            links: Vec::new(),
+            transfers: Vec::new(),
         };
         self.fault.lock().unwrap()(&mut status);
         status

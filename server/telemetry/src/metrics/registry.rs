@@ -99,7 +99,7 @@ pub const METRICS: &[Metric] = &[
         Gauge,
         "kvnode_partitions_without_quorum",
         &[],
-        "Partitions that can be neither read nor written because too few members are alive",
+        "Partitions that can be neither read nor written because too few members are alive or none leads",
     ),
     metric(
         Gauge,
@@ -111,7 +111,7 @@ pub const METRICS: &[Metric] = &[
         Gauge,
         "kvnode_partitions_unserved",
         &[],
-        "Partitions that have a quorum, and that this node cannot serve",
+        "Partitions that other nodes serve, and that this node cannot",
     ),
     metric(
         Gauge,
@@ -358,6 +358,44 @@ pub const METRICS: &[Metric] = &[
         "kvnode_peer_round_trip_seconds",
         &["node"],
         "Smoothed round-trip time of pings to a member, 0 to itself",
+    ),
+    metric(
+        Gauge,
+        "kvnode_link_rate_bytes_per_second",
+        &["node"],
+        "The rate at which the link to a member has recently carried data",
+    ),
+    metric(Gauge, "kvnode_link_backlog_bytes", &["node"], "Bytes that wait to be delivered to a member"),
+    metric(Counter, "kvnode_link_sent_bytes_total", &["node"], "Bytes sent to a member"),
+    metric(
+        Gauge,
+        "kvnode_transfer_partitions",
+        &["node"],
+        "Partitions whose snapshots a member has yet to receive from this node",
+    ),
+    metric(
+        Gauge,
+        "kvnode_transfer_sent_bytes",
+        &["node"],
+        "Bytes of the running transfer to a member that were sent",
+    ),
+    metric(
+        Gauge,
+        "kvnode_transfer_remaining_bytes",
+        &["node"],
+        "Bytes of the running transfer to a member that are left",
+    ),
+    metric(
+        Gauge,
+        "kvnode_transfer_remaining_seconds",
+        &["node"],
+        "Estimated time until the transfer to a member ends; absent while it is unknown",
+    ),
+    metric(
+        Gauge,
+        "kvnode_transfer_outrun",
+        &["node"],
+        "1 if writes are faster than the transfer to a member",
     ),
     metric(
         Gauge,

@@ -6,10 +6,13 @@ use super::traffic::{
 };
 use crate::disk::DiskStats;
 use crate::latency::LATENCY_BOUNDS_SECONDS;
-use messages::api::{AvailabilityStatus, Impairment, MemberView, NodeStats, NodeStatus, Phase};
+use messages::api::{
+    AvailabilityStatus, Impairment, LinkStatus, MemberView, NodeStats, NodeStatus, Phase, TransferStatus,
+};
 use messages::storage::FEATURE_LEVEL_MAX;
 use ring::members::MemberState;
 use ring::to_u64;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -68,6 +71,8 @@ pub fn scrape(
         status(&mut e, &core_state.status);
         durability(&mut e, &core_state.status);
         availability(&mut e, &core_state.status.availability);
+        links(&mut e, &core_state.status);
+        transfers(&mut e, &core_state.status);
         node_stats(&mut e, &core_state.stats);
         for m in core_state.members.iter().filter(|m| m.info.state == MemberState::Alive) {
             let trip = m.round_trip.unwrap_or_default().as_secs_f64();
@@ -134,6 +139,42 @@ fn availability(e: &mut Exposition, a: &AvailabilityStatus) {
     e.count("kvnode_links_relayed", &[], to_u64(a.relayed_links.len()));
     e.count("kvnode_replicas_refused", &[], to_u64(a.replicas_refused.iter().map(|(_, count)| count).sum()));
     e.count("kvnode_replicas_failed", &[], to_u64(a.stopped.len()));
+}
+
+/// Each address has one series, even just after a restart. The node's own has zeros, so that the metrics always exist.
+fn links(e: &mut Exposition, s: &NodeStatus) {
+    let own =
+        LinkStatus { peer: s.node, round_trip: None, bytes_per_second: 0, backlog_bytes: 0, sent_bytes: 0 };
+    let by_address: BTreeMap<_, _> =
+        s.links.iter().chain([&own]).map(|l| (l.peer.addr.to_string(), l)).collect();
+    for (node, link) in &by_address {
+        e.count("kvnode_link_rate_bytes_per_second", &[node], link.bytes_per_second);
+        e.count("kvnode_link_backlog_bytes", &[node], link.backlog_bytes);
+        e.count("kvnode_link_sent_bytes_total", &[node], link.sent_bytes);
+    }
+}
+
+/// The series are chosen as in [`links`].
+fn transfers(e: &mut Exposition, s: &NodeStatus) {
+    let own = TransferStatus {
+        to: s.node,
+        partitions: 0,
+        sent_bytes: 0,
+        remaining_bytes: 0,
+        remaining: Some(Duration::ZERO),
+        is_outrun: false,
+    };
+    let by_address: BTreeMap<_, _> =
+        s.transfers.iter().chain([&own]).map(|t| (t.to.addr.to_string(), t)).collect();
+    for (node, transfer) in &by_address {
+        e.count("kvnode_transfer_partitions", &[node], transfer.partitions.into());
+        e.count("kvnode_transfer_sent_bytes", &[node], transfer.sent_bytes);
+        e.count("kvnode_transfer_remaining_bytes", &[node], transfer.remaining_bytes);
+        if let Some(remaining) = transfer.remaining {
+            e.sample("kvnode_transfer_remaining_seconds", &[node], remaining.as_secs_f64());
+        }
+        e.count("kvnode_transfer_outrun", &[node], transfer.is_outrun.into());
+    }
 }
 
 fn disk(e: &mut Exposition, disk: &DiskStats) {
