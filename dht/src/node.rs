@@ -7,8 +7,10 @@
 //!    [`DhtNode::poll_effect`].
 
 mod claims;
+mod configurations;
 mod dispatch;
 mod durable;
+mod filling;
 mod health;
 mod stalls;
 mod status;
@@ -35,6 +37,7 @@ use crate::membership::leaving::{self, Leaving};
 use crate::membership::relay;
 use crate::membership::routing::Routing;
 use crate::membership::stopping::Stopping;
+use crate::node::configurations::ClaimHistory;
 use crate::node::health::HealthMonitor;
 use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
@@ -92,6 +95,8 @@ pub struct DhtNode {
     eligibility: LeaderEligibility,
     stalls: Stalls,
     health: HealthMonitor,
+    claim_history: ClaimHistory,
+    next_claims: Time,
     next_load_report: Time,
     /// The number of members that were gone at the last periodic check.
     gone: usize,
@@ -174,6 +179,8 @@ impl DhtNode {
             eligibility: LeaderEligibility::default(),
             stalls: Stalls::default(),
             health: HealthMonitor::default(),
+            claim_history: ClaimHistory::default(),
+            next_claims: now,
             next_load_report: now,
             gone: 0,
             was_full: false,

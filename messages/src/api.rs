@@ -4,6 +4,7 @@ mod address;
 mod availability;
 pub mod backup;
 mod links;
+mod readiness;
 mod status;
 mod tx_steps;
 

@@ -1,19 +1,42 @@
 //! Tells the ring which partitions this node leads.
 
 use super::DhtNode;
+use crate::rebalance::room::FillStage;
+use core::time::Duration;
+use messages::api::Phase;
 use ring::members::Claims;
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The least time between two updates. It is shorter than that of the load, because readiness and `status` wait for claims.
+const CLAIMS_INTERVAL: Duration = Duration::from_millis(200);
 
 impl DhtNode {
+    /// Gossips this node's claims if they have changed.
+    pub(super) fn maintain_claims(&mut self) {
+        let is_member = matches!(self.ctx.phase, Phase::Member | Phase::Leaving);
+        if self.ctx.now < self.next_claims || !is_member || self.ctx.members.me().leadership.is_none() {
+            return;
+        }
+        self.next_claims = self.ctx.now + CLAIMS_INTERVAL;
+        self.update_room();
+        let claims = self.claims();
+        self.ctx.members.update_me(self.ctx.now, |m| {
+            if let Some(leadership) = m.leadership.as_mut().filter(|l| l.claims != claims) {
+                Arc::make_mut(leadership).claims = claims;
+            }
+        });
+    }
+
     /// The partitions that this node serves as leader, with their members.
-    pub(super) fn claims(&self) -> Claims {
+    fn claims(&self) -> Claims {
         let mut led: BTreeMap<Vec<NodeId>, Vec<PartitionId>> = BTreeMap::new();
         for p in self.replicas.iter().filter(|p| p.log.is_serving() && !p.is_stopped) {
             let mut members: Vec<NodeId> = p.log.members().nodes.iter().map(|n| n.id).collect();
             members.sort_unstable();
             led.entry(members).or_default().push(p.id);
         }
-        Claims::new(led, false)
+        Claims::new(led, self.snapshots.room.stage == FillStage::Restoring)
     }
 }

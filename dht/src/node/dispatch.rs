@@ -406,6 +406,7 @@ impl DhtNode {
 
     /// Gossips and balances this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
     pub(super) fn periodic_maintenance(&mut self) {
+        self.maintain_claims();
         let ctx = &mut self.ctx;
         if ctx.now < self.next_load_report || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
             return;
@@ -425,6 +426,7 @@ impl DhtNode {
         self.greetings.maintain(ctx);
         removal::maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx);
+        self.claim_history.update(ctx);
         self.rates.maintain(ctx.now);
         self.replicas.request_repairs(ctx);
         let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));
@@ -438,17 +440,16 @@ impl DhtNode {
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
+        let load = self.snapshots.room.reported(load);
         ctx.members.set_relay_candidates(self.routing.neighbours());
         if ctx.restarts.expire(ctx.now, ctx.config.restart_delay) {
             ctx.recheck_placement();
         }
         let health = self.check_health();
-        let claims = self.claims();
         let ctx = &mut self.ctx;
         ctx.members.update_me(ctx.now, |m| {
             m.health = health;
             if let Some(leadership) = m.leadership.as_mut().map(Arc::make_mut) {
-                leadership.claims = claims;
                 leadership.fitness.zone = ctx.config.zone_preference();
             }
             (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);

@@ -83,7 +83,7 @@ impl DhtNode {
         ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replicas));
         ctx.members.set_has_data(info.has_data);
         let addresses: Vec<SocketAddr> = members.iter().map(|m| m.node.addr).collect();
-        ctx.members.merge(ctx.now, members);
+        ctx.members.merge(ctx.now, members.into_iter().map(outdate).collect());
         for (id, mark) in peer_marks {
             ctx.peers.states.entry(id).or_default().mark = Some(mark);
         }
@@ -201,6 +201,15 @@ impl DhtNode {
             retired: ctx.peers.retired.iter().copied().collect(),
         }
     }
+}
+
+/// A stored entry lacks its member's health and claims. With a lower incarnation, anti-entropy replaces it even in an idle ring.
+fn outdate(mut member: MemberInfo) -> MemberInfo {
+    // Incarnation 1 would mean that it has not confirmed its join.
+    if member.state == MemberState::Alive && member.incarnation > 2 {
+        member.incarnation -= 1;
+    }
+    member
 }
 
 fn check(config: &Config, stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {

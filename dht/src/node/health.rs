@@ -1,6 +1,7 @@
 //! Watches this node for lasting faults, gossips them, and reports those of the whole ring.
 
 use super::DhtNode;
+use super::configurations::{claimants, do_all_claim};
 use crate::context::Context;
 use crate::partition::Partition;
 use core::time::Duration;
@@ -74,7 +75,7 @@ impl DhtNode {
                 .health
                 .impaired_since
                 .is_some_and(|since| ctx.now.since(since) >= ctx.config.replace_after),
-            replicas_refused: count(self.missing_partitions().1),
+            replicas_refused: count(self.missing_replicas().refused),
             partitions_short: count(short.len()),
             short_tolerates: short.iter().min().map_or(0, |spare| u8::try_from(*spare).unwrap_or(u8::MAX)),
             stuck: self
@@ -139,8 +140,20 @@ impl DhtNode {
         }
     }
 
-    /// The ring's lasting faults.
-    pub(super) fn availability(&self, partitions_under_replicated: usize) -> AvailabilityStatus {
+    /// The partitions in which this node finds no leader, although one serves the other nodes.
+    fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
+        let is_shared = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
+        let mut unserved: Vec<PartitionId> =
+            self.overdue_replicas().filter(|p| !is_shared(p)).map(|p| p.id).collect();
+        if !unserved.is_empty() && do_all_claim(&self.ctx) {
+            let claimed = claimants(&self.ctx);
+            unserved.retain(|id| claimed[id.index()].is_some());
+        }
+        unserved.len()
+    }
+
+    /// The lasting faults that the members report.
+    pub(super) fn lasting_faults(&self) -> AvailabilityStatus {
         let ctx = &self.ctx;
         let link = |(other, node): (NodeId, NodeRef)| {
             let other = ctx.member_info(other)?.node;
@@ -150,11 +163,6 @@ impl DhtNode {
             Some((node, usize::try_from(h.replicas_refused).ok().filter(|n| *n > 0)?))
         };
         let stuck: Vec<(PartitionId, NodeRef)> = listed(ctx, |h| &h.stuck).collect();
-        let has_quorum = |id: &PartitionId| match self.replicas.get(*id) {
-            Some(p) => has_voters(ctx, p),
-            None => ctx.table_placement(*id).iter().all(|n| ctx.can_vote(n.id)),
-        };
-        let unserved = stuck.iter().map(|(id, _)| *id).chain(self.overdue_replicas().map(|p| p.id));
         AvailabilityStatus {
             impaired: live_members(ctx).filter_map(|m| Some((m.node, ctx.impairment(m.node.id)?))).collect(),
             relayed_links: listed(ctx, |h| &h.relayed)
@@ -164,9 +172,9 @@ impl DhtNode {
                 .collect(),
             replicas_refused: reports(ctx).filter_map(refused).collect(),
             stopped: listed(ctx, |h| &h.stopped).collect(),
-            partitions_under_replicated,
-            partitions_unserved: unserved.filter(has_quorum).collect::<BTreeSet<_>>().len(),
+            partitions_unserved: self.unserved_count(&stuck),
             stuck,
+            ..AvailabilityStatus::default()
         }
     }
 }

@@ -2,17 +2,17 @@
 
 use crate::admin::{listing, removal};
 use crate::context::Context;
+use crate::node::configurations::{Configuration, claimants, do_all_claim, is_predecessor, local_members};
 use crate::node::{DhtNode, health};
 use crate::partition::{Partition, recovery_epoch};
 use core::time::Duration;
 use messages::api::{
-    DurabilityStatus, KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView, ReplicaCounts,
-    RequestId, ScannedKey,
+    AvailabilityStatus, DurabilityStatus, KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView,
+    ReplicaCounts, RequestId, ScannedKey,
 };
 use messages::collections::LocalCollections;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
-use std::borrow::Cow;
 use std::net::SocketAddr;
 use store::{Key, Record};
 
@@ -30,85 +30,76 @@ fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
 }
 
 /// The fault tolerance of a set of partitions, as one node sees it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct FaultTolerance {
     /// Nodes that may fail at once without any partition losing its quorum.
     tolerated: usize,
     under_replicated: usize,
     without_quorum: usize,
+    /// The part of `without_quorum` that has enough members, but no leader.
+    unclaimed: usize,
 }
 
-fn fault_tolerance(ctx: &Context, partitions: impl Iterator<Item: AsRef<[NodeRef]>>) -> FaultTolerance {
-    let mut s = FaultTolerance { tolerated: usize::MAX, under_replicated: 0, without_quorum: 0 };
-    let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
-    let is_missed = |n: &NodeRef| n.id.is_durable() && !ctx.can_vote(n.id) && !ctx.process.is_dead(n.id);
-    for members in partitions {
-        let members = members.as_ref();
-        let count = |is: &dyn Fn(NodeId) -> bool| members.iter().filter(|n| is(n.id)).count();
-        let (healthy, voting) = (count(&|id| ctx.is_healthy(id)), count(&|id| ctx.can_vote(id)));
+impl FaultTolerance {
+    /// The fault tolerance of one partition with these members.
+    fn of(ctx: &Context, members: &[NodeId]) -> FaultTolerance {
+        let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
+        let is_missed = |id: &NodeId| id.is_durable() && !ctx.can_vote(*id) && !ctx.process.is_dead(*id);
+        let count = |is: &dyn Fn(NodeId) -> bool| members.iter().filter(|id| is(**id)).count();
+        let is_running = |id| !ctx.process.is_dead(id) && !is_predecessor(ctx, id);
+        let (healthy, voting) = (
+            count(&|id| ctx.is_healthy(id) && is_running(id)),
+            count(&|id| ctx.can_vote(id) && is_running(id)),
+        );
         let (quorum, dead) = (members.len() / 2 + 1, count(&|id| ctx.process.is_dead(id)));
         // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
         let is_available = voting >= quorum || dead > 0 && dead < quorum && voting + dead == members.len();
         // Silent memory-only members leave the hash ring, and so lower `full`, even if their partitions cannot replace them.
         // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
-        s.under_replicated += usize::from(voting < full || !is_available || members.iter().any(is_missed));
-        s.without_quorum += usize::from(!is_available);
-        s.tolerated = s.tolerated.min(healthy.saturating_sub(quorum));
+        FaultTolerance {
+            under_replicated: usize::from(voting < full || !is_available || members.iter().any(is_missed)),
+            without_quorum: usize::from(!is_available),
+            tolerated: healthy.saturating_sub(quorum),
+            unclaimed: 0,
+        }
     }
-    if s.tolerated == usize::MAX {
-        s.tolerated = 0;
+
+    /// The fault tolerance of both sets together.
+    fn and(self, other: FaultTolerance) -> FaultTolerance {
+        FaultTolerance {
+            tolerated: self.tolerated.min(other.tolerated),
+            under_replicated: self.under_replicated + other.under_replicated,
+            without_quorum: self.without_quorum + other.without_quorum,
+            unclaimed: self.unclaimed + other.unclaimed,
+        }
     }
-    s
 }
 
 impl DhtNode {
-    /// The members of each partition: the actual ones if this node has a replica, or else the target
-    /// placement. If all nodes are healthy, a single remote partition represents all remote ones.
-    fn all_members(&self) -> impl Iterator<Item = Cow<'_, [NodeRef]>> {
-        let is_reachable = |n: NodeRef| self.ctx.is_healthy(n.id) && !self.ctx.process.is_dead(n.id);
-        let has_others = self.ctx.hash_ring().iter().any(|(_, n)| n.id != self.ctx.me.id);
-        let all_reachable = has_others && self.ctx.hash_ring().iter().all(|(_, n)| is_reachable(n));
-        let here = self.replicas.iter().map(|p| Cow::from(&p.log.members().nodes));
-        let elsewhere = self.ctx.partitions.all().filter(|id| self.replicas.get(*id).is_none());
-        let elsewhere = elsewhere.take(if all_reachable { 1 } else { usize::MAX });
-        here.chain(elsewhere.map(|id| Cow::from(self.ctx.remote_members(id))))
-    }
-
-    /// The partitions whose target placement includes this node, but of which it is not a member: the number that it
-    /// waits for, and the number that it has no room for. An impaired node takes none.
-    pub(super) fn missing_partitions(&self) -> (usize, usize) {
-        let ctx = &self.ctx;
-        let is_local = |id| self.replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
-        if ctx.partitions.all().all(is_local) || !ctx.is_healthy(ctx.me.id) {
-            return (0, 0);
-        }
-        let mut missing: Vec<PartitionId> =
-            if ctx.uses_member_table() && ctx.overrides.iter().next().is_none() {
-                ctx.placement.partitions_on(ctx.me.id).into_iter().collect()
-            } else {
-                ctx.partitions
-                    .all()
-                    .filter(|id| ctx.target_members(*id).iter().any(|n| n.id == ctx.me.id))
-                    .collect()
-            };
-        missing.retain(|id| !is_local(*id));
-        let refused = missing.iter().filter(|id| self.snapshots.is_refused(ctx, **id)).count();
-        (missing.len() - refused, refused)
-    }
-
     /// How many more members a local replica's partition can lose, if it is under-replicated.
     pub(super) fn spare_members_if_short(&self, id: PartitionId) -> Option<usize> {
-        let s = fault_tolerance(&self.ctx, core::iter::once(&self.replicas.get(id)?.log.members().nodes));
+        let s = FaultTolerance::of(&self.ctx, &local_members(self.replicas.get(id)?));
         (s.under_replicated > 0).then_some(s.tolerated)
     }
 
     /// The fault tolerance of the whole ring.
-    fn ring_fault_tolerance(&self) -> FaultTolerance {
+    fn ring_fault_tolerance(&self, configurations: &[Configuration]) -> FaultTolerance {
         let ctx = &self.ctx;
-        let mut s = fault_tolerance(ctx, self.all_members());
-        // The target placement says nothing about a remote partition that has not reached it. Its leader does.
+        let do_all_claim = do_all_claim(ctx);
+        let of_partition = |c: &Configuration| {
+            let s = FaultTolerance::of(ctx, &c.members);
+            if c.is_unclaimed && s.without_quorum == 0 {
+                FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
+            } else if c.is_presumed && (do_all_claim || c.members.contains(&ctx.me.id)) {
+                FaultTolerance { tolerated: 0, under_replicated: 1, ..s }
+            } else {
+                s
+            }
+        };
+        let mut s = configurations.iter().map(of_partition).reduce(FaultTolerance::and).unwrap_or_default();
+        // A leader of an older release claims nothing, but reports the partitions that have not reached their target placement.
         let mut short = 0;
-        for (_, report) in health::reports(ctx).filter(|(_, h)| h.partitions_short > 0) {
+        for (_, report) in health::reports(ctx).filter(|(_, h)| !do_all_claim && h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
             s.tolerated = s.tolerated.min(report.short_tolerates.into());
         }
@@ -119,7 +110,7 @@ impl DhtNode {
     }
 
     pub(super) fn list_collections(&mut self, id: RequestId) {
-        let has_quorums = fault_tolerance(&self.ctx, self.all_members()).without_quorum == 0;
+        let has_quorums = self.ring_fault_tolerance(&self.configurations()).without_quorum == 0;
         let local = self.local_collections();
         self.listings.begin(&mut self.ctx, local, id, has_quorums);
     }
@@ -135,7 +126,8 @@ impl DhtNode {
         let is_lost = |m: &&MemberInfo| m.node.id.is_durable() || !alive.contains(&m.node.addr);
         let lost = ctx.members.dead_infos().filter(is_lost).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
-        let s = self.ring_fault_tolerance();
+        let (configurations, missing) = (self.configurations(), self.missing_replicas());
+        let s = self.ring_fault_tolerance(&configurations);
         NodeStatus {
             node: ctx.me,
             phase: ctx.phase,
@@ -149,7 +141,7 @@ impl DhtNode {
             is_fully_replicated: s.under_replicated == 0,
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
             partitions_without_quorum: s.without_quorum,
-            partitions_awaited: self.missing_partitions().0,
+            partitions_awaited: missing.awaited,
             keys: ring::to_u64(self.replicas.keys()),
             leases: ring::to_u64(self.replicas.leases()),
             bytes: ring::to_u64(self.replicas.bytes()),
@@ -164,29 +156,30 @@ impl DhtNode {
                 .map(|p| recovery_epoch(p.log.members().index))
                 .max()
                 .unwrap_or(0),
-            durability: self.durability_status(),
-            zones: self.zone_status(),
-            availability: self.availability(s.under_replicated),
+            durability: self.durability_status(&configurations),
+            zones: self.zone_status(&configurations, s.tolerated),
+            availability: AvailabilityStatus {
+                partitions_under_replicated: s.under_replicated,
+                partitions_unclaimed: s.unclaimed,
+                awaited_without_room: missing.awaited_without_room,
+                ..self.lasting_faults()
+            },
             links: Vec::new(),
             transfers: Vec::new(),
         }
     }
 
-    fn durability_status(&self) -> DurabilityStatus {
+    fn durability_status(&self, configurations: &[Configuration]) -> DurabilityStatus {
         let ctx = &self.ctx;
-        let is_volatile =
-            |nodes: &[NodeRef]| nodes.iter().filter(|n| !n.id.is_durable()).count() > nodes.len() / 2;
-        let is_volatile = |id: &PartitionId| match self.replicas.get(*id) {
-            _ if !ctx.has_durable => true,
-            Some(p) => is_volatile(&p.log.members().nodes),
-            None => is_volatile(&ctx.table_placement(*id)),
+        let is_volatile = |c: &&Configuration| {
+            !ctx.has_durable || c.members.iter().filter(|id| !id.is_durable()).count() > c.members.len() / 2
         };
         DurabilityStatus {
             feature_level: ctx.peers.feature_level,
             members_durable: ctx.members.live_infos().filter(|m| m.node.id.is_durable()).count(),
             absent: ctx.members.absent().map(|m| m.info.node).collect(),
             pending_removals: removal::pending(ctx).collect(),
-            partitions_volatile: ctx.partitions.all().filter(is_volatile).count(),
+            partitions_volatile: configurations.iter().filter(is_volatile).count(),
             partitions_recovering: self.replicas.recovering_count(),
             partitions_damaged: self.replicas.damaged.len(),
             is_disk_full: ctx.is_disk_full,
@@ -206,8 +199,7 @@ impl DhtNode {
                 former: self.replicas.iter().count() - members,
             },
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
-            partitions_under_replicated: fault_tolerance(ctx, led().map(|p| &p.log.members().nodes))
-                .under_replicated,
+            partitions_under_replicated: led().filter_map(|p| self.spare_members_if_short(p.id)).count(),
             partitions_led: led().count(),
             rounds: ctx.rounds,
             totals: ctx.totals,
@@ -272,13 +264,13 @@ impl DhtNode {
     }
 
     pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
-        let view = |id| PartitionView {
+        let view = |(id, claimant)| PartitionView {
             partition: id,
             extent: self.ctx.partitions.extent(id),
             members: self.members_by_slot(id).into_iter().map(|n| (n, self.ctx.is_live(n.id))).collect(),
-            leader: self.replicas.get(id).and_then(|p| p.log.leader()).map(|n| self.ctx.resolve(n)),
+            leader: self.replicas.get(id).map_or(claimant, |p| p.log.leader()).map(|n| self.ctx.resolve(n)),
         };
-        self.ctx.partitions.all().map(view).collect()
+        self.ctx.partitions.all().zip(claimants(&self.ctx)).map(view).collect()
     }
 
     pub(crate) fn locate(&self, key: &Key) -> KeyLocation {

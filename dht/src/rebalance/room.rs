@@ -1,10 +1,49 @@
 //! Whether a node has room for another replica.
+//!
+//! Invariants:
+//! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored.
+//! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a higher limit, which
+//!    senders of all releases follow.
 
 use ring::Load;
 
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
 pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
+
+/// The same share while the reserve is open. Concurrent writes can have filled a former process slightly beyond its limit.
+const RESTORING_ROOM_PER_MILLE: u64 = 1020;
+
+/// How far a node has come in receiving its replicas since it joined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FillStage {
+    /// It waits for replicas, and knows of no lost one.
+    #[default]
+    Joined,
+    /// It waits for replicas, and has found under-replicated partitions.
+    Restoring,
+    /// It has once had nothing to wait for.
+    Filled,
+}
+
+/// How much of its memory this node offers for new replicas.
+#[derive(Debug, Default)]
+pub(crate) struct Room {
+    pub(crate) stage: FillStage,
+    pub(crate) is_reserve_open: bool,
+}
+
+impl Room {
+    /// This node's load as [`has_room`] is to see it, here and at the senders.
+    pub(crate) fn reported(&self, load: Load) -> Load {
+        if !self.is_reserve_open {
+            return load;
+        }
+        let limit = u128::from(load.data_bytes_max) * u128::from(RESTORING_ROOM_PER_MILLE)
+            / u128::from(REPLICA_ROOM_PER_MILLE);
+        Load { data_bytes_max: limit.try_into().unwrap_or(u64::MAX), ..load }
+    }
+}
 
 /// Whether a node with this load has room for a replica. One that has not reported its load is assumed to.
 pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {

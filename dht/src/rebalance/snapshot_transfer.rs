@@ -15,7 +15,7 @@
 use crate::context::Context;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
-use crate::rebalance::room::has_room;
+use crate::rebalance::room::{Room, has_room};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::Message;
@@ -62,6 +62,7 @@ struct IncomingTransfer {
 /// The outgoing and incoming snapshot transfers of one node.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotTransfers {
+    pub(crate) room: Room,
     outgoing: BTreeMap<(PartitionId, NodeId), OutgoingTransfer>,
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
     /// Recently completed incoming transfers, kept in case the final ack is lost.
@@ -320,7 +321,7 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        if has_room(load, bytes) && !ctx.is_disk_full {
+        if has_room(self.room.reported(load), bytes) && !ctx.is_disk_full {
             return true;
         }
         self.incoming.remove(&id);

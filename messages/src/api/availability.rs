@@ -3,7 +3,8 @@
 use ring::members::Impairment;
 use ring::{NodeRef, PartitionId};
 
-/// The lasting faults of a ring. All but `partitions_unserved` are about the whole ring, from its members' gossip.
+/// The lasting faults of a ring. All but `partitions_unserved` and `awaited_without_room` are about the whole ring, from its
+/// members' gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AvailabilityStatus {
     /// Running members that cannot store what they are sent, this node included. They do not count towards
@@ -12,7 +13,7 @@ pub struct AvailabilityStatus {
     /// Pairs of members whose direct link is broken, and which talk through a third. Each pair is listed once.
     pub relayed_links: Vec<(NodeRef, NodeRef)>,
     /// Members with the number of replicas that they should hold and have no room for. Those replicas are not in
-    /// `partitions_awaited`.
+    /// `partitions_awaited`, except for `awaited_without_room`.
     pub replicas_refused: Vec<(NodeRef, usize)>,
     /// Partitions that have had pending entries for several seconds and decided none, each with its leader. Only the
     /// first few of each leader are listed.
@@ -21,7 +22,11 @@ pub struct AvailabilityStatus {
     pub stopped: Vec<(PartitionId, NodeRef)>,
     /// Partitions with fewer members that can still vote than they should have.
     pub partitions_under_replicated: usize,
-    /// Partitions that have a quorum of live members which can vote, and that this node has been unable to serve for
-    /// several seconds: they are stuck, or its replica finds no leader.
+    /// The part of `partitions_without_quorum` whose members are not known to be down, but that no leader has claimed for
+    /// the time of an election.
+    pub partitions_unclaimed: usize,
+    /// The part of `partitions_awaited` that this node has no room for, and awaits because they are under-replicated.
+    pub awaited_without_room: usize,
+    /// Partitions that other nodes serve, while this node's replica has found no leader for several seconds.
     pub partitions_unserved: usize,
 }

@@ -123,8 +123,30 @@ async fn every_lasting_fault_is_a_finding_a_json_field_and_a_metric() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_ready_exactly_if_it_serves_every_partition_with_a_quorum() {
-    let cases: [(&str, Fault, bool); 7] = [
+async fn a_node_is_unready_only_if_it_serves_less_than_others_or_lacks_its_replicas() {
+    let cases: [(&str, Fault, bool); 11] = [
+        ("a stuck partition", |s| s.availability.stuck.push((PartitionId(7), member(2))), true),
+        (
+            "unclaimed replicas",
+            |s| {
+                (s.partitions_awaited, s.partitions_without_quorum, s.availability.partitions_unclaimed) =
+                    (2, 2, 2)
+            },
+            false,
+        ),
+        (
+            "memory-only replicas without a quorum",
+            |s| {
+                (s.partitions_awaited, s.partitions_without_quorum, s.durability.partitions_volatile) =
+                    (2, 2, 16)
+            },
+            false,
+        ),
+        (
+            "refused replicas that are awaited",
+            |s| (s.partitions_awaited, s.availability.replicas_refused) = (2, vec![(s.node, 2)]),
+            false,
+        ),
         ("an unserved partition", |s| s.availability.partitions_unserved = 1, false),
         ("no quorum at all", |s| s.partitions_without_quorum = 16, false),
         ("some partitions without a quorum", |s| s.partitions_without_quorum = 15, true),

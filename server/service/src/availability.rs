@@ -11,7 +11,7 @@ use ring::{NodeKind, NodeRef, PartitionId};
 use runtime::handle::NodeHandle;
 use std::collections::BTreeSet;
 
-const ROOM_FIX: &str = "add a node, raise --max-memory, free disk space or delete keys";
+pub(crate) const ROOM_FIX: &str = "add a node, raise --max-memory, free disk space or delete keys";
 /// A finding names at most this many links or partitions.
 const NAMED_MAX: usize = 8;
 
@@ -22,11 +22,6 @@ pub(crate) fn impairment(impairment: Option<Impairment>) -> v1::Impairment {
         Some(Impairment::DiskFull) => v1::Impairment::DiskFull,
         Some(Impairment::DiskGone) => v1::Impairment::DiskGone,
     }
-}
-
-/// What is wrong with the disk of the reporting node.
-pub(crate) fn own_impairment(s: &NodeStatus) -> Option<Impairment> {
-    s.availability.impaired.iter().find(|(member, _)| member.id == s.node.id).map(|(_, why)| *why)
 }
 
 /// Whether a member can take over data.
@@ -121,7 +116,7 @@ fn impaired_finding(s: &NodeStatus, &(NodeRef { id, addr }, why): &(NodeRef, Imp
 pub(crate) fn findings(s: &NodeStatus) -> Vec<Line> {
     let a = &s.availability;
     let stuck = named(&a.stuck, |(partition, leader)| format!("{partition} (led by {})", leader.addr)).map(|named| {
-        format!("partitions with pending entries decide nothing: {named}; read the leader's log, and restart it if this lasts")
+        format!("partitions with pending entries decide nothing: {named}; check the leader's links with 'kvnode members' and read its log")
     });
     let unserved = (a.partitions_unserved > 0).then(|| {
         format!(

@@ -1,6 +1,5 @@
 //! What `status` reports about disks, and about what the ring survives.
 
-use crate::availability::own_impairment;
 use crate::convert::{kind, node, to_u32};
 use errors::{Diagnostic, count_text};
 use formats::health::Line;
@@ -39,7 +38,7 @@ pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durabili
             free_bytes: disk.free_bytes(),
             full: d.is_disk_full,
             stalled: d.is_disk_stalled,
-            gone: own_impairment(s) == Some(Impairment::DiskGone),
+            gone: s.impairment() == Some(Impairment::DiskGone),
             last_sync_microseconds: u64::try_from(disk.last_sync().as_micros()).unwrap_or(u64::MAX),
         }),
     }

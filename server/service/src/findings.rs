@@ -34,11 +34,18 @@ pub(crate) fn all(s: &NodeStatus, members: &[MemberView], info: &ServerInfo) -> 
 /// The findings that follow from the core's status.
 fn findings(s: &NodeStatus) -> Vec<Line> {
     let mut out = Vec::new();
-    if s.phase == Phase::Member && s.partitions_without_quorum > 0 {
+    if s.phase == Phase::Member && s.partitions_without_voters() > 0 {
         out.push(Line::critical(format!(
             "{} of {} partitions have no quorum: their keys cannot be read or written; bring their members back, or see \
              'kvnode salvage --help'",
-            s.partitions_without_quorum, s.partitions
+            s.partitions_without_voters(), s.partitions
+        )));
+    }
+    if s.phase == Phase::Member && s.availability.partitions_unclaimed > 0 {
+        out.push(Line::critical(format!(
+            "{} of {} partitions have no quorum that elects a leader: their keys cannot be read or written; check the members \
+             and their links with 'kvnode members', and if members were lost, see 'kvnode salvage --help'",
+            s.availability.partitions_unclaimed, s.partitions
         )));
     }
     // A dead member stays in the table for a while, but is no problem once its replicas are replaced.

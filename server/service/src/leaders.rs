@@ -28,7 +28,7 @@ impl Api {
     }
 }
 
-/// The leader that the local replica follows. Otherwise the preferred leader or, if that is down, the next member.
+/// The leader that the local replica follows, or that claims the partition. Otherwise the preferred leader or, if that is down, the next member.
 fn leader(view: &PartitionView) -> Option<NodeId> {
     let preferred = usize::try_from(view.partition.0).ok()?.checked_rem(view.members.len())?;
     let members = view.members.iter().cycle().skip(preferred).take(view.members.len());

@@ -1,4 +1,4 @@
-//! Chooses the key that the readiness probe reads.
+//! Chooses the keys that the readiness probe reads if its usual key gets no answer.
 
 use messages::api::{Impairment, NodeStatus, PartitionView};
 use ring::{NodeId, Partitions, Space};
@@ -8,9 +8,11 @@ use store::Key;
 
 /// So many keys for each partition almost certainly include one of any given partition.
 const CANDIDATES_PER_PARTITION: usize = 16;
+/// The most keys of one probe.
+const KEYS_MAX: usize = 4;
 
-/// A key whose partition has a quorum, if there is one. A node that serves the other partitions is ready without the rest.
-pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Option<Key> {
+/// A few keys whose partitions have a quorum and, as far as this node knows, different leaders.
+pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Vec<Key> {
     let is_gone =
         |id| status.availability.impaired.iter().any(|(n, why)| n.id == id && *why == Impairment::DiskGone);
     let has_quorum = |view: &&PartitionView| {
@@ -23,14 +25,21 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Optio
     // leader is better evidence of a quorum.
     let with_quorum = views.iter().filter(has_quorum);
     let has_leader = with_quorum.clone().any(|view| view.leader.is_some());
-    let served: BTreeSet<_> =
-        with_quorum.filter(|view| view.leader.is_some() == has_leader).map(|view| view.partition).collect();
-    if served.is_empty() {
-        return None;
-    }
-    let partitions =
-        Partitions::new(Space::new(status.replication_factor)?, u32::try_from(views.len()).ok()?)?;
-    let mut keys =
+    let served: BTreeMap<_, _> = with_quorum
+        .filter(|view| view.leader.is_some() == has_leader)
+        .map(|view| (view.partition, view.leader))
+        .collect();
+    let partitions = Space::new(status.replication_factor)
+        .and_then(|space| Partitions::new(space, u32::try_from(views.len()).ok()?));
+    let Some(partitions) = partitions else { return Vec::new() };
+    let mut leaders: BTreeSet<_> = served.values().flatten().collect();
+    let count = KEYS_MAX.min(if has_leader { leaders.len() } else { served.len() });
+    let is_wanted = |key: &Vec<u8>| {
+        served
+            .get(&partitions.locate(key).0)
+            .is_some_and(|leader| leader.as_ref().is_none_or(|l| leaders.remove(l)))
+    };
+    let keys =
         (0..CANDIDATES_PER_PARTITION * views.len()).map(|n| [PROBE_KEY, format!("/{n}").as_bytes()].concat());
-    keys.find(|key| served.contains(&partitions.locate(key).0)).map(|key| Key::new(&key))
+    keys.filter(is_wanted).take(count).map(|key| Key::new(&key)).collect()
 }

@@ -2,21 +2,23 @@
 //!
 //! Invariants:
 //! 1. Ready implies that the last self-probe succeeded and is at most a few probe intervals old.
-//! 2. A member is ready exactly if it serves every partition that has a quorum, and there is one. Its own disk and memory do not
-//!    matter, because it can serve through other members.
+//! 2. A member is unready only if it serves nothing, or if another node serves partitions that it cannot. A fault that all nodes
+//!    share does not matter, and neither do its own disk and memory, because it can serve through other members.
 //! 3. The exception is a node that has just started, so that a rolling restart can wait on readiness: it must first have received
-//!    its replicas, or caught up in them. It does not wait for those that a lasting fault keeps from it.
+//!    its replicas, or caught up in them. [`NodeStatus::is_excused_from_filling`] says which it does not wait for.
 //! 4. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 
-use crate::availability::{missing_members, named, own_impairment};
+use crate::availability::{ROOM_FIX, missing_members, named};
 use crate::info::ServerInfo;
 use crate::probe_key;
 use errors::count_text;
+use futures_util::future::select_ok;
 use messages::api::{AvailabilityStatus, NodeStatus, Phase};
 use messages::{Reply, Request};
 use runtime::event_loop::PROBE_KEY;
 use runtime::handle::NodeHandle;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,6 +31,8 @@ use tokio_util::sync::CancellationToken;
 const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
 /// Probe intervals between two probes while no member is suspected and the ring has no lasting fault.
 const HEALTHY_INTERVALS: u32 = 5;
+/// Probe intervals after which a probe has failed.
+const PROBE_INTERVALS: u32 = 3;
 /// How long the event loop may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -50,37 +54,41 @@ impl Check {
     }
 }
 
-/// Whether lasting faults can explain why the node still lacks this many replicas.
-fn cannot_get(status: &NodeStatus, replicas: usize) -> bool {
-    let refused =
-        status.availability.replicas_refused.iter().filter(|(member, _)| member.id == status.node.id);
-    own_impairment(status).is_some()
-        || replicas <= status.partitions_without_quorum + refused.map(|(_, count)| count).sum::<usize>()
-}
-
 fn serving_check(status: &NodeStatus) -> Check {
     let with_quorum = status.partitions.saturating_sub(status.partitions_without_quorum);
-    let (is_ok, reason) = match status.availability.partitions_unserved {
+    let reason = match status.availability.partitions_unserved {
         _ if matches!(status.phase, Phase::Idle | Phase::Joining | Phase::Probation) => {
-            (false, "the node is in no ring yet".to_owned())
+            "the node is in no ring yet".to_owned()
         }
-        _ if with_quorum == 0 => (false, "no partition has a quorum".to_owned()),
-        0 => (
-            true,
-            format!(
-                "{with_quorum} of {} partitions have a quorum, and the node serves them",
-                status.partitions
-            ),
+        _ if with_quorum == 0 => "no partition has a quorum".to_owned(),
+        0 => format!(
+            "{with_quorum} of {} partitions have a quorum, and the node serves them",
+            status.partitions
         ),
-        unserved => (
-            false,
-            format!(
-                "the node cannot serve {} with a quorum: they are stuck or have no leader here",
-                count_text(unserved, "partition")
-            ),
+        unserved => format!(
+            "the node cannot serve {} with a quorum: it finds no leader",
+            count_text(unserved, "partition")
         ),
     };
-    Check { name: "serving", is_ok, reason }
+    Check { name: "serving", is_ok: status.is_serving(), reason }
+}
+
+/// What a node that is not filled waits for.
+fn awaited_text(status: &NodeStatus) -> String {
+    let waiting =
+        format!("waiting for replicas of {} of {} partitions", status.partitions_awaited, status.partitions);
+    let obstacle = match status.availability.awaited_without_room {
+        0 if status.partitions_without_quorum > 0 => {
+            "some partitions have no quorum: 'kvnode status' says what to do".to_owned()
+        }
+        0 if status.availability.replicas_refused.is_empty() => return waiting,
+        0 => format!("members have no room for some replicas: {ROOM_FIX}"),
+        refused => format!(
+            "the node has no room for {}, so restarting another node could lose data: {ROOM_FIX}",
+            count_text(refused, "under-replicated partition")
+        ),
+    };
+    format!("{waiting}; {obstacle}")
 }
 
 /// The result of the last self-probe.
@@ -164,7 +172,7 @@ impl Readiness {
         let members = format!("{} alive, {} lost", s.members_alive, s.members_lost);
         if s.phase != Phase::Member {
             self.has_replicas.store(false, Ordering::Relaxed);
-        } else if s.partitions_awaited == 0 {
+        } else if s.is_filled() {
             self.has_replicas.store(true, Ordering::Relaxed);
         }
         let has_replicas = self.has_replicas.load(Ordering::Relaxed);
@@ -173,14 +181,12 @@ impl Readiness {
             false if s.partitions_awaited == 0 => {
                 "the node waits for no replicas while it is not a member".to_owned()
             }
-            false => {
-                format!("waiting for replicas of {} of {} partitions", s.partitions_awaited, s.partitions)
-            }
+            false => awaited_text(s),
         };
         let (probe_ok, probe) = match &*self.last.borrow() {
             None => (false, "no quorum read has been attempted yet".to_owned()),
             Some(p) if !p.is_ok => (false, format!("the last read failed: {}", p.reason)),
-            Some(p) if p.at.elapsed() > (HEALTHY_INTERVALS + 3) * self.info.probe_interval => {
+            Some(p) if p.at.elapsed() > (HEALTHY_INTERVALS + PROBE_INTERVALS) * self.info.probe_interval => {
                 (false, format!("the last successful read was {:?} ago", p.at.elapsed()))
             }
             Some(p) => (true, format!("a read succeeded {} ms ago", p.at.elapsed().as_millis())),
@@ -188,11 +194,7 @@ impl Readiness {
         let mut checks = vec![
             Check { name: "joined", is_ok: phase == Phase::Member, reason: joined },
             Check { name: "members", is_ok: s.members_alive > 0, reason: members },
-            Check {
-                name: "filled",
-                is_ok: has_replicas || cannot_get(s, s.partitions_awaited),
-                reason: filled,
-            },
+            Check { name: "filled", is_ok: has_replicas || s.is_excused_from_filling(), reason: filled },
             Check { name: "quorum", is_ok: probe_ok, reason: probe },
             serving_check(s),
         ];
@@ -211,7 +213,7 @@ impl Readiness {
             0 => "every replica has caught up since the start".to_owned(),
             _ => format!("{behind} of {} replicas have not caught up since the start", replicas.max(behind)),
         };
-        Some(Check { name: "recovered", is_ok: behind == 0 || cannot_get(status, behind), reason })
+        Some(Check { name: "recovered", is_ok: status.is_recovered(), reason })
     }
 
     /// Waits until a probe has succeeded.
@@ -221,32 +223,48 @@ impl Readiness {
         let _ = last.wait_for(|probe| probe.as_ref().is_some_and(|p| p.is_ok)).await;
     }
 
-    async fn probe_key(&self, status: &NodeStatus) -> Key {
-        if status.partitions_without_quorum > 0
-            && let Ok(Ok(Reply::Ring(views))) =
-                tokio::time::timeout(STATUS_TIMEOUT, self.handle.request(Request::Ring)).await
-            && let Some(key) = probe_key::with_quorum(status, &views)
-        {
-            return key;
+    async fn read(&self, key: Key) -> Result<(), String> {
+        match self.handle.request(Request::Get { key }).await {
+            Ok(Reply::Value { .. }) => Ok(()),
+            Ok(Reply::Failed(f)) => Err(crate::error::failure(&f, "").diagnostic().cause.clone()),
+            Ok(other) => Err(format!("{other:?}").chars().take(100).collect()),
+            Err(closed) => Err(closed.to_string()),
         }
-        Key::new(PROBE_KEY)
     }
 
-    async fn probe(&self, key: Key) -> bool {
-        let reply =
-            tokio::time::timeout(3 * self.info.probe_interval, self.handle.request(Request::Get { key }));
-        let (is_ok, reason) = match reply.await {
-            Ok(Ok(Reply::Value { .. })) => (true, String::new()),
-            Ok(Ok(Reply::Failed(f))) => {
-                let problem = crate::error::failure(&f, "");
-                (false, problem.diagnostic().cause.clone())
-            }
-            Ok(Ok(other)) => (false, format!("{other:?}").chars().take(100).collect()),
-            Ok(Err(closed)) => (false, closed.to_string()),
-            Err(_) => (false, "timed out".to_owned()),
+    /// Whether a read succeeds in any of a few partitions that have a quorum.
+    async fn can_read_elsewhere(&self, status: &NodeStatus) -> bool {
+        let Ok(Reply::Ring(views)) = self.handle.request(Request::Ring).await else { return false };
+        let keys = probe_key::with_quorum(status, &views);
+        !keys.is_empty() && select_ok(keys.into_iter().map(|key| Box::pin(self.read(key)))).await.is_ok()
+    }
+
+    /// Reads the probe key. All nodes read the same one, so if that fails or is slow, other partitions decide.
+    async fn read_any(&self, status: &NodeStatus) -> Result<(), String> {
+        let patience =
+            if status.partitions_without_quorum > 0 { Duration::ZERO } else { self.info.probe_interval / 2 };
+        let mut usual = pin!(self.read(Key::new(PROBE_KEY)));
+        let early = tokio::time::timeout(patience, &mut usual).await;
+        let mut elsewhere = pin!(self.can_read_elsewhere(status));
+        let result = match early {
+            Ok(result) => result,
+            Err(_) => tokio::select! {
+                result = &mut usual => result,
+                is_ok = &mut elsewhere => return if is_ok { Ok(()) } else { usual.await },
+            },
         };
-        self.last.send_replace(Some(Probe { at: Instant::now(), is_ok, reason }));
-        is_ok
+        if result.is_err() && elsewhere.await { Ok(()) } else { result }
+    }
+
+    async fn probe(&self, status: &NodeStatus) {
+        let result =
+            tokio::time::timeout(PROBE_INTERVALS * self.info.probe_interval, self.read_any(status)).await;
+        let failure = result.unwrap_or_else(|_| Err("timed out".to_owned())).err();
+        self.last.send_replace(Some(Probe {
+            at: Instant::now(),
+            is_ok: failure.is_none(),
+            reason: failure.unwrap_or_default(),
+        }));
     }
 
     /// Probes and updates the health until `shutdown`, then reports the node as not serving.
@@ -255,7 +273,7 @@ impl Readiness {
         loop {
             let status = self.status().await;
             if let Some(status) = status.as_ref().filter(|s| s.phase == Phase::Member) {
-                self.probe(self.probe_key(status).await).await;
+                self.probe(status).await;
             }
             let drain = &self.info.drain;
             if drain.has_started() && status.as_ref().is_some_and(|s| s.phase == Phase::Member) {

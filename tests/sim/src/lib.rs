@@ -28,6 +28,7 @@ pub mod names;
 pub mod nemesis;
 pub mod network;
 pub mod operator;
+pub mod orchestrator;
 pub mod order;
 pub mod process;
 pub mod queue;

@@ -20,9 +20,7 @@ const ALL_MONITORED_MAX: usize = 8;
 
 /// The part of the server's readiness that comes from the core, for a node that has finished starting.
 fn is_ready(status: &NodeStatus) -> bool {
-    status.phase == Phase::Member
-        && status.partitions_without_quorum < status.partitions
-        && status.availability.partitions_unserved == 0
+    status.phase == Phase::Member && status.is_serving()
 }
 
 /// The state of the ring at one instant.
@@ -85,6 +83,7 @@ impl Truth {
         let is_small = faults.core.len() + faults.sick.len() <= ALL_MONITORED_MAX;
         [
             (!is_ready, "it is not ready"),
+            (!availability.stuck.is_empty(), "it reports a stuck partition"),
             (status.partitions_without_quorum > 0, "it reports a partition without a quorum"),
             (
                 status.tolerated_failures > self.tolerated,

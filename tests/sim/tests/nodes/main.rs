@@ -25,6 +25,7 @@ mod placement;
 mod random_bootstrap;
 mod rejoin;
 mod restarts;
+mod rolling_restarts;
 mod room;
 mod round_trips;
 mod routing;

@@ -64,7 +64,11 @@ fn a_leader_that_decides_nothing_takes_a_bounded_backlog_and_says_so() {
     let refused = pending.into_iter().filter(|id| h.reply(*id) == Some(Reply::Failed(Failure::Busy))).count();
     assert!(refused >= 55, "{refused} writes were refused");
     let availability = h.status(one).availability;
-    assert_eq!((availability.stuck.len(), availability.partitions_unserved), (1, 1));
+    assert_eq!((availability.stuck.len(), availability.partitions_unserved), (1, 0));
+    assert!(
+        [leader, one, other].into_iter().all(|host| h.status(host).is_serving()),
+        "no node would serve better"
+    );
 
     h.heal();
     h.write(one, "small");

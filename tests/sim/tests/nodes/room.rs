@@ -5,9 +5,9 @@ use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use store::{Change, Condition, Key, Value};
 
-const MEMORY_BYTES: usize = 1 << 20;
+pub(crate) const MEMORY_BYTES: usize = 1 << 20;
 
-fn config(replication_factor: u8) -> Config {
+pub(crate) fn config(replication_factor: u8) -> Config {
     Config {
         partitions: 64,
         replication_factor,
@@ -22,10 +22,17 @@ fn data_bytes(h: &Hosts, host: u16) -> usize {
     h.node(host).partitions().map(|p| p.records.bytes()).sum()
 }
 
-/// Writes until host 1 has used this share of its memory, and returns the keys.
-fn fill(h: &mut Hosts, percent: usize) -> Vec<String> {
+/// Writes until some node has used this share of its memory, and returns the keys.
+pub(crate) fn fill(h: &mut Hosts, percent: usize) -> Vec<String> {
     let mut keys = Vec::new();
-    while data_bytes(h, 1) < MEMORY_BYTES * percent / 100 {
+    let fullest_bytes = |h: &Hosts| {
+        h.cluster
+            .processes()
+            .map(|p| p.machine.partitions().map(|p| p.records.bytes()).sum())
+            .max()
+            .unwrap_or(0)
+    };
+    while fullest_bytes(h) < MEMORY_BYTES * percent / 100 {
         keys.push(format!("key {}", keys.len()));
         let change = Change::Put { value: Value::string(&"x".repeat(2000)), condition: Condition::Always };
         let reply = h.call(1, Request::Change { key: Key::new(keys[keys.len() - 1].as_bytes()), change });

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use dht::Config;
 use sim::hosts::{Hosts, durable_config};
+use sim::process::Release;
 
 #[test]
 fn an_isolated_node_claims_no_quorum_for_remote_partitions() {
@@ -63,4 +64,83 @@ fn gossip_does_not_revive_the_members_that_a_node_cannot_send_to() {
             assert!(knows || round < 25, "seed {seed}, round {round}: {status:?}");
         }
     }
+}
+
+#[test]
+fn a_third_node_tolerates_no_failure_until_it_has_its_replicas() {
+    for release in [Release::V0_4, Release::Current] {
+        let mut h = Hosts::new(1);
+        h.install(&[1, 2], release);
+        let mut h = h.formed(2);
+        h.write(1, "first");
+        h.advance_ms(2000);
+        let snapshots = h.mute(&[1, 2], &[3], "SnapshotChunk");
+        h.start(3, &[1], false);
+        for _ in 0..200 {
+            assert_eq!(h.status(3).tolerated_failures, 0, "{release:?}");
+            h.advance_ms(20);
+        }
+        assert_eq!(h.status(3).partitions_without_quorum, 0);
+        h.reconnect(snapshots);
+        h.advance_ms(5000);
+        assert_eq!(h.status(3).tolerated_failures, 1);
+    }
+}
+
+#[test]
+fn every_node_counts_the_partitions_that_two_simultaneous_restarts_have_cost() {
+    let all = [1, 2, 3, 4, 5, 6, 7];
+    let mut h = Hosts::with(1, Config { partitions: 64, ..Config::default() }).formed(7);
+    h.write(1, "first");
+    h.advance_ms(2000);
+    let (one, other) = (h.at(6), h.at(7));
+    let lost = h.cluster.memberships().values().filter(|m| m.contains(one) && m.contains(other)).count();
+    assert!(lost > 0);
+    h.start(6, &[1], false);
+    h.start(7, &[1], false);
+    h.advance_ms(8000);
+    for host in all {
+        let status = h.status(host);
+        assert_eq!((status.partitions_without_quorum, status.tolerated_failures), (lost, 0), "host {host}");
+        assert!(status.is_serving());
+        assert!(host < 6 || !status.is_filled() && !status.is_excused_from_filling(), "{status:?}");
+    }
+}
+
+#[test]
+fn a_partition_that_elects_no_leader_is_unavailable_everywhere_and_all_nodes_keep_serving() {
+    let all = [1, 2, 3, 4, 5];
+    let mut h = Hosts::ring(1, 5);
+    h.write(1, "first");
+    h.advance_ms(2000);
+    let led = h.node(5).partitions().filter(|p| p.log.is_leader()).count();
+    assert!(led > 0);
+    let elections = h.mute(&all, &all, "Prepare");
+    h.crash(5);
+    h.advance_ms(9000);
+    let has_leader = |host| h.node(host).partitions().filter(|p| p.log.is_serving()).count();
+    let leaderless = 16 - (1..=4).map(has_leader).sum::<usize>();
+    assert!(leaderless >= led);
+    for host in 1..=4 {
+        let status = h.status(host);
+        assert_eq!(status.availability.partitions_unclaimed, leaderless, "host {host}");
+        assert!(status.partitions_without_quorum == leaderless && status.is_serving(), "{status:?}");
+    }
+    h.reconnect(elections);
+    h.advance_ms(5000);
+    assert!((1..=4).all(|host| h.status(host).tolerated_failures == 1));
+}
+
+#[test]
+fn a_join_to_a_whole_ring_raises_no_alarm() {
+    let mut h = Hosts::ring(1, 5);
+    h.write(1, "first");
+    h.advance_ms(5000);
+    h.start(6, &[1], false);
+    for _ in 0..250 {
+        h.advance_ms(20);
+        let status = h.status(2);
+        assert!(status.is_fully_replicated && status.tolerated_failures == 1, "{status:?}");
+    }
+    assert!(h.status(6).is_filled() && h.status(6).tolerated_failures == 1);
 }

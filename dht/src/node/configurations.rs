@@ -1,0 +1,151 @@
+//! What this node knows about the members and the leader of every partition, from its replicas and the leaders' claims.
+//!
+//! Invariants:
+//! 1. The target placement stands in for a partition's members only if nothing else is known, and is then marked as presumed.
+//! 2. The absence of a claim means something only while all members have a protocol with claims.
+
+use super::DhtNode;
+use crate::context::Context;
+use crate::partition::Partition;
+use core::time::Duration;
+use ring::members::{Claims, MemberInfo};
+use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
+use std::sync::Arc;
+
+/// A failover and the gossip of its result take up to this many times `dead_after`, and this many round trips.
+const FAILOVER_TIMEOUTS: u32 = 3;
+const FAILOVER_ROUND_TRIPS: u32 = 6;
+/// Gossip takes another round whenever a ring doubles beyond this many members.
+const ONE_ROUND_MEMBERS: usize = 6;
+
+/// The members of one partition.
+#[derive(Debug)]
+pub(super) struct Configuration {
+    pub(super) partition: PartitionId,
+    pub(super) members: Arc<[NodeId]>,
+    /// Whether `members` is only the target placement.
+    pub(super) is_presumed: bool,
+    /// Whether it has been without a leader for longer than a failover takes.
+    pub(super) is_unclaimed: bool,
+}
+
+/// The last claim of each partition, which bridges a change of its leader.
+#[derive(Debug, Default)]
+pub(super) struct ClaimHistory {
+    ring: Option<RingId>,
+    /// By partition: the members, and the running time of the claim. Without a claim, the time since which one is expected.
+    last: Vec<(Option<Arc<[NodeId]>>, Time)>,
+    joined_at: Time,
+}
+
+impl ClaimHistory {
+    /// Records the present claims.
+    pub(super) fn update(&mut self, ctx: &Context) {
+        if self.ring != ctx.ring {
+            let last = vec![(None, ctx.running_time); ctx.partitions.all().len()];
+            *self = ClaimHistory { ring: ctx.ring, last, joined_at: ctx.running_time };
+        }
+        let do_all_claim = do_all_claim(ctx);
+        for (last, members) in self.last.iter_mut().zip(claimed_members(ctx)) {
+            // An unclaimed partition may have a leader of an older release, which changes its members without notice.
+            if members.is_some() || !do_all_claim {
+                *last = (members, ctx.running_time);
+            }
+        }
+    }
+
+    /// Whether this node has joined so recently that reports of a failure may not have reached it.
+    pub(super) fn is_recent(&self, ctx: &Context) -> bool {
+        self.ring != ctx.ring || ctx.running_time.since(self.joined_at) < failover_time(ctx)
+    }
+}
+
+fn claims_of(member: &MemberInfo) -> Option<&Claims> {
+    member.leadership.as_ref().map(|leadership| &leadership.claims)
+}
+
+/// Whether another member had this node's address, and so has lost its replicas, even if it is not yet suspected.
+pub(super) fn is_predecessor(ctx: &Context, id: NodeId) -> bool {
+    !id.is_durable() && ctx.members.get(id).is_some_and(|m| m.info.node.addr == ctx.me.addr)
+}
+
+/// The claims of the live members, this node included.
+pub(super) fn live_claims(ctx: &Context) -> impl Iterator<Item = (NodeRef, &Claims)> {
+    ctx.members.live_infos().filter(|m| ctx.is_live(m.node.id)).filter_map(|m| Some((m.node, claims_of(m)?)))
+}
+
+/// Whether every member claims the partitions that it leads.
+pub(super) fn do_all_claim(ctx: &Context) -> bool {
+    ctx.members.live_infos().all(|m| claims_of(m).is_some())
+}
+
+/// The members of each partition that a live member claims now. During a handover two may, and the weaker claim counts.
+fn claimed_members(ctx: &Context) -> Vec<Option<Arc<[NodeId]>>> {
+    let healthy = |members: &[NodeId]| members.iter().filter(|id| ctx.is_healthy(**id)).count();
+    let mut all: Vec<Option<Arc<[NodeId]>>> = vec![None; ctx.partitions.all().len()];
+    for (members, partitions) in
+        live_claims(ctx).flat_map(|(_, claims)| claims.groups(ctx.partitions.count()))
+    {
+        let members: Arc<[NodeId]> = members.into();
+        for id in partitions {
+            let known = &mut all[id.index()];
+            if known.as_ref().is_none_or(|other| healthy(&members) < healthy(other)) {
+                *known = Some(Arc::clone(&members));
+            }
+        }
+    }
+    all
+}
+
+/// The live member that claims each partition.
+pub(super) fn claimants(ctx: &Context) -> Vec<Option<NodeRef>> {
+    let mut all = vec![None; ctx.partitions.all().len()];
+    for (node, claims) in live_claims(ctx) {
+        for id in claims.groups(ctx.partitions.count()).flat_map(|(_, partitions)| partitions) {
+            all[id.index()] = Some(node);
+        }
+    }
+    all
+}
+
+fn failover_time(ctx: &Context) -> Duration {
+    let gossip_rounds = (ctx.members.live_infos().count() / ONE_ROUND_MEMBERS).max(1).ilog2();
+    ctx.config.dead_after * (FAILOVER_TIMEOUTS + gossip_rounds) + ctx.round_trip_max() * FAILOVER_ROUND_TRIPS
+}
+
+fn ids(nodes: &[NodeRef]) -> Arc<[NodeId]> {
+    nodes.iter().map(|n| n.id).collect()
+}
+
+/// The members of a local replica.
+pub(super) fn local_members(p: &Partition) -> Arc<[NodeId]> {
+    ids(&p.log.members().nodes)
+}
+
+impl DhtNode {
+    /// The configuration of every partition, in order.
+    pub(super) fn configurations(&self) -> Vec<Configuration> {
+        let (ctx, history) = (&self.ctx, &self.claim_history);
+        let (do_all_claim, failover_time) = (do_all_claim(ctx), failover_time(ctx));
+        let configuration = |(partition, claimed): (PartitionId, Option<Arc<[NodeId]>>)| {
+            let replica = self.replicas.get(partition);
+            let own = replica.filter(|p| p.log.is_member(&ctx.process));
+            let has_leader =
+                claimed.is_some() || own.and_then(|p| p.log.leader()).is_some_and(|n| ctx.is_live(n.id));
+            let last = history.last.get(partition.index()).filter(|_| history.ring == ctx.ring);
+            let is_overdue = last.is_some_and(|(_, at)| ctx.running_time.since(*at) >= failover_time);
+            let known = own
+                .map(local_members)
+                .or(claimed)
+                .or_else(|| last?.0.clone())
+                .or_else(|| replica.map(local_members));
+            Configuration {
+                partition,
+                is_presumed: known.is_none(),
+                members: known.unwrap_or_else(|| ids(&ctx.remote_members(partition))),
+                is_unclaimed: do_all_claim && is_overdue && !has_leader,
+            }
+        };
+        ctx.partitions.all().zip(claimed_members(ctx)).map(configuration).collect()
+    }
+}

@@ -1,0 +1,128 @@
+//! What a node waits for after its start, so that a rolling restart loses no data.
+//!
+//! A memory-only node returns with a new id, and so with another placement. Some replicas of its former process come back to
+//! it, and the rest go to other members. It cannot tell which those were, so it waits for all under-replicated partitions.
+//!
+//! Invariants:
+//! 1. Until a node is filled, lack of room does not excuse the replica of an under-replicated partition.
+//! 2. A partition counts as under-replicated unless there is evidence that it is not.
+
+use super::configurations::{Configuration, do_all_claim, is_predecessor, live_claims};
+use super::{DhtNode, health};
+use crate::context::Context;
+use crate::rebalance::room::FillStage;
+use ring::{NodeId, NodeKind, PartitionId};
+use std::collections::BTreeSet;
+
+/// The replicas that a node lacks.
+#[derive(Debug, Default)]
+pub(super) struct MissingReplicas {
+    /// The partitions that it waits for.
+    pub(super) awaited: usize,
+    /// The replicas that it has no room for.
+    pub(super) refused: usize,
+    /// The part of those that it waits for nevertheless.
+    pub(super) awaited_without_room: usize,
+    /// Whether one of the awaited partitions is known to be under-replicated.
+    has_loss: bool,
+}
+
+/// Whether a node has started without the replicas that an earlier process may have held.
+fn has_started_empty(ctx: &Context) -> bool {
+    ctx.config.peer_protocol_max >= 5
+        && ctx.me.id.kind() != NodeKind::Gateway
+        && ctx.boots.current().boot == 0
+}
+
+fn is_short(ctx: &Context, c: &Configuration, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let has_replica = |id: &&NodeId| is_up(**id) && !ctx.process.is_dead(**id) && !is_predecessor(ctx, **id);
+    c.members.iter().filter(has_replica).count()
+        < usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len())
+}
+
+impl DhtNode {
+    fn is_member_of(&self, id: PartitionId) -> bool {
+        self.replicas.get(id).is_some_and(|p| p.log.is_member(&self.ctx.process))
+    }
+
+    fn is_filling(&self) -> bool {
+        self.snapshots.room.stage != FillStage::Filled && has_started_empty(&self.ctx)
+    }
+
+    /// The partitions whose target placement includes this node, but of which it is not a member.
+    fn missing_targets(&self) -> BTreeSet<PartitionId> {
+        let ctx = &self.ctx;
+        let is_missing = |id: &PartitionId| !self.is_member_of(*id);
+        if ctx.uses_member_table() && ctx.overrides.iter().next().is_none() {
+            return ctx.placement.partitions_on(ctx.me.id).into_iter().filter(is_missing).collect();
+        }
+        let is_target = |id: &PartitionId| ctx.target_members(*id).iter().any(|n| n.id == ctx.me.id);
+        ctx.partitions.all().filter(is_missing).filter(is_target).collect()
+    }
+
+    /// The partitions that keep a filling node unready, and whether one of them is known to be under-replicated.
+    fn endangered(&self, targets: &BTreeSet<PartitionId>) -> (BTreeSet<PartitionId>, bool) {
+        let ctx = &self.ctx;
+        // Leaders of older releases report only how many of their partitions lack a member, and up to a second late.
+        let is_any_short = ctx.hash_ring().len() <= usize::from(ctx.partitions.space().replicas())
+            || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
+        let is_gone = |id| !ctx.is_responsive(id) || is_predecessor(ctx, id);
+        let expects_news = do_all_claim(ctx)
+            || self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_gone(m.info.node.id));
+        let (mut endangered, mut has_loss) = (BTreeSet::new(), false);
+        for c in self.configurations() {
+            if self.is_member_of(c.partition) || ctx.has_durable && !targets.contains(&c.partition) {
+                continue;
+            }
+            let (is_lost, is_doubtful) = match c.is_presumed {
+                true => (is_any_short, expects_news),
+                false => {
+                    (is_short(ctx, &c, |id| ctx.is_live(id)), is_short(ctx, &c, |id| ctx.is_responsive(id)))
+                }
+            };
+            has_loss |= is_lost;
+            endangered.extend((is_lost || is_doubtful || c.is_unclaimed).then_some(c.partition));
+        }
+        (endangered, has_loss)
+    }
+
+    /// The replicas that this node lacks. An impaired node takes none.
+    pub(super) fn missing_replicas(&self) -> MissingReplicas {
+        let ctx = &self.ctx;
+        if ctx.ring.is_none()
+            || ctx.partitions.all().all(|id| self.is_member_of(id))
+            || !ctx.is_healthy(ctx.me.id)
+        {
+            return MissingReplicas::default();
+        }
+        let targets = self.missing_targets();
+        let (endangered, has_loss) =
+            if self.is_filling() { self.endangered(&targets) } else { Default::default() };
+        let (refused, expected): (BTreeSet<PartitionId>, _) =
+            targets.into_iter().partition(|id| self.snapshots.is_refused(ctx, *id));
+        MissingReplicas {
+            awaited: expected.union(&endangered).count(),
+            refused: refused.len(),
+            awaited_without_room: refused.intersection(&endangered).count(),
+            has_loss,
+        }
+    }
+
+    /// Advances this node's stage, and opens its memory reserve while it or another member restores replicas.
+    pub(super) fn update_room(&mut self) {
+        if self.is_filling() && self.ctx.is_healthy(self.ctx.me.id) {
+            let missing = self.missing_replicas();
+            if missing.awaited == 0 {
+                self.snapshots.room.stage = FillStage::Filled;
+            } else if missing.has_loss {
+                self.snapshots.room.stage = FillStage::Restoring;
+            }
+        }
+        let (ctx, room) = (&self.ctx, &mut self.snapshots.room);
+        let is_open = room.stage == FillStage::Restoring
+            || !ctx.has_durable && live_claims(ctx).any(|(_, claims)| claims.is_restoring);
+        if core::mem::replace(&mut room.is_reserve_open, is_open) != is_open {
+            self.next_load_report = ctx.now;
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The conditions of readiness that follow from a node's status. The server and the simulator both judge by them.
+
+use super::{Impairment, NodeStatus, Phase};
+
+impl NodeStatus {
+    /// What is wrong with this node's disk.
+    pub fn impairment(&self) -> Option<Impairment> {
+        self.availability.impaired.iter().find(|(member, _)| member.id == self.node.id).map(|(_, why)| *why)
+    }
+
+    /// Whether this node serves some partition, and no other node serves more.
+    pub fn is_serving(&self) -> bool {
+        !matches!(self.phase, Phase::Idle | Phase::Joining | Phase::Probation)
+            && self.partitions_without_quorum < self.partitions
+            && self.availability.partitions_unserved == 0
+    }
+
+    /// Whether this node is a member that waits for no replica. Readiness asks for that only once after a join.
+    pub fn is_filled(&self) -> bool {
+        self.phase == Phase::Member && self.partitions_awaited == 0
+    }
+
+    /// Whether a lasting fault explains the awaited replicas. A missing quorum is no excuse while data is only in memory,
+    /// because the next restart could destroy its last copy.
+    pub fn is_excused_from_filling(&self) -> bool {
+        let is_stored = self.node.id.is_durable() || self.durability.partitions_volatile == 0;
+        let excused = if is_stored { self.partitions_without_voters() } else { 0 };
+        self.impairment().is_some() || self.partitions_awaited <= excused
+    }
+
+    /// Whether the replicas from this node's disk have caught up, apart from those that a lasting fault holds back.
+    pub fn is_recovered(&self) -> bool {
+        let refused =
+            self.availability.replicas_refused.iter().filter(|(member, _)| member.id == self.node.id);
+        let excused = self.partitions_without_voters() + refused.map(|(_, count)| count).sum::<usize>();
+        self.impairment().is_some() || self.durability.partitions_recovering <= excused
+    }
+
+    /// The partitions of which too many members are known to be down.
+    pub fn partitions_without_voters(&self) -> usize {
+        self.partitions_without_quorum.saturating_sub(self.availability.partitions_unclaimed)
+    }
+}
