@@ -13,6 +13,7 @@
 //!
 //! Source: `docs/design/protocol.md`, on forced recovery.
 
+use super::deadline_after;
 use crate::admin::removal;
 use crate::context::Context;
 use crate::partition::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
@@ -81,7 +82,7 @@ impl ForcedRecovery {
         }
         let lost = ctx.members.dead_infos().map(|m| m.node.id);
         let awaited = all.iter().map(|n| n.id).chain(lost).collect();
-        let until = ctx.now + SURVEY_TIMEOUT;
+        let until = deadline_after(ctx, SURVEY_TIMEOUT);
         self.survey = Some(Survey {
             id: number,
             request,

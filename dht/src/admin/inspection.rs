@@ -4,6 +4,7 @@
 //! 1. An inspection is answered within its timeout, with the replies received by then.
 //! 2. The result is each replica's own view. It serves diagnosis only, and no decision depends on it.
 
+use super::deadline_after;
 use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -68,7 +69,10 @@ impl Inspections {
         for node in targets {
             ctx.send(node, Message::Inspect { inspection, key: key.clone() });
         }
-        self.open.insert(inspection, Inspection { id, deadline: ctx.now + REPLY_TIMEOUT, replicas: seen });
+        self.open.insert(
+            inspection,
+            Inspection { id, deadline: deadline_after(ctx, REPLY_TIMEOUT), replicas: seen },
+        );
     }
 
     /// Handles a replica's reply.

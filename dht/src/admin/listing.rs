@@ -5,6 +5,7 @@
 //! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
 //! 2. The number of members asked is bounded, as are the collections and name bytes in each reply.
 
+use super::deadline_after;
 use super::rates::CollectionRates;
 use crate::context::Context;
 use crate::partition::{Partition, summary};
@@ -99,7 +100,8 @@ impl Listings {
         listed.is_complete &= others.len() <= MEMBERS_MAX && ctx.uses_member_table();
         others.truncate(MEMBERS_MAX);
         let (awaited, rates) = (others.iter().map(|n| n.id).collect(), rates.into_iter().collect());
-        let pending = PendingListing { id, deadline: ctx.now + REPLY_TIMEOUT, awaited, listed, rates };
+        let pending =
+            PendingListing { id, deadline: deadline_after(ctx, REPLY_TIMEOUT), awaited, listed, rates };
         if others.is_empty() || self.open.len() >= OPEN_MAX {
             return pending.reply(ctx);
         }

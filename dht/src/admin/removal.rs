@@ -32,7 +32,11 @@ pub(crate) fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) -> 
     let node = match ctx.members.get(id) {
         _ if ctx.peers.retired.contains(&id) => return RemoveOutcome::AlreadyGone,
         Some(m) if m.info.state == MemberState::Left => return RemoveOutcome::AlreadyGone,
-        Some(m) if m.is_in_ring() || ctx.now.since(m.last_contact) < ctx.config.dead_after => {
+        Some(m)
+            if m.is_in_ring()
+                || ctx.now.since(m.last_contact)
+                    < ctx.config.dead_after + 3 * ctx.round_trip(m.info.node.id) =>
+        {
             return RemoveOutcome::IsLive(m.info.node);
         }
         Some(m) => Some(m.info.node),

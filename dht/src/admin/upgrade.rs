@@ -3,6 +3,7 @@
 //! The node first greets all members to learn what they support. It then raises its own level, and greets them
 //! again. Members pass a higher level on, so the upgrade completes even if this node fails.
 
+use super::deadline_after;
 use crate::context::Context;
 use crate::membership::greetings;
 use core::time::Duration;
@@ -36,7 +37,7 @@ impl Upgrade {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
         ctx.peers.revision += 1;
-        let (level_before, deadline) = (ctx.peers.feature_level, ctx.now + ROUND_TIMEOUT);
+        let (level_before, deadline) = (ctx.peers.feature_level, deadline_after(ctx, ROUND_TIMEOUT));
         self.pending = Some(PendingUpgrade { request, is_dry_run, level_before, deadline });
         self.next_check = ctx.now;
     }
@@ -52,7 +53,7 @@ impl Upgrade {
         let is_due = ctx.peers.feature_level < ctx.config.feature_level_max();
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
-            u.deadline = ctx.now + ROUND_TIMEOUT;
+            u.deadline = deadline_after(ctx, ROUND_TIMEOUT);
             return greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
         }
         let (level_before, level, level_max) =
