@@ -9,6 +9,7 @@ mod placement;
 pub(crate) mod refusals;
 mod restarts;
 mod round_trips;
+pub(crate) mod space;
 
 use crate::config::Config;
 use crate::context::refusals::RefusedWrites;
@@ -29,6 +30,7 @@ use ring::lookup_cache::LookupCache;
 use ring::members::{Impairment, MemberState, Members};
 use ring::placement::{HashRing, Placement};
 use ring::{NodeId, NodeKind, NodeRef, PartitionId, Partitions, RingId, Time};
+use space::SpaceBudget;
 use std::collections::{BTreeMap, VecDeque};
 use store::{CommandResult, Key, SessionSeq};
 
@@ -76,10 +78,7 @@ pub(crate) struct Context {
     pub(crate) journal: Option<Box<Journal>>,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_gone: bool,
-    /// Whether only the WAL's preallocated space is left, which elections and deletes need.
-    pub(crate) is_space_exhausted: bool,
-    /// The remaining budget for incoming snapshots while `is_space_exhausted` holds.
-    pub(crate) exhausted_snapshot_bytes: usize,
+    pub(crate) disk_space: SpaceBudget,
     pub(crate) restarts: Restarts,
     /// The members that were impaired when the placement was last refreshed.
     impaired: Vec<(NodeId, Impairment)>,
@@ -135,8 +134,7 @@ impl Context {
             journal: None,
             is_disk_full: false,
             is_disk_gone: false,
-            is_space_exhausted: false,
-            exhausted_snapshot_bytes: 0,
+            disk_space: SpaceBudget::default(),
             restarts: Restarts::default(),
             impaired: Vec::new(),
             has_durable: me.id.kind() != NodeKind::Memory,

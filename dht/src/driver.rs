@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::node::DhtNode;
 use core::time::Duration;
 use messages::api::AddressReport;
-use messages::storage::WriteBatch;
+use messages::storage::{WalSpace, WriteBatch};
 use messages::tx_report::TxReport;
 use messages::{Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
@@ -49,8 +49,8 @@ pub trait Core {
     /// Sets whether the disk is nearly full.
     fn set_disk_full(&mut self, _is_full: bool) {}
 
-    /// Sets whether only the WAL's preallocated space is left.
-    fn set_space_exhausted(&mut self, _is_exhausted: bool) {}
+    /// Sets the space that is left for the WAL.
+    fn set_wal_space(&mut self, _space: WalSpace) {}
 
     /// Files of the WAL have vanished, so no further batch becomes durable.
     fn set_disk_gone(&mut self) {}
@@ -137,8 +137,8 @@ impl Core for DhtNode {
         DhtNode::set_disk_full(self, is_full);
     }
 
-    fn set_space_exhausted(&mut self, is_exhausted: bool) {
-        DhtNode::set_space_exhausted(self, is_exhausted);
+    fn set_wal_space(&mut self, space: WalSpace) {
+        DhtNode::set_wal_space(self, space);
     }
 
     fn set_disk_gone(&mut self) {

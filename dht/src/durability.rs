@@ -65,8 +65,8 @@ impl WalWriter {
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
-        journal.batch_bytes = 0;
-        let saves_space = ctx.is_space_exhausted && !journal.next.has_barrier;
+        ctx.disk_space.in_flight_bytes = core::mem::take(&mut journal.batch_bytes);
+        let saves_space = ctx.disk_space.is_exhausted() && !journal.next.has_barrier;
         if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
             journal.has_node_changed = false;
             // Still write the decided indexes. A replica that restarts without them may need a snapshot.
@@ -82,7 +82,7 @@ impl WalWriter {
             }
         }
         let record_count = journal.records.len();
-        if !ctx.is_space_exhausted {
+        if !ctx.disk_space.is_exhausted() {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
         }
@@ -144,6 +144,7 @@ impl WalWriter {
         let latency = ctx.now.since(issued_at).min(ctx.config.disk_stall_after);
         journal.sync_latency = latency.max((journal.sync_latency * 7 + latency) / 8);
         journal.head.position = end_position;
+        ctx.disk_space.in_flight_bytes = 0;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
             // Batches without votes are left out, or reporting and storing marks would keep two disks busy.

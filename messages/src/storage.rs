@@ -114,3 +114,12 @@ pub struct RingRecord {
     /// The index at which each former replica was removed.
     pub removed_at: Vec<(PartitionId, Index)>,
 }
+
+/// The space that is left for a WAL. The default sets no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WalSpace {
+    /// Whether only its preallocated space is left.
+    pub is_exhausted: bool,
+    /// The end position up to which it can grow before that is so.
+    pub position_max: Option<u64>,
+}

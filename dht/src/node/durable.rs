@@ -8,14 +8,11 @@ use crate::durability::WalWriter;
 use crate::durability::replay::{Replay, RestoreError};
 use crate::membership::greetings;
 use messages::api::Phase;
-use messages::storage::{NodeRecord, RingRecord, WriteBatch};
+use messages::storage::{NodeRecord, RingRecord, WalSpace, WriteBatch};
 use rand_core::RngCore;
 use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
 use std::net::SocketAddr;
-
-/// On an exhausted disk, snapshots may use `wal_slack_bytes` divided by this. That is at most a quarter of a segment.
-const EXHAUSTED_SNAPSHOT_DIVISOR: usize = 16;
 
 impl DhtNode {
     /// Creates a durable node from its WAL, which is empty at the first start. `me` has a durable id. The other
@@ -135,12 +132,10 @@ impl DhtNode {
         self.ctx.is_disk_gone = true;
     }
 
-    /// Sets whether only the WAL's preallocated space is left. Checkpoints then pause, because they could use it up
-    /// before they free anything, and elections and deletes need it. Snapshots for lagging members get a small share.
-    pub fn set_space_exhausted(&mut self, is_exhausted: bool) {
-        if !core::mem::replace(&mut self.ctx.is_space_exhausted, is_exhausted) {
-            self.ctx.exhausted_snapshot_bytes = self.ctx.config.wal_slack_bytes / EXHAUSTED_SNAPSHOT_DIVISOR;
-        }
+    /// Sets the space that is left for the WAL. When it is exhausted, checkpoints pause, because they could use up the
+    /// preallocated space before they free anything, and elections and deletes need it.
+    pub fn set_wal_space(&mut self, space: WalSpace) {
+        self.ctx.disk_space.set(space);
     }
 
     /// Whether this node lists `node` as a durable member that is declared dead.

@@ -2,7 +2,7 @@
 
 use super::DhtNode;
 use super::configurations::{claimants, do_all_claim};
-use crate::context::Context;
+use crate::context::{Context, space};
 use crate::partition::Partition;
 use core::time::Duration;
 use messages::Event;
@@ -41,6 +41,7 @@ fn is_waiting(ctx: &Context, p: &Partition) -> bool {
         && p.log.is_member(&ctx.process)
         && !p.is_stopped
         && ctx.can_vote(ctx.me.id)
+        && !space::is_starved(ctx, p.id, &p.log)
         && has_voters(ctx, p)
 }
 

@@ -14,6 +14,7 @@
 
 use crate::context::Context;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
+use crate::context::space;
 use crate::partition::Partition;
 use crate::rebalance::room::{Room, has_room};
 use crate::replication::Replicas;
@@ -30,9 +31,6 @@ const RETRANSMIT_AFTER: Duration = Duration::from_millis(300);
 
 /// A replica counts as refused until its leader has not offered it for this long.
 const REFUSED_FOR: Duration = Duration::from_secs(4);
-
-/// An allowance for what a received chunk adds to the WAL apart from its data: its record, a checkpoint and padding.
-const WAL_ALLOWANCE_BYTES: usize = 512;
 
 #[derive(Debug)]
 struct OutgoingTransfer {
@@ -238,7 +236,7 @@ impl SnapshotTransfers {
         }
         if ctx.is_disk_stalled()
             || ctx.is_batch_full(chunk.size_bytes())
-            || ctx.is_space_exhausted && !(is_member(ctx, replicas, id) && charge_exhausted_disk(ctx, &chunk))
+            || !space::admit_chunk(ctx, id, is_member(ctx, replicas, id), &chunk)
         {
             return;
         }
@@ -355,8 +353,7 @@ impl SnapshotTransfers {
         id: PartitionId,
         from: NodeRef,
     ) {
-        let may_fit = !ctx.is_space_exhausted
-            || replicas.get(id).is_some_and(|p| p.records.bytes() < ctx.exhausted_snapshot_bytes);
+        let may_fit = space::may_fit_snapshot(ctx, id, replicas.get(id).map_or(0, |p| p.records.bytes()));
         let is_new = self.requested.get(&id).is_none_or(|t| ctx.now.since(*t) >= RETRANSMIT_AFTER);
         if is_new && !self.incoming.contains_key(&id) && may_fit {
             self.requested.insert(id, ctx.now);
@@ -432,12 +429,4 @@ fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {
         Some(journal) => ctx.send_after_sync(journal.last_batch(), to, ack),
         None => ctx.send(to, ack),
     }
-}
-
-/// Charges a chunk to the budget for snapshots on an exhausted disk, and returns whether it fits. If it does not, the
-/// budget drops to zero, so that this node stops asking for a snapshot that it would refuse again.
-fn charge_exhausted_disk(ctx: &mut Context, chunk: &SnapshotChunk) -> bool {
-    let left = ctx.exhausted_snapshot_bytes.checked_sub(chunk.size_bytes() + WAL_ALLOWANCE_BYTES);
-    ctx.exhausted_snapshot_bytes = left.unwrap_or(0);
-    left.is_some()
 }

@@ -2,7 +2,7 @@
 
 use super::Replicas;
 use super::backlog::Input;
-use crate::context::Context;
+use crate::context::{Context, space};
 use crate::partition::{Caller, Partition};
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};
@@ -96,6 +96,11 @@ impl Replicas {
         id: PartitionId,
         message: PaxosMessage<Command>,
     ) {
+        if ctx.journal.is_some()
+            && self.all.get(id).is_some_and(|p| !space::admit_entries(ctx, id, &p.log, &message.body))
+        {
+            return;
+        }
         if ctx.journal.is_some()
             && matches!(message.body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. })
         {

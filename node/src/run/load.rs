@@ -197,7 +197,7 @@ impl Loader {
             dir.create(id, sizes.segment_bytes)?
         };
         // The first batch may be issued before the writer has reported.
-        core.set_space_exhausted(wal.is_space_exhausted(wal.free_bytes()?));
+        core.set_wal_space(wal.space(wal.free_bytes()?));
         let disk = Arc::new(DiskStats::new(dir.path().to_owned(), began.elapsed()));
         let wal = wal::start(wal, sizes, Arc::clone(&disk)).map_err(RunError::internal)?;
         let is_restored = summary.node.is_some_and(|node| node.ring.is_some());

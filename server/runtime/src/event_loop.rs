@@ -216,7 +216,7 @@ impl EventLoop {
         match input {
             WalInput::Synced(end_position) => core.handle_synced(now, end_position),
             WalInput::DiskFull(is_full) => core.set_disk_full(is_full),
-            WalInput::SpaceExhausted(is_exhausted) => core.set_space_exhausted(is_exhausted),
+            WalInput::Space(space) => core.set_wal_space(space),
             WalInput::DiskGone => core.set_disk_gone(),
         }
         self.schedule_iteration();

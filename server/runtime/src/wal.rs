@@ -17,7 +17,7 @@ pub use space::WalSizes;
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
-use messages::storage::WriteBatch;
+use messages::storage::{WalSpace, WriteBatch};
 use presence::{Presence, Vanished};
 use std::io;
 use std::sync::Arc;
@@ -45,8 +45,8 @@ pub(crate) enum WalInput {
     Synced(u64),
     /// The disk has become nearly full, or has space again.
     DiskFull(bool),
-    /// Only the preallocated space is left, or there is more again.
-    SpaceExhausted(bool),
+    /// The space that is left has changed.
+    Space(WalSpace),
     /// Files of the log have vanished. Nothing follows this.
     DiskGone,
 }
@@ -55,7 +55,7 @@ pub(crate) enum WalInput {
 #[derive(Debug)]
 pub struct WalPort {
     pub(crate) sender: BatchSender,
-    /// Bounded by the protocol: one batch is in flight, and each flag changes at most once per space check.
+    /// Bounded by the protocol: one batch is in flight, and a space check reports at most two changes.
     pub(crate) inputs: mpsc::UnboundedReceiver<WalInput>,
 }
 
@@ -117,7 +117,7 @@ pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(Wa
         to_loop,
         wake_maintenance,
         peak_bytes: Arc::clone(&peak_bytes),
-        is_space_exhausted: None,
+        space: WalSpace::default(),
     };
     spawn("kvnode-wal", failed.clone(), move || writer.run(&queue))?;
     spawn("kvnode-wal-gc", failed, move || {
@@ -172,7 +172,7 @@ struct Writer {
     wake_maintenance: SyncSender<()>,
     peak_bytes: Arc<AtomicU64>,
     position: u64,
-    is_space_exhausted: Option<bool>,
+    space: WalSpace,
 }
 
 impl Writer {
@@ -277,9 +277,9 @@ impl Writer {
         let reserve_bytes = self.sizes.reserve_bytes(used_bytes, peak_bytes, was_full);
         let is_full = is_blocked || free_bytes < reserve_bytes;
         self.stats.set_space(used_bytes, free_bytes, is_full);
-        let is_exhausted = self.wal.is_space_exhausted(free_bytes);
-        if self.is_space_exhausted.replace(is_exhausted) != Some(is_exhausted) {
-            self.notify(WalInput::SpaceExhausted(is_exhausted));
+        let space = self.wal.space(free_bytes);
+        if core::mem::replace(&mut self.space, space) != space {
+            self.notify(WalInput::Space(space));
         }
         if is_full == was_full {
             return Ok(());
@@ -352,7 +352,7 @@ mod tests {
                 match self.port.inputs.blocking_recv().expect("the writer reports something") {
                     WalInput::Synced(_) => return true,
                     WalInput::DiskGone => return false,
-                    WalInput::DiskFull(_) | WalInput::SpaceExhausted(_) => {}
+                    WalInput::DiskFull(_) | WalInput::Space(_) => {}
                 }
             }
         }

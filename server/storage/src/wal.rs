@@ -16,7 +16,7 @@ use crate::layout::Folder;
 use crate::maintenance::Maintenance;
 use crate::names::{IDENTITY, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
 use crate::scan::{LogState, Segment};
-use messages::storage::WriteBatch;
+use messages::storage::{WalSpace, WriteBatch};
 use ring::NodeId;
 use ring::to_u64;
 use std::io::ErrorKind;
@@ -181,10 +181,14 @@ impl Wal {
         Ok(if is_limited { 0 } else { reported })
     }
 
-    /// Whether `free_bytes` is too little for the next two segments, counting a preallocated one.
-    pub fn is_space_exhausted(&self, free_bytes: u64) -> bool {
+    /// What `free_bytes` leave beyond the next two segments, counting a preallocated one.
+    pub fn space(&self, free_bytes: u64) -> WalSpace {
         let unallocated_segments = if self.maintenance.has_spare() { 1 } else { 2 };
-        free_bytes < unallocated_segments * self.maintenance.segment_bytes()
+        let left_bytes = free_bytes.checked_sub(unallocated_segments * self.maintenance.segment_bytes());
+        WalSpace {
+            is_exhausted: left_bytes.is_none(),
+            position_max: Some(self.end_position().saturating_add(left_bytes.unwrap_or(0))),
+        }
     }
 
     fn update_maintenance(&self) {

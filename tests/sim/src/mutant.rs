@@ -27,7 +27,7 @@ use dht::{Core, DhtNode, Replay, RestoreError};
 use durable::EarlySync;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::stale::StaleAnswer;
-use messages::storage::WriteBatch;
+use messages::storage::{WalSpace, WriteBatch};
 use messages::{Effect, Message, Request, RequestId};
 use paxos::{Ballot, EntryPayload, Index, Membership, PaxosBody};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
@@ -403,8 +403,8 @@ impl Core for MutantNode {
         self.node.set_disk_gone();
     }
 
-    fn set_space_exhausted(&mut self, is_exhausted: bool) {
-        self.node.set_space_exhausted(is_exhausted);
+    fn set_wal_space(&mut self, space: WalSpace) {
+        self.node.set_wal_space(space);
     }
     fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
         self.node.handle_peer_protocol(peer, protocol);

@@ -10,7 +10,7 @@ use core::time::Duration;
 use dht::{Replay, RestoreError};
 use lazy::Lazy;
 use memory_disk::{Loss, MemoryDisk};
-use messages::storage::WriteBatch;
+use messages::storage::{WalSpace, WriteBatch};
 use ring::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -158,10 +158,10 @@ impl Volume {
         self.wal.is_some()
     }
 
-    /// Whether only the WAL's preallocated space is left.
-    pub(crate) fn is_space_exhausted(&self) -> bool {
-        let is_exhausted = |wal: &Wal| wal.free_bytes().is_ok_and(|free| wal.is_space_exhausted(free));
-        self.is_nearly_full && self.wal.as_ref().is_some_and(is_exhausted)
+    /// The space that is left for the WAL.
+    pub(crate) fn wal_space(&self) -> WalSpace {
+        let space = |wal: &Wal| Some(wal.space(wal.free_bytes().ok()?));
+        self.wal.as_ref().filter(|_| self.is_nearly_full).and_then(space).unwrap_or_default()
     }
 
     /// The batch in flight, and whether it is written and only awaits its sync.

@@ -129,5 +129,5 @@ fn a_quota_counts_as_a_full_disk_while_the_active_segment_still_has_space() {
     wal.append(&BATCHES[0]).unwrap();
     node.disk.set_quota(None);
     wal.maintenance().run().unwrap();
-    assert!(!wal.is_space_exhausted(wal.free_bytes().unwrap()));
+    assert!(!wal.space(wal.free_bytes().unwrap()).is_exhausted);
 }

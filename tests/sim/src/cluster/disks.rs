@@ -171,9 +171,9 @@ impl<M: Machine> Cluster<M> {
         if self.volume(id).in_flight.is_some() {
             return Ok(());
         }
-        let is_exhausted = self.volume(id).is_space_exhausted();
+        let space = self.volume(id).wal_space();
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
-        p.machine.set_space_exhausted(is_exhausted);
+        p.machine.set_wal_space(space);
         let Some(batch) = p.machine.poll_write() else { return Ok(()) };
         self.transcript.line(self.now, format_args!("{node} writes {batch:?}"));
         self.resources.iter().try_for_each(|r| r.check_batch(node, &batch))?;

@@ -1,8 +1,9 @@
 //! Disks that fill up, and that another program fills to the last byte.
 
 use crate::support::{ALL, config, ring, segments, stats, write_keys};
-use messages::{Failure, Reply};
+use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
+use store::{Change, Condition, Key, Value};
 
 const SEGMENT_BYTES: u64 = 16 << 10;
 
@@ -68,6 +69,47 @@ fn a_member_without_space_still_catches_up_by_a_small_snapshot() {
     h.advance_ms(3000);
     assert_eq!(h.status(lagging).durability.partitions_recovering, 0);
     assert_eq!(stats(&mut h, lagging).totals.snapshots_installed, 1);
+}
+
+#[test]
+fn a_member_that_has_no_space_to_catch_up_in_one_partition_votes_in_the_others() {
+    // It lacks entries or a snapshot, and its space is exhausted or nearly so.
+    for (log_bytes_max, free_bytes) in
+        [(64 << 20, 0), (64 << 20, 160 << 10), (1 << 10, 0), (1 << 10, 160 << 10)]
+    {
+        let config = dht::Config { partitions: 4, log_bytes_max, ..config() };
+        let mut h = ring(Hosts::with_segment_bytes(1, config, 64 << 10), 3);
+        let mut keys = write_keys(&mut h, 1, "key", 12);
+        h.advance_ms(3000);
+        h.cut_power(3);
+        h.advance_ms(3000);
+        let large = Key::new(b"large");
+        for _ in 0..2 {
+            let change =
+                Change::Put { value: Value::string(&"x".repeat(300 << 10)), condition: Condition::Always };
+            assert!(matches!(
+                h.call(1, Request::Change { key: large.clone(), change }),
+                Reply::Changed { .. }
+            ));
+        }
+        h.cluster.set_nearly_full(3, true);
+        let disk = h.volume(3).disk();
+        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
+        h.restart(&[3]);
+        h.advance_ms(4000);
+        h.cut_power(2);
+        h.advance_ms(4000);
+        assert!(!h.status(3).durability.is_disk_stalled, "log of {log_bytes_max}, {free_bytes} free");
+        let lagging =
+            h.node(1).partitions().find(|p| p.records.lookup(&large).record.is_some()).expect("it is stored");
+        keys.retain(|key| lagging.records.lookup(&Key::new(key.as_bytes())).record.is_none());
+        assert!(keys.len() > 4);
+        h.time_to_read(1, &keys);
+
+        h.volume(3).disk().set_capacity(None);
+        h.cluster.set_nearly_full(3, false);
+        assert!(h.has(1, "large"));
+    }
 }
 
 #[test]

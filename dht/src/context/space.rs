@@ -1,0 +1,134 @@
+//! Keeps the replicas that lag from using up the last space on a disk.
+//!
+//! One WAL holds all replicas, so a batch that finds no space stops the votes of all. A node therefore turns away data
+//! that does not fit, and only the partitions of that data wait for space.
+//!
+//! Invariants:
+//! 1. Entries that add no data, such as those of elections and deletes, are never turned away.
+//! 2. Neither are undecided entries for which the quorum needs this node.
+
+use super::Context;
+use messages::storage::WalSpace;
+use paxos::{Entry, EntryPayload, Index, PaxosBody, Replica};
+use ring::PartitionId;
+use std::collections::BTreeMap;
+use store::{Command, SnapshotChunk};
+
+/// The allowances are `wal_slack_bytes` divided by this, which is at most a quarter of a segment each.
+const ALLOWANCE_DIVISOR: usize = 16;
+/// What a received chunk adds to the WAL apart from its data: its record, a checkpoint and padding.
+const CHUNK_OVERHEAD_BYTES: usize = 512;
+
+/// The space that is left for a node's WAL.
+#[derive(Debug, Default)]
+pub(crate) struct SpaceBudget {
+    space: WalSpace,
+    /// The data in the batch that is being written.
+    pub(crate) in_flight_bytes: usize,
+    /// What snapshots and entries have taken of the preallocated segment since the space was exhausted.
+    snapshot_bytes: usize,
+    entry_bytes: usize,
+    /// For each snapshot that did not fit, the size of the chunk that was refused.
+    refused_chunks: BTreeMap<PartitionId, usize>,
+    /// For each replica whose entries did not fit, its last index at that time and their size.
+    refused_entries: BTreeMap<PartitionId, (Index, usize)>,
+}
+
+impl SpaceBudget {
+    pub(crate) fn set(&mut self, space: WalSpace) {
+        if !core::mem::replace(&mut self.space, space).is_exhausted {
+            (self.snapshot_bytes, self.entry_bytes) = (0, 0);
+        }
+    }
+
+    /// Whether only the preallocated space is left, which elections and deletes need.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.space.is_exhausted
+    }
+}
+
+/// Whether `bytes` fit into the free space, or else into an allowance of which `taken_bytes` are used.
+fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
+    let (Some(journal), Some(position_max)) = (&ctx.journal, ctx.disk_space.space.position_max) else {
+        return true;
+    };
+    let unsynced_bytes = ctx.disk_space.in_flight_bytes + journal.batch_bytes + bytes;
+    ring::to_u64(unsynced_bytes) <= position_max.saturating_sub(journal.head.position)
+        || taken_bytes + bytes <= ctx.config.wal_slack_bytes / ALLOWANCE_DIVISOR
+}
+
+/// Whether it is worth asking for the snapshot of a replica that now has `replica_bytes`.
+pub(crate) fn may_fit_snapshot(ctx: &Context, id: PartitionId, replica_bytes: usize) -> bool {
+    let budget = &ctx.disk_space;
+    let refused_bytes = budget.refused_chunks.get(&id).copied().unwrap_or(0);
+    fits(ctx, refused_bytes.max(if budget.is_exhausted() { replica_bytes } else { 0 }), budget.snapshot_bytes)
+}
+
+/// Charges a snapshot's chunk, and returns whether it fits. Only members get any of the preallocated space.
+pub(crate) fn admit_chunk(
+    ctx: &mut Context,
+    id: PartitionId,
+    is_member: bool,
+    chunk: &SnapshotChunk,
+) -> bool {
+    let bytes = chunk.size_bytes() + CHUNK_OVERHEAD_BYTES;
+    let fits =
+        fits(ctx, bytes, ctx.disk_space.snapshot_bytes) && (is_member || !ctx.disk_space.is_exhausted());
+    let budget = &mut ctx.disk_space;
+    if fits {
+        budget.refused_chunks.remove(&id);
+        budget.snapshot_bytes = budget.snapshot_bytes.saturating_add(bytes);
+    } else {
+        budget.refused_chunks.insert(id, bytes);
+    }
+    fits
+}
+
+fn added_bytes(entry: &Entry<Command>) -> usize {
+    let adds_data = matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. }) if !action.is_allowed_when_full());
+    if adds_data { entry.size_bytes() } else { 0 }
+}
+
+/// The bytes in a message that the partition can do without at this node: entries that were decided without it, and large
+/// proposals while the members with space are a quorum.
+fn optional_bytes(ctx: &Context, log: &Replica<Command>, body: &PaxosBody<Command>) -> usize {
+    let is_spare = || log.has_quorum(&ctx.process, |id| id != ctx.me.id && ctx.is_healthy(id));
+    let optional = |index: Index, chosen: Index, entry: &Entry<Command>| {
+        let bytes = if index > log.last() { added_bytes(entry) } else { 0 };
+        if index <= chosen || ctx.config.is_large(bytes) && is_spare() { bytes } else { 0 }
+    };
+    if let PaxosBody::Accept { after, entries, chosen, .. } | PaxosBody::Decided { after, entries, chosen } =
+        body
+    {
+        entries.iter().zip(1..).map(|(entry, n)| optional(after.saturating_add(n), *chosen, entry)).sum()
+    } else if let PaxosBody::Promise { after, entries, chosen, .. }
+    | PaxosBody::PartialPromise { after, entries, chosen, .. } = body
+    {
+        entries.iter().zip(1..).map(|((_, entry), n)| optional(after.saturating_add(n), *chosen, entry)).sum()
+    } else {
+        0
+    }
+}
+
+/// Charges the optional entries of a message, and returns whether they fit.
+pub(crate) fn admit_entries(
+    ctx: &mut Context,
+    id: PartitionId,
+    log: &Replica<Command>,
+    body: &PaxosBody<Command>,
+) -> bool {
+    let bytes = optional_bytes(ctx, log, body);
+    let fits = bytes == 0 || fits(ctx, bytes, ctx.disk_space.entry_bytes);
+    if fits {
+        ctx.disk_space.entry_bytes = ctx.disk_space.entry_bytes.saturating_add(bytes);
+    } else {
+        ctx.disk_space.refused_entries.insert(id, (log.last(), bytes));
+    }
+    fits
+}
+
+/// Whether a replica has no space for its next entries. It then neither hears from its leader nor could lead.
+pub(crate) fn is_starved(ctx: &Context, id: PartitionId, log: &Replica<Command>) -> bool {
+    let refused = ctx.disk_space.refused_entries.get(&id);
+    refused.is_some_and(|(last, bytes)| *last == log.last() && !fits(ctx, *bytes, ctx.disk_space.entry_bytes))
+}
