@@ -54,6 +54,10 @@ fn a_restart_halts_at_a_node_that_has_no_room_for_a_missing_replica() {
     let mut h = Hosts::with(1, config(3)).formed(4);
     let keys = fill(&mut h, 88);
     let mut orchestrator = Orchestrator::new(&[1, 2, 3], Signal::Kill, START_PERIOD);
+    // A short-lived successor proves the death of host 4, so that its partitions continue with two members.
+    h.mute(&[1, 2, 3], &[4], "SnapshotChunk");
+    h.start(4, &[1], false);
+    h.advance_ms(2000);
     h.crash(4);
     h.advance_ms(5000);
     assert_eq!(orchestrator.restart_all(&mut h), Err(1));
@@ -66,23 +70,24 @@ fn a_restart_halts_at_a_node_that_has_no_room_for_a_missing_replica() {
 #[test]
 fn a_restarted_node_is_unready_until_another_has_received_its_former_replica() {
     let all = [1, 2, 3, 4, 5];
-    let mut moved_elsewhere = 0;
-    for seed in 1..=6 {
-        let mut h = Hosts::with(seed, Config { partitions: 1, ..Config::default() }).formed(5);
-        h.write(1, "key");
-        h.advance_ms(3000);
+    let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(5);
+    h.write(1, "key");
+    h.advance_ms(3000);
+    for round in 1..=30 {
         let host = all.into_iter().find(|host| h.replica(*host).is_some()).expect("a member");
         let mut orchestrator = Orchestrator::new(&all, Signal::Kill, START_PERIOD);
         let snapshots = h.mute(&all, &all, "SnapshotChunk");
         h.start(host, &all, false);
         for _ in 0..100 {
-            assert!(!orchestrator.is_ready(&mut h, host), "seed {seed}: {:?}", h.status(host));
+            assert!(!orchestrator.is_ready(&mut h, host), "round {round}: {:?}", h.status(host));
             h.advance_ms(50);
         }
         h.reconnect(snapshots);
         h.advance_ms(5000);
-        assert!(orchestrator.is_ready(&mut h, host), "seed {seed}");
-        moved_elsewhere += usize::from(h.replica(host).is_none());
+        assert!(orchestrator.is_ready(&mut h, host), "round {round}");
+        if h.replica(host).is_none() {
+            return;
+        }
     }
-    assert!(moved_elsewhere > 0);
+    panic!("the replica always returned to its host");
 }
