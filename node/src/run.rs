@@ -53,6 +53,9 @@ use tracing::{info, warn};
 const CALLS_WAITING_MAX: usize = 4096;
 /// Events that wait to be logged.
 const EVENTS_WAITING_MAX: usize = 4096;
+/// The probation of a node whose former ring may be distant: that ring has to connect, shake hands and send its probe.
+const DISTANT_PROBATION: Duration = Duration::from_secs(4);
+
 /// How a node ended.
 #[derive(Debug)]
 pub enum RunOutcome {
@@ -134,6 +137,7 @@ impl NodeProcess {
         settings.peers = settings.peers.clone().for_memory_limit(settings.core.memory_bytes_max);
         let dir = settings.data_dir.as_deref().map(load::lock).transpose()?;
         let sockets = Sockets::open(&settings).await?;
+        extend_probation(&mut settings, sockets.addr);
         let Loaded { core, node, clock, is_restored, wal, disk, repair } =
             load::load(dir.clone(), &settings, &sockets).await?;
         if let Some(repair) = &repair {
@@ -306,6 +310,14 @@ impl NodeProcess {
 async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
     let Some(threads) = threads else { return core::future::pending().await };
     threads.ended().await.map_or_else(|| RunError::internal("the WAL's threads ended"), RunError::from)
+}
+
+/// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they are.
+fn extend_probation(settings: &mut RunSettings, own: SocketAddr) {
+    if settings.data_dir.is_none() && !settings.create && !settings.join.is_empty() && !own.ip().is_loopback()
+    {
+        settings.core.probation = settings.core.probation.max(DISTANT_PROBATION);
+    }
 }
 
 fn start_request(
