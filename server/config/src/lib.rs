@@ -303,6 +303,13 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "This node's failure domain, such as its host or rack; a key's replicas go to different zones",
     ),
+    setting(
+        "leader-zone",
+        &["KVNODE_LEADER_ZONE"],
+        "NAME",
+        "",
+        "The zone whose nodes lead while they are fit to, such as that of the clients; give every node the same value",
+    ),
     setting("key-bytes-max", &["KVNODE_KEY_BYTES_MAX"], "SIZE", "64KiB", "Maximum key size"),
     setting("value-bytes-max", &["KVNODE_VALUE_BYTES_MAX"], "SIZE", "16MiB", "Maximum value size"),
     setting(
@@ -353,14 +360,14 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_SUSPECT_AFTER"],
         "TIME",
         "500ms",
-        "Suspect a node after this long without a response; unless set, kept between --ping-interval and --dead-after",
+        "Suspect a node after this long without a response, and later if it is distant; unless set, kept between --ping-interval and --dead-after",
     ),
     setting(
         "dead-after",
         &["KVNODE_DEAD_AFTER"],
         "TIME",
         "900ms",
-        "Declare a node dead after this long without a response, and replace it if it is memory-only; unless set, kept above --suspect-after",
+        "Declare a node dead after this long without a response, later if it is distant, and replace it if it is memory-only; unless set, kept above --suspect-after",
     ),
     setting(
         "replace-after",

@@ -61,6 +61,8 @@ pub struct Settings {
     pub max_memory_bytes: u64,
     /// The node's failure domain.
     pub zone: Option<Zone>,
+    /// The zone whose nodes should lead.
+    pub leader_zone: Option<Zone>,
     /// The maximum key size.
     pub key_bytes_max: usize,
     /// The maximum value size.
@@ -184,6 +186,7 @@ impl Settings {
             replication_factor_is_given: *layers.get("replication-factor").1 != Origin::Default,
             max_memory_bytes,
             zone: checked(layers, "zone", parse::zone)?,
+            leader_zone: checked(layers, "leader-zone", parse::zone)?,
             key_bytes_max: bytes("key-bytes-max")?,
             value_bytes_max: bytes("value-bytes-max")?,
             jsonrpc_bytes_max: bytes("jsonrpc-bytes-max")?,
@@ -275,6 +278,7 @@ impl Settings {
             value_bytes_max: self.value_bytes_max,
             memory_bytes_max,
             zone: self.zone.clone(),
+            leader_zone: self.leader_zone.clone(),
             log_bytes_max: core.log_bytes_max.min(memory_bytes_max / 4),
             operation_deadline: self.operation_deadline,
             operations_max: self.requests_max,
@@ -393,12 +397,19 @@ mod tests {
     }
 
     #[test]
+    fn the_leader_zone_reaches_the_core() {
+        let core = with(&[("zone", "west"), ("leader-zone", "east")]).expect("valid").core_config();
+        assert_eq!(core.leader_zone, Zone::try_from("east".to_owned()).ok());
+    }
+
+    #[test]
     fn wrong_settings_are_named() {
         for (name, value) in [
             ("replication-factor", "2"),
             ("listen", "somewhere"),
             ("join", "a/b"),
             ("zone", "two words"),
+            ("leader-zone", "two words"),
             ("ring-name", "two words"),
             ("max-memory", "lots"),
             ("max-memory", "50"),
