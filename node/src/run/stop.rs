@@ -55,7 +55,9 @@ pub(super) enum Disposal {
 impl NodeProcess {
     /// Stops the node, and returns the settings with which it starts over.
     pub(super) async fn start_over(mut self, restart: Restart) -> Result<RunOutcome, RunError> {
-        if !self.peers.flushed(FLUSH_TIMEOUT).await && restart.join_at.is_some() {
+        // A request to join that is still queued would only add a dead member to the ring.
+        let has_news = restart.join_at.is_some() || *self.joined.borrow();
+        if has_news && !self.peers.flushed(FLUSH_TIMEOUT).await && restart.join_at.is_some() {
             let messages = self.peers.waiting();
             warn!(messages, "not all members were notified; they may keep the old ring");
         }
