@@ -25,6 +25,8 @@ use tonic::transport::Channel;
 pub(super) const JOINER: usize = 2;
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// By default, etcd's API refuses the large values.
+const REQUEST_BYTES_MAX: &str = "10000000";
 /// The calls in flight while small values are loaded.
 const LOADERS: u16 = 128;
 
@@ -174,6 +176,7 @@ impl<'a> Cluster<'a> {
         let founders: Vec<String> = self.machines[..JOINER].iter().map(Machine::address).collect();
         let mut command = self.machines[index].command(kvnode()?);
         command.args(["--listen", &self.machines[index].address(), "--join", &founders.join(",")]);
+        command.args(["--etcd-request-bytes-max", REQUEST_BYTES_MAX]);
         Ok(command)
     }
 
@@ -189,8 +192,9 @@ impl<'a> Cluster<'a> {
             .args(["--initial-cluster", &members.join(","), "--initial-cluster-state", state])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            // Otherwise it refuses the large values, and a new member in its first five seconds.
-            .args(["--max-request-bytes=10000000", "--strict-reconfig-check=false"]);
+            .args(["--max-request-bytes", REQUEST_BYTES_MAX])
+            // Otherwise it refuses a new member in its first five seconds.
+            .arg("--strict-reconfig-check=false");
         command
     }
 }
