@@ -79,10 +79,9 @@ pub struct Config {
     pub rebalance_delay: Duration,
     /// The size limit of a snapshot chunk.
     pub snapshot_chunk_bytes_max: usize,
-    /// The approximate limit on unacknowledged chunks, over all outgoing snapshots of a node. That much can be
-    /// encoded in one iteration, and queued ahead of pings and clients' operations.
+    /// The approximate limit on the unacknowledged chunks to one node. A long round trip multiplies it.
     pub snapshot_in_flight_bytes_max: usize,
-    /// A snapshot transfer is aborted after this long without a message from the other side.
+    /// Another sender may replace a snapshot transfer that has been silent for this long.
     pub snapshot_timeout: Duration,
     /// How long the leader parks a watch query while the collection does not change.
     pub watch_poll_timeout: Duration,

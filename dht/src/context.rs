@@ -3,6 +3,7 @@
 pub(crate) mod boots;
 pub(crate) mod fitness;
 pub(crate) mod journal;
+mod links;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 mod placement;
@@ -16,6 +17,7 @@ use crate::context::refusals::RefusedWrites;
 use boots::Boots;
 use core::time::Duration;
 use journal::Journal;
+use links::Links;
 use messages::api::{Degradation, Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
@@ -73,6 +75,7 @@ pub(crate) struct Context {
     pub(crate) placement_version: u64,
     pub(crate) process: ProcessState,
     pub(crate) peers: Peers,
+    pub(crate) links: Links,
     pub(crate) boots: Boots,
     /// `None` on a memory-only node.
     pub(crate) journal: Option<Box<Journal>>,
@@ -130,6 +133,7 @@ impl Context {
             placement_version: 0,
             process: ProcessState::new(me),
             peers: Peers::new(),
+            links: Links::default(),
             boots: Boots::after(Vec::new(), 0, me.id.0),
             journal: None,
             is_disk_full: false,

@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::node::DhtNode;
 use core::time::Duration;
 use messages::api::AddressReport;
+use messages::link::LinkEvent;
 use messages::storage::{WalSpace, WriteBatch};
 use messages::tx_report::TxReport;
 use messages::{Effect, Message, Request, RequestId, Trace};
@@ -65,6 +66,9 @@ pub trait Core {
 
     /// Reports that a large message from a peer is arriving, which shows that the peer is alive.
     fn handle_peer_activity(&mut self, _now: Time, _from: NodeRef) {}
+
+    /// Reports the backlog of the link to a peer, or that fragments from it are arriving.
+    fn handle_link(&mut self, _now: Time, _peer: NodeRef, _event: LinkEvent) {}
 
     /// Handles the timers that were due at [`Core::next_timeout`].
     fn handle_timeout(&mut self, _now: Time) {}
@@ -155,6 +159,10 @@ impl Core for DhtNode {
 
     fn handle_peer_activity(&mut self, now: Time, from: NodeRef) {
         DhtNode::handle_peer_activity(self, now, from);
+    }
+
+    fn handle_link(&mut self, now: Time, peer: NodeRef, event: LinkEvent) {
+        DhtNode::handle_link(self, now, peer, event);
     }
 
     fn handle_timeout(&mut self, now: Time) {

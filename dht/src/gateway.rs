@@ -11,12 +11,14 @@
 //!    if its result says that it changed nothing.
 //! 3. The gateway acknowledges a sequence number to the session only when all operations up to it have ended.
 //!    None of them is ever retried.
+//! 4. A large write is sent again only to a leader that a probe has found to lack it.
 //!
 //! Source: Lee et al. 2015 (RIFL); `docs/design/protocol.md`, on client sessions.
 
 mod acks;
 pub(crate) mod limits;
 mod operation;
+mod pending;
 mod sessions;
 mod truncated;
 mod windows;
@@ -26,17 +28,16 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use acks::Acks;
 use core::time::Duration;
-use messages::collections::Query;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
-use messages::trace::Trace;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use paxos::Index;
+use pending::PendingOperation;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use sessions::GatewaySessions;
 pub(crate) use sessions::SessionKey;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
-use store::{Action, CommandResult, SessionSeq, TxId};
+use store::{CommandResult, SessionSeq, TxId};
 use windows::Windows;
 
 /// The backoff after the first rejection.
@@ -47,62 +48,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 const REDIRECTS_MAX: usize = 4;
 /// Larger operations get a longer attempt timeout, because an early retry would only slow the transfer.
 const LARGE_BYTES: usize = 256 << 10;
-/// The minimum throughput assumed for large operations.
-const BYTES_PER_MS: usize = 4 << 10;
 /// An overloaded partition is assumed to decide this much, which sets the backoff of a large write.
 const OVERLOADED_BYTES_PER_MS: usize = 64 << 10;
-/// A restore saturates the ring, and each retry would put its entries into the log again.
-const RESTORE_TIMEOUT_FACTOR: u32 = 4;
-
-#[derive(Debug)]
-struct PendingOperation {
-    id: u64,
-    waiter: Waiter,
-    partition: PartitionId,
-    operation: GatewayOp,
-    /// Bytes of keys and values in the operation.
-    size: usize,
-    seq: Option<SessionSeq>,
-    attempt: u32,
-    /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
-    /// duplicated.
-    unanswered: SmallVec<[u32; 2]>,
-    target: Option<NodeRef>,
-    backoff: Duration,
-    /// Whether it last had to wait because its partition was overloaded.
-    is_overloaded: bool,
-    /// How often a node has named another as the leader.
-    redirects: usize,
-    /// Whether the next attempt ignores the cached leader.
-    distrusts_hints: bool,
-    began: Time,
-    timeout: Duration,
-    wake_at: Time,
-    trace: Option<Trace>,
-}
-
-impl PendingOperation {
-    /// The result if the gateway stops waiting now.
-    fn timeout_result(&self, waited: Duration) -> OperationResult {
-        let is_reading = matches!(
-            self.operation,
-            GatewayOp::Read(_)
-                | GatewayOp::ReadAfterLock(_)
-                | GatewayOp::TxnStatus(_)
-                | GatewayOp::Query(..)
-                | GatewayOp::Keys(_)
-                | GatewayOp::FollowerRead(..)
-                | GatewayOp::Backup(..)
-        );
-        if self.unanswered.is_empty() && self.is_overloaded {
-            OperationResult::Rejected(Rejection::Overloaded)
-        } else if self.unanswered.is_empty() || is_reading {
-            OperationResult::Unavailable(waited)
-        } else {
-            OperationResult::Unknown(waited)
-        }
-    }
-}
 
 /// The pending operations of one node.
 #[derive(Debug, Default)]
@@ -207,6 +154,8 @@ impl Gateway {
             distrusts_hints: false,
             began: ctx.now,
             timeout,
+            sent_at: ctx.now,
+            wanted_by: None,
             wake_at: ctx.now,
             trace: ctx.trace,
         };
@@ -261,7 +210,7 @@ impl Gateway {
             for_decisions: matches!(o.operation, GatewayOp::ExecuteWithSeq(..)),
         };
         let needs_seq = o.seq.is_none();
-        let op = match &o.operation {
+        let mut op = match &o.operation {
             GatewayOp::Read(key) | GatewayOp::ReadAfterLock(key) => PartitionOp::Read(key.clone()),
             GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
@@ -302,21 +251,14 @@ impl Gateway {
         };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(o) = self.get(op_id) else { return };
+        if !o.replace_with_probe(ctx, target.id, &mut op) && ctx.is_link_overloaded(target.id, o.size) {
+            o.is_overloaded = true;
+            return self.back_off(ctx, op_id);
+        }
         o.attempt += 1;
         o.unanswered.push(o.attempt);
         o.target = Some(target);
-        let is_long_poll = matches!(o.operation, GatewayOp::Query(_, Query::Changes { .. }));
-        let mut timeout = ctx.config.attempt_timeout;
-        if is_long_poll {
-            timeout += ctx.config.watch_poll_timeout;
-        }
-        if o.size > LARGE_BYTES {
-            timeout += Duration::from_millis(u64::try_from(o.size / BYTES_PER_MS).unwrap_or(u64::MAX));
-        }
-        if matches!(o.operation, GatewayOp::Execute(Action::Restore { .. } | Action::Administer { .. })) {
-            timeout *= RESTORE_TIMEOUT_FACTOR;
-        }
-        o.wake_at = (ctx.now + timeout).min(o.began + o.timeout);
+        (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
         let promise_count = ctx.process.promise_count(target.id);
         let waits_for_locks = !matches!(o.operation, GatewayOp::TryExecute(_) | GatewayOp::Read(_));
@@ -399,6 +341,11 @@ impl Gateway {
                         } else {
                             self.back_off(ctx, op_id)
                         }
+                    }
+                    Rejection::NotReceived => {
+                        o.wanted_by = Some(from.id);
+                        self.sessions.set_leader(partition, Some(from));
+                        self.send_attempt(ctx, op_id);
                     }
                     Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
                     Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
@@ -607,6 +554,11 @@ impl Gateway {
                 self.complete(ctx, op_id, result);
             } else if o.wake_at <= now {
                 if o.unanswered.contains(&o.attempt) {
+                    if let Some(at) = o.extended_timeout(ctx) {
+                        o.wake_at = at;
+                        self.wakeups.insert((at, op_id));
+                        continue;
+                    }
                     // The target of the last attempt has not responded.
                     let partition = o.partition;
                     o.target.inspect(|target| ctx.members.probe(now, target.id));

@@ -42,6 +42,7 @@ use crate::node::health::HealthMonitor;
 use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
 use crate::rebalance::load::LoadBalancer;
+use crate::rebalance::snapshot_sender::SnapshotSender;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
@@ -53,6 +54,7 @@ use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::collections::Query;
 use messages::keys::KeyQuery;
+use messages::link::LinkEvent;
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
 use messages::trace::Trace;
@@ -72,6 +74,7 @@ pub struct DhtNode {
     pub(crate) replicas: Replicas,
     pub(crate) gateway: Gateway,
     pub(crate) snapshots: SnapshotTransfers,
+    pub(crate) snapshot_sender: SnapshotSender,
     pub(crate) rebalancer: Rebalancer,
     balancer: LoadBalancer,
     pub(crate) joining: Joining,
@@ -156,6 +159,7 @@ impl DhtNode {
             replicas: Replicas::default(),
             gateway: Gateway::default(),
             snapshots: SnapshotTransfers::default(),
+            snapshot_sender: SnapshotSender::default(),
             rebalancer: Rebalancer::default(),
             balancer: LoadBalancer::default(),
             joining: Joining::default(),
@@ -234,6 +238,13 @@ impl DhtNode {
         self.begin_input(now);
         self.ctx.members.record_activity(self.ctx.now, from.id);
         self.replicas.on_peer_activity(&self.ctx, from.id);
+        self.drain_queues();
+    }
+
+    /// Handles what the transport reports about the link to a peer. The next flush uses any room that it has gained.
+    pub fn handle_link(&mut self, now: Time, peer: NodeRef, event: LinkEvent) {
+        self.begin_input(now);
+        self.ctx.on_link_event(peer.id, event);
         self.drain_queues();
     }
 
@@ -401,10 +412,11 @@ impl DhtNode {
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
         // Sending snapshots delays any node. If that counted, a join would make the old nodes give up all their leaderships.
-        if let Some(due) = self.next_timeout().filter(|_| self.snapshots.outgoing_count() == 0) {
+        if let Some(due) = self.next_timeout().filter(|_| self.snapshot_sender.count() == 0) {
             self.eligibility.record_wakeup(now, due);
         }
         self.begin_input(now);
+        self.ctx.expire_link_events();
         self.fire_timers();
         if self.ctx.phase == Phase::Left && !self.replicas.is_empty() {
             // The other members treat this node as dead, so it must not vote any more.
@@ -421,6 +433,7 @@ impl DhtNode {
             self.needs_flush = false;
             self.replicas.flush(&mut self.ctx);
             self.drain_queues();
+            self.snapshot_sender.flush(&mut self.ctx, &mut self.replicas);
             // Messages from this node to itself may have caused new proposals.
             self.replicas.flush(&mut self.ctx);
             self.drain_queues();

@@ -13,6 +13,7 @@ mod blocked;
 mod expiry;
 mod freshness;
 mod keys;
+mod probes;
 mod query;
 mod quota;
 mod reads;
@@ -24,6 +25,7 @@ use backup::Holds;
 use expiry::Expiry;
 use freshness::Freshness;
 use messages::backup::BackupOp;
+use messages::link::size::size_estimate;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica};
@@ -65,7 +67,22 @@ impl Caller {
 
     pub(crate) fn respond(self, ctx: &mut Context, outcome: AttemptResult) {
         let (operation, attempt) = (self.operation, self.attempt);
-        ctx.send(self.node, Message::AttemptReply { operation, attempt, result: outcome });
+        let is_read = matches!(
+            outcome,
+            AttemptResult::Read { .. } | AttemptResult::Queried(_) | AttemptResult::Keys(_)
+        );
+        let mut reply = Message::AttemptReply { operation, attempt, result: outcome };
+        if is_read
+            && ctx.is_link_full(self.node.id)
+            && ctx.is_link_overloaded(self.node.id, size_estimate(&reply))
+        {
+            reply = Message::AttemptReply {
+                operation,
+                attempt,
+                result: AttemptResult::Rejected(Rejection::Overloaded),
+            };
+        }
+        ctx.send(self.node, reply);
     }
 }
 
@@ -196,6 +213,8 @@ pub struct Partition {
     /// The approximate size of the entries that were proposed here and not applied yet.
     proposed_bytes: usize,
     undecided: UndecidedWork,
+    /// The bytes that may be written, while writes are throttled so that the transfer of the last copy finishes.
+    pub(crate) write_credit_bytes: Option<usize>,
     /// Whether an invariant was violated. The replica then neither votes nor serves.
     pub(crate) is_stopped: bool,
     /// A moving average of the size of small entries.
@@ -234,6 +253,7 @@ impl Partition {
             written_in: 0,
             proposed_bytes: 0,
             undecided: UndecidedWork::default(),
+            write_credit_bytes: None,
             is_stopped: false,
             entry_bytes: 0,
             large_entries: VecDeque::new(),
@@ -323,6 +343,10 @@ impl Partition {
                     AttemptEffect::Nothing
                 }
             },
+            PartitionOp::Probe(probe) => {
+                self.handle_probe(ctx, caller, probe);
+                AttemptEffect::Nothing
+            }
             PartitionOp::OpenSession(nonce) => {
                 self.propose(ctx, caller, Command::OpenSession { gateway: caller.node.id, nonce })
             }
@@ -386,6 +410,7 @@ impl Partition {
         }
         self.has_unsent = true;
         self.proposed_bytes += bytes;
+        self.write_credit_bytes = self.write_credit_bytes.map(|credit| credit.saturating_sub(bytes));
         self.undecided.on_proposed(index, bytes, work_bytes);
         if work_bytes > 0 {
             self.log.set_work(index, work_bytes);
@@ -512,8 +537,12 @@ impl Partition {
                 let batch = if self.log.has_unwritten_vote() { u64::MAX } else { self.written_in };
                 ctx.send_after_sync(batch, to, message);
             } else {
+                ctx.count_for_link(to.id, &message);
                 ctx.send(to, message);
             }
+        }
+        for (follower, entry_bytes) in out.deferred.drain(..) {
+            ctx.links.defer(follower, self.id, entry_bytes);
         }
     }
 }

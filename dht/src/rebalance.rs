@@ -18,12 +18,13 @@ pub(crate) mod load;
 mod overrides;
 pub(crate) mod room;
 mod rules;
+pub(crate) mod snapshot_sender;
 pub(crate) mod snapshot_transfer;
 
 use crate::context::Context;
 use crate::rebalance::leadership::LeaderBalancer;
-use crate::rebalance::room::has_room;
-use crate::rebalance::snapshot_transfer::{SnapshotTransfers, is_last_copy};
+use crate::rebalance::room::{has_room, is_last_copy};
+use crate::rebalance::snapshot_sender::SnapshotSender;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::counters::RoundKind;
@@ -103,7 +104,7 @@ impl Rebalancer {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        transfers: &mut SnapshotTransfers,
+        transfers: &mut SnapshotSender,
     ) {
         if self.next_stray_check.is_some_and(|t| t <= ctx.now) {
             self.next_stray_check = replicas.check_strays(ctx).then(|| ctx.now + ctx.config.snapshot_timeout);
@@ -166,7 +167,7 @@ impl Rebalancer {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        transfers: &mut SnapshotTransfers,
+        transfers: &mut SnapshotSender,
         id: PartitionId,
     ) -> RebalanceProgress {
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
@@ -226,7 +227,7 @@ impl Rebalancer {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        transfers: &mut SnapshotTransfers,
+        transfers: &mut SnapshotSender,
         id: PartitionId,
         targets: &[NodeRef],
     ) {
@@ -239,7 +240,7 @@ impl Rebalancer {
             }
             let fits = ctx.member_info(to.id).is_none_or(|m| has_room(m.load, p.records.bytes()));
             if ctx.is_healthy(to.id) && (fits || is_last_copy(ctx, p)) {
-                transfers.start_sending(ctx, replicas, id, *to);
+                transfers.request(ctx, id, *to, true);
             } else {
                 self.unplaced.entry(id).or_default().push(*to);
             }

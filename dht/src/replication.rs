@@ -28,6 +28,7 @@ use backlog::Backlog;
 use core::time::Duration;
 use flush::FlushQueue;
 use messages::api::{Event, Phase};
+use messages::link::Lane;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
 use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
@@ -41,6 +42,8 @@ const LOG_RETAINED_BYTES_MIN: usize = 1 << 20;
 /// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
 /// unnoticed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Added to the interval between probes over a full link, which those of a thousand partitions would fill by themselves.
+const FULL_LINK_DELAY: Duration = Duration::from_secs(1);
 
 /// A notification from the replicas to the node's other components.
 #[derive(Debug, PartialEq, Eq)]
@@ -468,7 +471,7 @@ impl Replicas {
         p.fail_pending(ctx);
         // A checkpoint needs every decided entry to be applied.
         p.replay_decided();
-        (self.out.messages, self.out.events) = (Vec::new(), Vec::new());
+        self.out = Outbox::default();
         self.recovering.remove(&id);
         self.end_election(id);
     }
@@ -538,6 +541,10 @@ impl Replicas {
                 if self.await_quorum(ctx, id) {
                     continue;
                 }
+                if self.all.get(id).is_some_and(|p| awaits_transit(ctx, p)) {
+                    self.elections.insert(id, now + ctx.config.suspect_after + self.election_wait(ctx, id));
+                    continue;
+                }
                 if !self.may_campaign(ctx, id) {
                     let wait = if self.delegate_election(ctx, id) {
                         ctx.config.suspect_after
@@ -581,7 +588,7 @@ impl Replicas {
         // While entries are being replicated, a lagging member reports its gap by itself.
         let needs_tick = |p: &mut Partition| {
             core::mem::take(&mut p.sent_since_tick) && !p.log.has_waiting_follower()
-                || p.log.tick(&ctx.process, &mut out)
+                || p.log.tick_with_delays(&ctx.process, |id| answer_ticks(ctx, id), &mut out)
         };
         if self.all.get_mut(id).is_some_and(needs_tick) {
             self.ticking.insert(id);
@@ -617,6 +624,22 @@ impl Replicas {
             self.removed_at.len()
         )
     }
+}
+
+/// Whether every quorum has a member with which this replica is exchanging a large message. A new ballot would have to
+/// wait for that, and then repeat it.
+fn awaits_transit(ctx: &Context, p: &Partition) -> bool {
+    let is_busy =
+        |id| ctx.links.is_sending(id, Lane::Log(p.id)) || ctx.links.is_arriving(id, Lane::Log(p.id));
+    p.log.members().nodes.iter().any(|n| is_busy(n.id))
+        && !p.log.has_quorum(&ctx.process, |id| ctx.is_unsuspected(id) && !is_busy(id))
+}
+
+/// How many ticks of a leader the answer of a follower may take.
+fn answer_ticks(ctx: &Context, id: NodeId) -> u32 {
+    let delay =
+        ctx.round_trip(id) * 3 / 2 + if ctx.is_link_full(id) { FULL_LINK_DELAY } else { Duration::ZERO };
+    u32::try_from(delay.as_micros() / ctx.config.leader_tick_interval.as_micros().max(1)).unwrap_or(u32::MAX)
 }
 
 /// Takes the outbox that all replicas share, for one input.

@@ -159,6 +159,7 @@ impl MessageKind {
             | Message::LeaderHint { .. }
             | Message::NoRoom { .. }
             | Message::LastCopy { .. }
+            | Message::SnapshotAbort { .. }
             | Message::Balance(_) => MessageKind::CatchUp,
             Message::Relay { messages, .. } => messages.first().map_or(MessageKind::Gossip, MessageKind::of),
             Message::Inspect { .. }

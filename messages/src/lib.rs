@@ -11,6 +11,7 @@ pub mod collections;
 pub mod counters;
 pub mod greeting;
 pub mod keys;
+pub mod link;
 pub mod message;
 pub mod stale;
 pub mod storage;

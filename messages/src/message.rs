@@ -7,7 +7,7 @@
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
-//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `Balance`, `NoRoom`, `LastCopy` |
+//! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply`, `LocalCollections` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
@@ -97,6 +97,17 @@ pub enum PartitionOp {
     Backup(Box<BackupOp>),
     /// Query plain keys. Needs protocol 4.
     Keys(Box<KeyQuery>),
+    /// Stands for the repetition of a large `Execute`. Needs protocol 5.
+    Probe(WriteProbe),
+}
+
+/// Asks a leader about a write that it may have already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteProbe {
+    /// The sequence number of the write.
+    pub seq: SessionSeq,
+    /// Its size.
+    pub size_bytes: u64,
 }
 
 /// Why an attempt was rejected. A rejected attempt has no effect, now or later.
@@ -114,6 +125,8 @@ pub enum Rejection {
     Overloaded,
     /// The collection has reached its quota. There are quotas only at feature level 2.
     QuotaExceeded,
+    /// To [`PartitionOp::Probe`]: the leader needs the write itself.
+    NotReceived,
 }
 
 /// The result of one attempt of a [`PartitionOp`].
@@ -410,6 +423,13 @@ pub enum Message {
         /// The sender's part of the listing.
         local: Box<LocalCollections>,
     },
+    /// Ends an incomplete snapshot transfer, from either side. Needs protocol 5.
+    SnapshotAbort {
+        /// The partition.
+        partition: PartitionId,
+        /// The id of the transfer.
+        transfer: u64,
+    },
 }
 
 impl Message {
@@ -421,6 +441,7 @@ impl Message {
         | Message::SnapshotRequest { partition }
         | Message::SnapshotChunk { partition, .. }
         | Message::SnapshotAck { partition, .. }
+        | Message::SnapshotAbort { partition, .. }
         | Message::LastCopy { partition }
         | Message::ForceRecovery { partition, .. } = self
         {
@@ -434,7 +455,13 @@ impl Message {
         if let Message::Relay { messages, .. } = self {
             return messages.iter().map(Message::protocol_min).fold(4, u32::max);
         }
-        if self.members().iter().any(|m| m.leadership.is_some()) {
+        let needs_version_5 = matches!(
+            self,
+            Message::SnapshotAbort { .. }
+                | Message::Attempt { op: PartitionOp::Probe(_), .. }
+                | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::NotReceived), .. }
+        );
+        if needs_version_5 || self.members().iter().any(|m| m.leadership.is_some()) {
             return 5;
         }
         let needs_version_4 = matches!(

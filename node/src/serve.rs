@@ -126,7 +126,11 @@ fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
             ListenSetting::Auto { port } => Listen::Auto { port },
         },
         join: s.join.into_iter().map(|Host { host, port }| HostPort { host, port }).collect(),
-        peers: PeerOptions { ring_name: s.ring_name, ..PeerOptions::default() },
+        peers: PeerOptions {
+            ring_name: s.ring_name,
+            operation_deadline: core.operation_deadline,
+            ..PeerOptions::default()
+        },
         data_dir: s.data_dir,
         http_listen: s.http_listen,
         advertise: s.advertise,

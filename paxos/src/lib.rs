@@ -15,7 +15,7 @@ mod replica;
 
 pub use entry::{Ballot, Entry, EntryPayload, Index, Membership, Payload};
 pub use message::{PaxosBody, PaxosMessage};
-pub use process::{BOOT_SHIFT, ProcessState};
+pub use process::{BOOT_SHIFT, LinkRoom, ProcessState};
 pub use replica::{
     ElectionDelay, LogSnapshot, LogUpdate, MessageLimits, Outbox, ReconfigError, Replica, ReplicaEvent,
     SyncPoint,

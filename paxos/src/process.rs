@@ -21,6 +21,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// left by this many bits.
 pub const BOOT_SHIFT: u32 = 40;
 
+/// What a leader may send over a link that has a backlog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkRoom {
+    /// A larger entry has to wait.
+    pub entry_bytes_max: usize,
+    /// The cost of the entries in one message, unless it has only one.
+    pub batch_bytes: usize,
+}
+
 /// State shared by all replicas of one process.
 #[derive(Clone, Debug)]
 pub struct ProcessState {
@@ -29,6 +38,7 @@ pub struct ProcessState {
     dead: BTreeSet<NodeId>,
     /// The nodes whose protocol has no promises in parts.
     needs_whole_promises: BTreeSet<NodeId>,
+    link_room: BTreeMap<NodeId, LinkRoom>,
     promise_counts: BTreeMap<NodeId, u64>,
     /// The value at which counters start in this boot.
     counter_base: u64,
@@ -49,6 +59,7 @@ impl ProcessState {
             me,
             dead: BTreeSet::new(),
             needs_whole_promises: BTreeSet::new(),
+            link_room: BTreeMap::new(),
             promise_counts: BTreeMap::new(),
             counter_base: boot << BOOT_SHIFT,
             check_id: boot << BOOT_SHIFT,
@@ -82,6 +93,18 @@ impl ProcessState {
 
     pub(crate) fn takes_partial_promises(&self, node: NodeId) -> bool {
         !self.needs_whole_promises.contains(&node)
+    }
+
+    /// Limits what leaders send to `node`, or lifts the limit. See [`crate::Outbox::deferred`].
+    pub fn set_link_room(&mut self, node: NodeId, room: Option<LinkRoom>) {
+        match room {
+            Some(room) => self.link_room.insert(node, room),
+            None => self.link_room.remove(&node),
+        };
+    }
+
+    pub(crate) fn link_room(&self, node: NodeId) -> Option<LinkRoom> {
+        self.link_room.get(&node).copied()
     }
 
     /// Starts a leadership check for the pending reads. The caller sends the returned id to their voters.

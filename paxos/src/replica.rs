@@ -49,13 +49,16 @@ pub struct Outbox<C> {
     pub messages: Vec<(NodeRef, PaxosMessage<C>)>,
     /// Events for the caller to handle.
     pub events: Vec<ReplicaEvent>,
+    /// The followers whose next entry, of this size, waits for room on their link. The caller must call
+    /// [`Replica::replicate`] when there is some.
+    pub deferred: Vec<(NodeId, usize)>,
     /// The bounds on those messages.
     pub limits: MessageLimits,
 }
 
 impl<C> Default for Outbox<C> {
     fn default() -> Outbox<C> {
-        Outbox { messages: Vec::new(), events: Vec::new(), limits: MessageLimits::NONE }
+        Outbox { messages: Vec::new(), events: Vec::new(), deferred: Vec::new(), limits: MessageLimits::NONE }
     }
 }
 

@@ -108,6 +108,17 @@ pub fn set_send_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()>
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
 
+/// Makes a TCP socket count as full while it holds this many bytes that it has not sent.
+pub fn limit_unsent(socket: &impl AsFd, bytes: u32) -> io::Result<()> {
+    SockRef::from(socket).set_tcp_notsent_lowat(bytes)
+}
+
+/// Sends so that no later write is appended to the same segment, which would evade [`limit_unsent`] by up to 64 KiB.
+pub fn send_unmerged(socket: &impl AsFd, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+    let flags = rustix::net::SendFlags::EOR | rustix::net::SendFlags::NOSIGNAL;
+    SockRef::from(socket).send_vectored_with_flags(parts, flags.bits().cast_signed())
+}
+
 /// Makes the kernel drop the SYN packets of new connections. Those in the listener's backlog stay.
 ///
 /// Source: Linux, "Linux Socket Filtering": a filter on a listening socket sees the TCP header first.

@@ -109,6 +109,16 @@ pub fn set_send_timeout(_socket: &impl AsFd, _timeout: Duration) -> io::Result<(
     Ok(())
 }
 
+/// Does nothing: a socket is full only when its send buffer is.
+pub fn limit_unsent(_socket: &impl AsFd, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// An ordinary write.
+pub fn send_unmerged(socket: &impl AsFd, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+    Ok(rustix::io::writev(socket, parts)?)
+}
+
 /// Fails: a listener accepts connections until it is closed.
 pub fn drop_new_connections(_listener: &impl AsFd) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

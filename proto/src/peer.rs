@@ -16,11 +16,9 @@
 mod address;
 mod handshake;
 mod identity;
-mod size;
 
 pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, offered_protocols};
 pub use identity::Identity;
-pub use size::size_estimate;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use core::num::NonZeroU64;
@@ -192,6 +190,7 @@ pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Dec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use messages::link::size::size_estimate;
     use messages::message::{AttemptResult, PartitionOp};
     use proptest::prelude::*;
     use ring::{NodeId, NodeRef, PartitionId};

@@ -61,6 +61,12 @@ impl ClientSession {
         self.results.binary_search_by_key(&seq, |(seq, _)| *seq).is_ok()
     }
 
+    /// The cached result of this sequence number, unless it is above [`SMALL_RESULT_BYTES`].
+    pub fn small_result(&self, seq: u64) -> Option<&CommandResult> {
+        let index = self.results.binary_search_by_key(&seq, |(seq, _)| *seq).ok()?;
+        Some(&self.results[index].1).filter(|result| result.size_bytes() <= SMALL_RESULT_BYTES)
+    }
+
     /// Approximate bytes of keys and values in the cached responses.
     pub fn size_bytes(&self) -> usize {
         self.results.iter().map(|(_, answer)| answer.size_bytes()).sum()

@@ -125,6 +125,36 @@ impl Records {
         Some(chunk)
     }
 
+    /// The size of the keys and values that an outgoing snapshot has yet to send. `None` if there are more than `keys_max`.
+    pub fn snapshot_remainder_bytes(&self, id: u64, keys_max: usize) -> Option<usize> {
+        let Some(out) = self.outgoing.iter().find(|o| o.id == id) else { return Some(0) };
+        let changed = out.changed.iter().map(|(cursor, since)| match cursor {
+            SnapshotCursor::Key(key) => record_wire_bytes(key, self.records.get(key)),
+            SnapshotCursor::CollectionKey(name, key) => self
+                .collections
+                .get(name)
+                .history_wire_bytes((Bound::Included(key), Bound::Included(key)), *since)
+                .sum(),
+        });
+        let (plain_from, resume_at) = match &out.sent_up_to {
+            None => (Some(Bound::Unbounded), None),
+            Some(SnapshotCursor::Key(last)) => (Some(Bound::Excluded(last.clone())), None),
+            Some(SnapshotCursor::CollectionKey(name, key)) => (None, Some((name, key))),
+        };
+        let plain = plain_from.into_iter().flat_map(|from| self.records.range((from, Bound::Unbounded)));
+        let collections =
+            self.collections.all.iter().filter(|(name, _)| resume_at.is_none_or(|at| at.0 <= *name));
+        let histories = collections.flat_map(|(name, collection)| {
+            let from =
+                resume_at.filter(|at| at.0 == name).map_or(Bound::Unbounded, |at| Bound::Excluded(at.1));
+            collection.history_wire_bytes((from, Bound::Unbounded), 0)
+        });
+        let mut sizes =
+            plain.map(|(key, record)| record_wire_bytes(key, Some(record))).chain(changed).chain(histories);
+        let bytes = sizes.by_ref().take(keys_max).sum();
+        sizes.next().is_none().then_some(bytes)
+    }
+
     fn next_metadata(&self, out: &mut OutgoingSnapshot, bytes_max: usize) -> Form {
         if !out.parts.has_unsent() {
             let (mut whole, limit, rounds) =

@@ -13,7 +13,7 @@
 
 use crate::context::Context;
 use crate::membership::joining::ForeignRing;
-use crate::rebalance::snapshot_transfer::is_last_copy;
+use crate::rebalance::room::is_last_copy;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{DissolveReport, Event, Phase, Reply, RequestId};

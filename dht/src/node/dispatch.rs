@@ -12,6 +12,7 @@ use crate::membership::greetings;
 use crate::membership::leaving;
 use crate::membership::relay;
 use crate::partition::Caller;
+use crate::rebalance::snapshot_sender::SnapshotSender;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
 use crate::stale::{self, Components, freshness};
@@ -121,7 +122,11 @@ impl DhtNode {
                 self.stale_reads.on_reply(node, from.id, read, answer);
             }
             Message::SnapshotRequest { partition } => {
-                self.snapshots.start_sending(ctx, &mut self.replicas, partition, from);
+                self.snapshot_sender.request(ctx, partition, from, false);
+            }
+            Message::SnapshotAbort { partition, transfer } => {
+                self.snapshots.on_abort(from.id, (partition, transfer));
+                self.snapshot_sender.on_abort(ctx, &mut self.replicas, from.id, (partition, transfer));
             }
             Message::SnapshotChunk { partition, transfer, chunk, snapshot } => {
                 let id = (partition, transfer);
@@ -129,7 +134,7 @@ impl DhtNode {
             }
             Message::SnapshotAck { partition, transfer, chunks, installed_at } => {
                 let id = (partition, transfer);
-                if self.snapshots.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at) {
+                if self.snapshot_sender.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at) {
                     self.replicas.close_dead_sessions(ctx, partition);
                     self.rebalancer.enqueue(ctx, partition);
                 }
@@ -200,6 +205,7 @@ impl DhtNode {
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
         self.snapshots = SnapshotTransfers::default();
+        self.snapshot_sender = SnapshotSender::default();
         self.ctx.overrides = Overrides::default();
         self.ctx.peers.states.clear();
         self.ctx.peers.pending_removals.clear();
@@ -377,7 +383,8 @@ impl DhtNode {
         if matches!(event, MemberEvent::Suspected(_) | MemberEvent::Dead(_) | MemberEvent::Left(_)) {
             self.replicas.on_node_lost(ctx, id);
             self.gateway.on_node_lost(ctx, id);
-            self.snapshots.on_node_lost(&mut self.replicas, id);
+            self.snapshots.on_node_lost(ctx, id);
+            self.snapshot_sender.on_node_lost(ctx, &mut self.replicas, id);
             if let Some(node) = node
                 && !matches!(event, MemberEvent::Left(_))
             {

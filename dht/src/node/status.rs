@@ -164,8 +164,8 @@ impl DhtNode {
                 awaited_without_room: missing.awaited_without_room,
                 ..self.lasting_faults()
             },
-            links: Vec::new(),
-            transfers: Vec::new(),
+            links: self.ctx.link_statuses(),
+            transfers: self.snapshot_sender.statuses(self.ctx.now, &self.replicas),
         }
     }
 
@@ -211,7 +211,7 @@ impl DhtNode {
                 .map(|p| usize::try_from(p.log.retained_entries()).unwrap_or(0))
                 .sum(),
             effects_waiting: ctx.effects.len(),
-            snapshots_outgoing: self.snapshots.outgoing_count(),
+            snapshots_outgoing: self.snapshot_sender.count(),
             snapshots_incoming: self.snapshots.incoming_count(),
             partitions_misplaced: self.rebalancer.pending_count(),
         }

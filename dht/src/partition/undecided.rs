@@ -60,6 +60,7 @@ impl Partition {
         };
         undecided_bytes >= if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 }
             || work_bytes > 0 && self.undecided.total_bytes >= limit
+            || self.write_credit_bytes.is_some_and(|credit| size_bytes > credit)
     }
 
     /// If an earlier attempt of this write is still undecided, lets the caller wait for that entry.

@@ -5,7 +5,10 @@
 //! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a higher limit, which
 //!    senders of all releases follow.
 
+use crate::context::Context;
+use crate::partition::Partition;
 use ring::Load;
+use ring::members::MemberState;
 
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
@@ -48,4 +51,10 @@ impl Room {
 /// Whether a node with this load has room for a replica. One that has not reported its load is assumed to.
 pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
     load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
+}
+
+/// Whether a partition's data would be lost without a new replica: every live member is memory-only and leaving.
+pub(crate) fn is_last_copy(ctx: &Context, p: &Partition) -> bool {
+    let is_leaving = |id| ctx.member_info(id).is_some_and(|m| m.state == MemberState::Leaving);
+    p.log.members().nodes.iter().all(|n| !n.id.is_durable() && (is_leaving(n.id) || !ctx.is_live(n.id)))
 }

@@ -82,6 +82,9 @@ impl Replicas {
 
     /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
+        while let Some(id) = ctx.links.pop_resumable() {
+            self.drive(ctx, id, |p, ctx, out| p.log.replicate(&ctx.process, out));
+        }
         while let Some(id) = self.flush_queue.proposed.pop() {
             let Some(p) = self.all.get_mut(id) else { continue };
             if !core::mem::take(&mut p.has_unsent) {

@@ -35,7 +35,7 @@ async fn node_at(id: u64, at: SocketAddr, options: PeerOptions) -> Node {
     let me = NodeRef { id: NodeId(id), addr: listener.local_addr().unwrap() };
     let (sender, inputs) = mpsc::unbounded_channel();
     let on_input: PeerInputHandler = Rc::new(move |input| {
-        if !matches!(input, PeerInput::Address(..)) {
+        if !matches!(input, PeerInput::Address(..) | PeerInput::Link(..)) {
             drop(sender.send(input));
         }
     });
@@ -300,7 +300,14 @@ async fn an_oversized_or_malformed_frame_closes_only_its_connection() {
     let mut good = bytes::BytesMut::new();
     put_ring(&mut good, None);
     put_traced_message(&mut good, &probe(8), None);
-    for bad in [&u32::MAX.to_le_bytes()[..], &[3, 0, 0, 0, 0x0a, 200, 1], &[1, 0, 0, 0, 0x07]] {
+    let (short_fragment, excess_fragment) = ([1, 0, 0, 128, 0], [&[14, 0, 0, 128][..], &[0; 14]].concat());
+    for bad in [
+        &short_fragment,
+        &excess_fragment[..],
+        &u32::MAX.to_le_bytes()[..],
+        &[3, 0, 0, 0, 0x0a, 200, 1],
+        &[1, 0, 0, 0, 0x07],
+    ] {
         let (mut s, welcome) = greet_raw(a.me.addr, &hello(1, (PROTOCOL_MIN, PROTOCOL_MAX))).await;
         assert_eq!(welcome.result, Ok(PROTOCOL_MAX));
         s.write_all(&u32::try_from(good.len()).unwrap().to_le_bytes()).await.unwrap();
@@ -321,19 +328,40 @@ async fn a_wrong_destination_is_refused_with_the_real_id() {
 }
 
 #[tokio::test(flavor = "local")]
-async fn a_message_of_16_mib_arrives() {
+async fn a_message_of_16_mib_is_overtaken_except_in_its_partition() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     let big = put(Value::bytes(&vec![7u8; 16 << 20]));
     a.transport.stage(b.me, probe(1));
     a.transport.stage(b.me, big.clone());
+    a.transport.stage(b.me, put(Value::int(1)));
     a.send(b.me, probe(2));
     let mut got = Vec::new();
-    while got.len() < 3 {
+    while got.len() < 4 {
         if let PeerInput::Messages { messages, .. } = b.input().await {
             got.extend(messages);
         }
     }
-    assert!(got == [probe(1), big, probe(2)]);
+    assert!(got == [probe(1), probe(2), big, put(Value::int(1))]);
+}
+
+#[tokio::test(flavor = "local")]
+async fn a_ping_does_not_wait_for_a_large_message_in_the_socket() {
+    let (mut a, mut b) = (node(1).await, node(2).await);
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(16 << 10).unwrap();
+    socket.bind(loopback()).unwrap();
+    let (through, listener) =
+        (NodeRef { id: b.me.id, addr: socket.local_addr().unwrap() }, socket.listen(1).unwrap());
+    a.send(through, put(Value::bytes(&vec![7; 16 << 20])));
+    let (mut from, mut back) = listener.accept().await.unwrap().0.into_split();
+    let (mut answers, mut onwards) = TcpStream::connect(b.me.addr).await.unwrap().into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut answers, &mut back).await });
+    tokio::io::copy(&mut (&mut from).take(32 << 10), &mut onwards).await.unwrap();
+    // The sender fills its socket, which would take megabytes without a limit.
+    sleep(Duration::from_millis(200)).await;
+    a.send(through, probe(1));
+    tokio::io::copy(&mut (&mut from).take(400 << 10), &mut onwards).await.unwrap();
+    assert_eq!(b.nonces(1).await, [1]);
 }
 
 #[tokio::test(flavor = "local")]

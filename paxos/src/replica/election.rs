@@ -122,6 +122,7 @@ impl<C: Payload> Replica<C> {
         let followers = self.members.nodes.iter().filter(|n| n.id != me).map(follower).collect();
         self.role =
             Role::Leader(Box::new(Leader::new(process.me, c.ballot, first_index, has_ended, followers)));
+        self.announce_leadership(process, out);
         self.replicate(process, out);
         self.decide(process, out);
     }

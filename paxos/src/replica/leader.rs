@@ -10,6 +10,10 @@ use std::sync::Arc;
 
 /// Maximum number of entries in one `Accept`.
 const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
+/// Entries of this size cross the slowest supported link within an election delay.
+const PROMPT_BYTES_MAX: usize = 16 << 10;
+/// A follower can take over while entries of this cost await its vote.
+const HANDOVER_BYTES_MAX: usize = 256 << 10;
 
 /// The fields of an `Accepted` message, without the ballot.
 pub(super) struct AcceptedVote {
@@ -40,6 +44,10 @@ pub(super) struct FollowerProgress {
     check_id: u64,
     /// `sent` and `up_to` at the previous tick.
     progress_at_last_tick: (Index, Index),
+    /// The ticks without such progress since the last probe.
+    idle_ticks: u32,
+    /// The check id of the last retransmission. A vote with a lower one answers an `Accept` that was ahead of it.
+    resent_check_id: u64,
     /// The index of the last reported gap, and how often it was reported.
     gap_reports: (Index, u32),
     /// Whether replication is paused because the follower did not respond. Its next vote resumes it.
@@ -66,6 +74,8 @@ impl FollowerProgress {
             promise_count: None,
             check_id: 0,
             progress_at_last_tick: (0, 0),
+            idle_ticks: 0,
+            resent_check_id: 0,
             gap_reports: (0, 0),
             is_paused: false,
             in_flight_bytes: 0,
@@ -80,8 +90,15 @@ impl FollowerProgress {
         self.sent >= index && !self.is_paused
     }
 
+    /// Ends the pause of a follower that has installed a snapshot up to `index`.
+    pub(super) fn resume_after(&mut self, index: Index) {
+        if std::mem::take(&mut self.is_paused) {
+            (self.sent, self.in_flight_bytes) = (index.max(self.up_to), 0);
+        }
+    }
+
     /// Counts a gap report and returns whether to retransmit: on the first report, then with exponential
-    /// backoff. Every `Accept` in flight reports the same gap, but a retransmission can be lost too.
+    /// backoff, because the follower may keep dropping the entries.
     fn on_gap_report(&mut self, up_to: Index) -> bool {
         let times = if self.gap_reports.0 == up_to { self.gap_reports.1 + 1 } else { 1 };
         self.gap_reports = (up_to, times);
@@ -189,17 +206,28 @@ impl<C: Payload> Replica<C> {
         let mut is_alone = true;
         for f in l.followers.iter_mut().filter(|f| !process.is_dead(f.node.id)) {
             is_alone = false;
+            let (room, first) = (process.link_room(f.node.id), f.sent);
+            let batch_bytes = room.map_or(usize::MAX, |room| room.batch_bytes).min(out.limits.batch_bytes);
             while f.sent < last && !f.is_paused {
                 f.is_throttled = f.in_flight_bytes >= out.limits.window_bytes;
                 if f.is_throttled {
                     break;
                 }
-                // A follower that lacks truncated entries reports a gap, and then gets a snapshot.
-                let after = f.sent.max(self.log.truncated());
+                let after = f.sent;
+                let Some(next) = self.log.get(after + 1) else {
+                    // A follower that lacks truncated entries reports a gap, and then gets a snapshot.
+                    (f.sent, f.is_paused) = (self.log.truncated(), true);
+                    out.messages.push((f.node, header.accept(f.sent, Vec::new())));
+                    break;
+                };
+                // The partitions that share a link with a backlog take turns, one message each.
+                if room.is_some_and(|room| after > first || next.entry.size_bytes() > room.entry_bytes_max) {
+                    out.deferred.push((f.node.id, next.entry.size_bytes()));
+                    break;
+                }
                 let mut entries =
                     Vec::with_capacity(self.log.iter_from(after + 1).count().min(ENTRIES_PER_ACCEPT_MAX));
-                f.sent = after;
-                for a in self.log.batch_from(after + 1, out.limits.batch_bytes).take(ENTRIES_PER_ACCEPT_MAX) {
+                for a in self.log.batch_from(after + 1, batch_bytes).take(ENTRIES_PER_ACCEPT_MAX) {
                     entries.push(Arc::clone(&a.entry));
                     f.sent += 1;
                     f.in_flight_bytes += a.cost;
@@ -217,6 +245,16 @@ impl<C: Payload> Replica<C> {
     /// Periodic work: retries unanswered messages, and tells followers about decisions that they have not
     /// seen. Returns whether the caller must tick again after a delay.
     pub fn tick(&mut self, process: &ProcessState, out: &mut Outbox<C>) -> bool {
+        self.tick_with_delays(process, |_| 0, out)
+    }
+
+    /// Like [`Replica::tick`], if a follower's answer takes `delay_ticks`. It is not probed before one is due.
+    pub fn tick_with_delays(
+        &mut self,
+        process: &ProcessState,
+        delay_ticks: impl Fn(NodeId) -> u32,
+        out: &mut Outbox<C>,
+    ) -> bool {
         self.send_prepares(process, out);
         // A new proof of death may have lowered the number of votes needed.
         self.try_become_leader(process, out);
@@ -235,8 +273,13 @@ impl<C: Payload> Replica<C> {
             }
             has_pending_work = true;
             // Probe only a follower without progress since the last tick. Normal traffic updates the rest.
-            if std::mem::replace(&mut f.progress_at_last_tick, (f.sent, f.up_to)) == (f.sent, f.up_to) {
-                f.is_paused = is_behind;
+            if std::mem::replace(&mut f.progress_at_last_tick, (f.sent, f.up_to)) != (f.sent, f.up_to) {
+                // One that has every entry owes no answer, so it learns of the decision without delay.
+                f.idle_ticks = if is_behind { 0 } else { u32::MAX };
+            } else if f.idle_ticks < delay_ticks(f.node.id) {
+                f.idle_ticks += 1;
+            } else {
+                (f.is_paused, f.idle_ticks) = (is_behind, 0);
                 f.sent_chosen_by_all = header.chosen_by_all;
                 out.messages.push((f.node, header.accept(f.sent, Vec::new())));
             }
@@ -250,6 +293,18 @@ impl<C: Payload> Replica<C> {
         let Role::Leader(l) = &self.role else { return };
         for f in l.followers.iter().filter(|f| !process.is_dead(f.node.id)) {
             out.messages.push((f.node, header.accept(f.sent, Vec::new())));
+        }
+    }
+
+    /// Tells the followers whose first entries may take long to arrive that this replica leads. They would campaign meanwhile.
+    pub(super) fn announce_leadership(&self, process: &ProcessState, out: &mut Outbox<C>) {
+        let Role::Leader(l) = &self.role else { return };
+        for f in &l.followers {
+            if process.link_room(f.node.id).is_some()
+                || self.log.cost_between(f.sent, self.log.last()) > PROMPT_BYTES_MAX
+            {
+                self.send_empty_accept(process, f.node.id, out);
+            }
         }
     }
 
@@ -282,7 +337,7 @@ impl<C: Payload> Replica<C> {
 
     pub(super) fn on_accepted(
         &mut self,
-        process: &ProcessState,
+        process: &mut ProcessState,
         from: NodeRef,
         ballot: Ballot,
         vote: &AcceptedVote,
@@ -307,12 +362,18 @@ impl<C: Payload> Replica<C> {
         f.promise_count = f.promise_count.max(Some(vote.promise_count));
         let was_paused = std::mem::take(&mut f.is_paused);
         if vote.has_gap && vote.up_to < self.log.truncated() {
+            // Until it has a snapshot, it would drop further entries.
+            f.is_paused = f.up_to < self.log.truncated() || was_paused;
             self.send(
                 from,
                 PaxosBody::CatchUpHint { chosen: self.chosen, truncated: self.log.truncated() },
                 out,
             );
-        } else if vote.has_gap && (f.on_gap_report(vote.up_to) || was_paused) {
+        } else if vote.has_gap
+            && vote.check_id >= f.resent_check_id
+            && (f.on_gap_report(vote.up_to) || was_paused)
+        {
+            f.resent_check_id = process.start_leadership_check();
             (f.sent, f.in_flight_bytes, f.is_throttled) = (f.up_to, 0, false);
             self.replicate(process, out);
         } else if std::mem::take(&mut f.is_throttled) || was_paused {
@@ -427,10 +488,15 @@ impl<C: Payload> Replica<C> {
         l.followers.iter().any(|f| f.node.id == id && f.promise_count.is_some_and(is_current))
     }
 
-    /// Asks member `to` to take over, if it has accepted all decided entries. Returns whether it was asked.
+    /// Asks member `to` to take over, if it has all decided entries or they travel ahead of this request. Returns
+    /// whether it was asked.
     pub fn transfer_leadership(&self, to: NodeId, out: &mut Outbox<C>) -> bool {
         let Role::Leader(l) = &self.role else { return false };
-        match l.followers.iter().find(|f| f.node.id == to && f.up_to >= self.chosen) {
+        // Under steady writes, a follower that is farther away than the quorum never has them all.
+        let is_close = |f: &FollowerProgress| {
+            f.up_to > 0 && f.was_sent(self.chosen) && f.in_flight_bytes <= HANDOVER_BYTES_MAX
+        };
+        match l.followers.iter().find(|f| f.node.id == to && (f.up_to >= self.chosen || is_close(f))) {
             Some(f) if l.first_index <= self.chosen && !l.is_sealed => {
                 self.send(f.node, PaxosBody::TransferLeadership, out);
                 true

@@ -51,9 +51,15 @@ impl<C: Payload> Replica<C> {
 
     /// Records that `node` has a complete replica up to `index`. It can now be proposed as a member, and the
     /// entries that it lacks are retained. Returns false if this replica is not the leader, those entries
-    /// are already truncated, or `node` is a member.
+    /// are already truncated, or `node` is a member. Replication to a member resumes after `index`.
     pub fn mark_learner_ready(&mut self, node: NodeRef, index: Index) -> bool {
         self.remove_learner(node.id);
+        if let Role::Leader(l) = &mut self.role {
+            l.followers
+                .iter_mut()
+                .filter(|f| f.node.id == node.id)
+                .for_each(|f| f.resume_after(index.min(self.chosen)));
+        }
         if !self.is_leader() || index < self.log.truncated() || self.members.contains(node.id) {
             return false;
         }

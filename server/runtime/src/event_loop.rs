@@ -202,6 +202,7 @@ impl EventLoop {
             }
             PeerInput::Protocol(peer, protocol) => state.core.handle_peer_protocol(peer, protocol),
             PeerInput::Activity(peer) => state.core.handle_peer_activity(now, peer),
+            PeerInput::Link(peer, event) => state.core.handle_link(now, peer, event),
             PeerInput::Lost(peer) => state.core.handle_connection_lost(now, peer),
             PeerInput::Address(addr, report) => state.core.handle_address(now, addr, report),
             PeerInput::PacketSize(peer, bytes) => state.core.handle_packet_size(peer, bytes),

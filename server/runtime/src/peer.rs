@@ -1,16 +1,15 @@
 //! The peer transport: TCP connections between nodes and their send queues.
 //!
 //! A node sends to a peer over a connection that it opens, and receives over the connection that the peer
-//! opens. With one connection per ordered pair, messages to a peer arrive in order while the connection
-//! lasts. All messages pending for a peer go out in one write.
+//! opens. The messages of one lane (`messages::link`) arrive in order while the connection lasts.
+//! The small messages of an iteration go out in one write.
 //!
 //! The transport runs on the event loop's thread. Only the encoding and decoding of large messages is
 //! offloaded.
 //!
 //! Invariants:
 //! 1. A message for a node id is written only to a process that claimed that id in the handshake.
-//! 2. Each send queue is bounded in bytes. Large messages are dropped first, then the oldest. The protocols
-//!    above tolerate loss.
+//! 2. Each send queue is bounded in bytes. The core learns its backlog, and the protocols above tolerate loss.
 //! 3. Sending never blocks: what the socket does not accept immediately is queued in the link.
 //! 4. Large frames use a bounded share of the node's memory (`frame_budget`).
 //! 5. A message is written only to a connection whose protocol version has it.
@@ -22,12 +21,16 @@ mod connect;
 mod departed;
 mod duplicates;
 mod error;
+mod fragment;
 mod frame;
 mod frame_budget;
 mod handshake;
 mod link;
+mod receiver;
+mod sender;
 mod shared;
 mod transport;
+mod unsent_limit;
 mod writer;
 
 pub use accept::serve_peers;
@@ -39,6 +42,7 @@ pub use transport::Transport;
 use crate::node_tls::NodeTls;
 use core::time::Duration;
 use messages::api::AddressReport;
+use messages::link::LinkEvent;
 use messages::{Message, Trace};
 use ring::{NodeRef, RingId};
 use std::net::SocketAddr;
@@ -52,7 +56,7 @@ const DECODED_BYTES_MIN: usize = 64 << 20;
 /// Input from the transport to the event loop.
 #[derive(Debug)]
 pub enum PeerInput {
-    /// Messages of a node, in the order in which it sent them.
+    /// Messages of a node. Those of one lane are in the order in which it sent them.
     Messages {
         /// The sender, as identified in the handshake.
         from: NodeRef,
@@ -67,6 +71,8 @@ pub enum PeerInput {
     Protocol(NodeRef, u32),
     /// A large message from this node is arriving, so it is alive.
     Activity(NodeRef),
+    /// The backlog of the link to this node has changed, or fragments from it are arriving.
+    Link(NodeRef, LinkEvent),
     /// The connection to a node broke or could not be made.
     Lost(NodeRef),
     /// The largest packet size that reaches this node has changed; `None` if there is no restriction.
@@ -85,8 +91,8 @@ pub struct PeerOptions {
     pub frame_bytes_max: usize,
     /// Receiving a frame that needs more memory than this when decoded closes the connection.
     pub decoded_bytes_max: usize,
-    /// Messages are batched into frames of about this size.
-    pub batch_bytes_max: usize,
+    /// An attempt or a reply that has been queued for this long is dropped.
+    pub operation_deadline: Duration,
     /// The size limit of one peer's send queue.
     pub queue_bytes_max: usize,
     /// The total size of large frames being read at once.
@@ -105,7 +111,7 @@ pub struct PeerOptions {
     pub unreachable_after: Duration,
     /// A connection over which nothing was sent for this long is closed.
     pub idle_after: Duration,
-    /// A connection whose data stays unacknowledged for this long is closed (`TCP_USER_TIMEOUT`).
+    /// A connection whose data stays unacknowledged for this long, plus some round trips, is closed (`TCP_USER_TIMEOUT`).
     pub unacknowledged_max: Duration,
     /// Incoming connections open at once.
     pub connections_max: usize,
@@ -123,11 +129,11 @@ impl Default for PeerOptions {
         PeerOptions {
             frame_bytes_max: 64 << 20,
             decoded_bytes_max: usize::MAX,
-            batch_bytes_max: 1 << 20,
+            operation_deadline: dht::Config::default().operation_deadline,
             queue_bytes_max: 64 << 20,
             inbound_bytes_max: usize::MAX,
             outbound_bytes_max: usize::MAX,
-            connect_timeout: Duration::from_millis(500),
+            connect_timeout: Duration::from_millis(1500),
             handshake_timeout: Duration::from_secs(2),
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_millis(200),

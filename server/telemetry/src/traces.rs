@@ -232,7 +232,9 @@ impl Tracer {
             | AttemptResult::ReadIndex(_) => ("done", false),
             AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),
             AttemptResult::Rejected(Rejection::Locked) => ("locked", false),
-            AttemptResult::Rejected(Rejection::Busy | Rejection::Overloaded) => ("busy", true),
+            AttemptResult::Rejected(Rejection::Busy | Rejection::NotReceived | Rejection::Overloaded) => {
+                ("busy", true)
+            }
             AttemptResult::Rejected(Rejection::Full) => ("full", true),
             AttemptResult::Rejected(Rejection::QuotaExceeded) => ("quota", true),
             AttemptResult::LeadershipLost => ("unknown", true),

@@ -75,6 +75,18 @@ impl Collection {
         (chunk, None)
     }
 
+    /// The size of each of these keys with its versions from revision `since` on.
+    pub(crate) fn history_wire_bytes(
+        &self,
+        keys: (Bound<&Key>, Bound<&Key>),
+        since: Index,
+    ) -> impl Iterator<Item = usize> + use<'_> {
+        let histories = self.histories.range::<Key, _>(keys);
+        histories.map(move |(key, h)| {
+            key.as_bytes().len() + h.since(since).map(KeyVersion::size_bytes).sum::<usize>()
+        })
+    }
+
     pub(crate) fn install_history(&mut self, key: Key, since: Index, versions: Vec<KeyVersion>) {
         let history = self.histories.entry(key.clone()).or_default();
         history.replace(since, versions);

@@ -75,7 +75,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::AttemptReply { .. } => 12,
         Message::SnapshotRequest { .. } => 13,
         Message::SnapshotChunk { .. } => 14,
-        Message::SnapshotAck { .. } => 15,
+        Message::SnapshotAck { .. } | Message::SnapshotAbort { .. } => 15,
         Message::LeaderHint { .. } => 16,
         Message::Inspect { .. } => 17,
         Message::InspectReply { .. } => 18,

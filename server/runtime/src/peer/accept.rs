@@ -1,15 +1,11 @@
-//! The receiving half of the transport: connections that peers opened.
+//! Accepts the connections that peers open, and answers their handshakes.
 
 use super::connect::echo_mtu_probe;
-use super::frame_budget::FramePermit;
 use super::handshake::{HandshakeError, ONLY_TLS, preview, read_handshake, write_handshake};
-use super::{PeerInput, PeerInputHandler, Peers, frame};
-use crate::buffer::rewind;
-use crate::offload::{is_large, run_blocking_if_large};
+use super::receiver::read_frames;
+use super::{PeerInput, PeerInputHandler, Peers};
 use crate::task;
-use bytes::{Buf, BytesMut};
 use core::time::Duration;
-use messages::api::AddressReport;
 use proto::peer::{HandshakeRejection, Hello, Identity, Welcome, offered_protocols};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
@@ -21,14 +17,11 @@ use tls::MaybeTlsStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, error, warn};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
 
-const READ_BYTES_MIN: usize = 64 << 10;
-/// How often activity is reported while a large message from a peer is arriving.
-const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
-/// A large frame that stalls for this long is abandoned, because other frames wait for its memory.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// The accepting side waits for TLS, the handshake and the packet probe, and does not know the round trip.
+const HANDSHAKE_STEPS: u32 = 3;
 
 /// The response to an HTTP client that connects to the overlay port.
 const HTTP_ANSWER: &[u8] =
@@ -76,7 +69,7 @@ async fn serve_connection(
         let sender = accept_handshake(&mut stream, from, peers, has_slot).await?;
         Ok(sender.map(|sender| (stream, sender)))
     };
-    match timeout(peers.options.handshake_timeout, handshake).await {
+    match timeout(peers.options.handshake_timeout * HANDSHAKE_STEPS, handshake).await {
         Ok(Ok(Some((stream, (sender, protocol))))) => {
             on_input(PeerInput::Protocol(sender, protocol));
             read_frames(stream, sender, peers, on_input).await
@@ -93,7 +86,7 @@ pub(super) async fn decline(stream: TcpStream, from: SocketAddr, peers: Arc<Peer
         let Some(mut stream) = accept_tls(stream, from, &peers).await? else { return Ok(None) };
         accept_handshake(&mut stream, from, &peers, false).await
     };
-    if let Ok(Err(e)) = timeout(peers.options.handshake_timeout, handshake).await {
+    if let Ok(Err(e)) = timeout(peers.options.handshake_timeout * HANDSHAKE_STEPS, handshake).await {
         debug!(%from, "peer connection closed: {e}");
     }
 }
@@ -200,108 +193,6 @@ async fn accept_handshake(
             let theirs = format!("{} to {}", hello.protocol.0, hello.protocol.1);
             debug!(peer = %hello.sender, expected = %hello.expected, theirs, "connection refused: {why:?}");
             Ok(None)
-        }
-    }
-}
-
-/// Reads frames. Messages that arrive together are delivered as one batch.
-async fn read_frames(
-    mut stream: MaybeTlsStream,
-    sender: NodeRef,
-    peers: &Peers,
-    on_input: &PeerInputHandler,
-) -> io::Result<()> {
-    let mut buffer = BytesMut::new();
-    let mut reported_at = Instant::now();
-    let mut frame_permit = None;
-    loop {
-        let buffered_bytes = buffer.len();
-        let (mut messages, mut traces, mut ring) = (Vec::new(), Vec::new(), None);
-        while let Some(size) = frame::size(&buffer) {
-            if size > peers.options.frame_bytes_max {
-                let limit_bytes = peers.options.frame_bytes_max;
-                if peers.may_log(sender.addr.ip(), "frame too long") {
-                    warn!(peer = %sender, size_bytes = size, limit_bytes, "peer sent an oversized frame");
-                }
-                return Ok(());
-            }
-            if buffer.len() < size + frame::HEAD_BYTES {
-                break;
-            }
-            buffer.advance(frame::HEAD_BYTES);
-            peers.traffic().frame_received(size + frame::HEAD_BYTES);
-            let bytes = buffer.split_to(size).freeze();
-            let decoded_bytes_max = peers.options.decoded_bytes_max;
-            match run_blocking_if_large(size, move || frame::decode(bytes, decoded_bytes_max)).await {
-                Ok(taken) => {
-                    if taken.unknown > 0 && peers.may_log(sender.addr.ip(), "undecodable") {
-                        let (messages, fix) = (taken.unknown, "report this with the versions of both nodes");
-                        error!(peer = %sender, messages, fix, "dropped peer messages that cannot be decoded");
-                    }
-                    ring = taken.ring;
-                    let before = messages.len();
-                    traces.extend(taken.traces.into_iter().map(|(i, t)| (before + i, t)));
-                    if messages.is_empty() {
-                        messages = taken.messages;
-                    } else {
-                        messages.extend(taken.messages);
-                    }
-                }
-                Err(e) => {
-                    if peers.may_log(sender.addr.ip(), "unreadable") {
-                        warn!(peer = %sender, "peer sent a malformed frame: {e}");
-                    }
-                    return Ok(());
-                }
-            }
-            if is_large(size) {
-                // The remainder would otherwise keep the whole large allocation alive.
-                (frame_permit, buffer) = (None, BytesMut::from(&buffer[..]));
-            }
-        }
-        if let Some(ring) = ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
-            on_input(PeerInput::Address(sender.addr, AddressReport::OtherRing { node: sender.id, ring }));
-        }
-        if !messages.is_empty() {
-            on_input(PeerInput::Messages { from: sender, ring, messages, traces });
-            reported_at = Instant::now();
-        } else if buffer.len() > READ_BYTES_MIN && reported_at.elapsed() > ACTIVITY_INTERVAL {
-            // The peer's pings are queued behind the large message.
-            reported_at = Instant::now();
-            on_input(PeerInput::Activity(sender));
-        }
-        if buffered_bytes >= READ_BYTES_MIN {
-            // More data is probably waiting. Yield, so that other connections are not starved.
-            tokio::task::yield_now().await;
-        }
-        let size = frame::size(&buffer).unwrap_or(0);
-        if is_large(size) && frame_permit.is_none() {
-            frame_permit = Some(reserve_frame(size, sender, peers, on_input).await);
-        }
-        rewind(&mut buffer);
-        // Reserve once: a growing buffer briefly exists twice. Untouched pages use no memory.
-        buffer.reserve((size + frame::HEAD_BYTES).saturating_sub(buffer.len()).max(READ_BYTES_MIN));
-        let read = stream.read_buf(&mut buffer);
-        let read = if frame_permit.is_some() { timeout(SILENCE_MAX, read).await? } else { read.await };
-        if read? == 0 {
-            return Ok(());
-        }
-    }
-}
-
-/// Waits for memory for a large frame. The sender is reported as active meanwhile, since it has started sending.
-async fn reserve_frame<'a>(
-    size: usize,
-    sender: NodeRef,
-    peers: &'a Peers,
-    on_input: &PeerInputHandler,
-) -> FramePermit<'a> {
-    // The frame exists twice while it is decoded.
-    let mut frame_permit = core::pin::pin!(peers.inbound.acquire(2 * size));
-    loop {
-        tokio::select! {
-            frame_permit = &mut frame_permit => return frame_permit,
-            () = sleep(ACTIVITY_INTERVAL) => on_input(PeerInput::Activity(sender)),
         }
     }
 }

@@ -31,6 +31,12 @@ pub(super) const PACKET_BYTES_MAX: usize = 9000;
 const MTU_CANDIDATES: [u16; 10] = [1500, 1450, 1420, 1380, 1280, 1000, 900, 700, 576, 400];
 /// Timeout for the probe's echo. It allows for one random packet loss.
 const PACKET_WAIT: Duration = Duration::from_millis(600);
+/// Each step of a handshake may also take this many round trips.
+const STEP_ROUND_TRIPS: u32 = 3;
+/// Data may also stay unacknowledged for this many round trips, in which TCP retransmits it twice.
+const UNACKNOWLEDGED_ROUND_TRIPS: u32 = 8;
+/// The kernel repeats a SYN only after a second. Another connection in between finds a healed link sooner.
+const SECOND_SYN_AFTER: Duration = Duration::from_millis(500);
 /// After the first successful probe, how long to wait for one with a larger size.
 const LARGER_WAIT: Duration = Duration::from_millis(100);
 /// How often a restricted path is checked for full-size packets again.
@@ -96,7 +102,7 @@ async fn probe_mtu(
         tries.spawn_local(async move { attempt(addr, &peers, expected, size, &drop).await });
     }
     let mut best: Result<PeerConnection, PeerError> = Err(PeerError::Packets { addr, passing: None });
-    let mut until = Instant::now() + peers.options.handshake_timeout;
+    let mut until = Instant::now() + peers.options.connect_timeout + peers.options.handshake_timeout;
     loop {
         let tried = tokio::select! {
             Some(tried) = tries.join_next() => tried,
@@ -114,36 +120,54 @@ async fn probe_mtu(
     }
 }
 
-/// Opens and configures a TCP connection.
-async fn socket(addr: SocketAddr, peers: &Peers, mtu_limit: Option<u16>) -> Result<TcpStream, PeerError> {
+/// Opens and configures a TCP connection. Also returns how long that took, which is at least one round trip.
+async fn socket(
+    addr: SocketAddr,
+    peers: &Peers,
+    mtu_limit: Option<u16>,
+) -> Result<(TcpStream, Duration), PeerError> {
     let options = &peers.options;
     let failed = |cause: String| PeerError::Connect { addr, cause };
-    let stream = timeout(options.connect_timeout, open(addr, mtu_limit))
-        .await
-        .map_err(|_| failed(format!("no answer within {} ms", options.connect_timeout.as_millis())))?
-        .map_err(|e| failed(e.to_string()))?;
-    let prepared = stream
-        .set_nodelay(true)
-        .and_then(|()| platform::set_send_timeout(&stream, options.unacknowledged_max));
+    let timed = || async {
+        let began = Instant::now();
+        open(addr, mtu_limit).await.map(|stream| (stream, began.elapsed()))
+    };
+    let second = async {
+        sleep(SECOND_SYN_AFTER).await;
+        timed().await
+    };
+    let opened = tokio::select! {
+        biased;
+        opened = timed() => opened,
+        opened = second => opened,
+        () = sleep(options.connect_timeout) => {
+            return Err(failed(format!("no answer within {} ms", options.connect_timeout.as_millis())));
+        }
+    };
+    let (stream, round_trip) = opened.map_err(|e| failed(e.to_string()))?;
+    let unacknowledged_max = options.unacknowledged_max + round_trip * UNACKNOWLEDGED_ROUND_TRIPS;
+    let prepared =
+        stream.set_nodelay(true).and_then(|()| platform::set_send_timeout(&stream, unacknowledged_max));
     if let Err(e) = prepared {
         debug!(peer = %addr, "cannot set a socket option: {e}");
     }
-    Ok(stream)
+    Ok((stream, round_trip))
 }
 
 /// Performs the TLS handshake if TLS is configured. During a migration to TLS, the peer may not support it.
 async fn connect_tls(
-    tcp: TcpStream,
+    (tcp, round_trip): (TcpStream, Duration),
     addr: SocketAddr,
     peers: &Peers,
     mtu_limit: Option<u16>,
 ) -> Result<MaybeTlsStream, PeerError> {
     let Some(secure) = peers.secure() else { return Ok(MaybeTlsStream::Plain(tcp)) };
-    let cause = match timeout(peers.options.handshake_timeout, secure.connect(addr, tcp)).await {
+    let limit = peers.options.handshake_timeout + round_trip * STEP_ROUND_TRIPS;
+    let cause = match timeout(limit, secure.connect(addr, tcp)).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(Err(e)) if tls::is_plain(&e) => {
             if secure.accepts_plain() {
-                return socket(addr, peers, mtu_limit).await.map(MaybeTlsStream::Plain);
+                return socket(addr, peers, mtu_limit).await.map(|(tcp, _)| MaybeTlsStream::Plain(tcp));
             }
             tls::Error::NoTls
         }
@@ -189,12 +213,12 @@ async fn attempt(
     mtu_limit: Option<u16>,
     report: &dyn Fn(AddressReport),
 ) -> Result<PeerConnection, PeerError> {
-    let stream = socket(addr, peers, mtu_limit).await?;
+    let (stream, round_trip) = socket(addr, peers, mtu_limit).await?;
     report(AddressReport::Occupied);
     // If the MSS is unavailable, the probe is empty and tests nothing.
     let segment = SockRef::from(&stream).tcp_mss().unwrap_or(0);
     let packet_bytes = usize::try_from(segment).unwrap_or(0).min(PACKET_BYTES_MAX);
-    let mut stream = connect_tls(stream, addr, peers, mtu_limit).await?;
+    let mut stream = connect_tls((stream, round_trip), addr, peers, mtu_limit).await?;
     let hello = hello(peers, expected, packet_bytes);
     let answer = handshake(&mut stream, &hello, addr, peers).await?;
     let sender = answer.0.sender.id;
@@ -202,7 +226,9 @@ async fn attempt(
         report(AddressReport::OtherRing { node: sender, ring });
     }
     let protocol = check_welcome(&hello, &answer, addr, peers)?;
-    match timeout(PACKET_WAIT, send_mtu_probe(&mut stream, packet_bytes)).await {
+    match timeout(PACKET_WAIT + round_trip * STEP_ROUND_TRIPS, send_mtu_probe(&mut stream, packet_bytes))
+        .await
+    {
         Ok(Ok(())) => {}
         Ok(Err(e)) => return Err(PeerError::Closed { addr, cause: e.to_string() }),
         Err(_) => return Err(PeerError::Packets { addr, passing: None }),

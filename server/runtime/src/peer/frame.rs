@@ -1,20 +1,21 @@
-//! Framing: the only place where the transport knows how messages are encoded.
+//! Framing.
 //!
 //! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`.
 
 use super::Peers;
+use super::fragment::FRAGMENT_BIT;
 use crate::buffer::rewind;
 use bytes::{BufMut, Bytes, BytesMut};
 use messages::counters::MessageKind;
 use messages::{Message, Trace};
-use proto::peer::{
-    DecodedFrame, PeerWireError, decode_frame_within, put_padding, put_ring, put_traced_message,
-};
+use proto::peer::{put_padding, put_ring, put_traced_message};
 use ring::NodeRef;
 use tracing::warn;
 
 /// The size of a frame's length prefix.
 pub(super) const HEAD_BYTES: usize = 4;
+/// A frame is closed above this size, so that the receiver decodes small messages without a thread switch.
+const FRAME_TARGET_BYTES: usize = 192 << 10;
 /// A longer write buffer is not kept for the next batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
@@ -24,8 +25,6 @@ pub(super) struct FrameBuffer {
     buffer: BytesMut,
     /// The offset of the unfinished frame.
     open: Option<usize>,
-    /// Messages in the buffer.
-    messages: usize,
 }
 
 impl FrameBuffer {
@@ -33,13 +32,9 @@ impl FrameBuffer {
         self.buffer.is_empty()
     }
 
-    pub(super) fn messages(&self) -> usize {
-        self.messages
-    }
-
-    /// Reserves space for about `bytes` up front, because a growing buffer briefly exists twice.
-    pub(super) fn reserve(&mut self, bytes: usize) {
-        self.buffer.reserve(bytes + (64 << 10));
+    /// A buffer with space for about `bytes`, because a growing buffer briefly exists twice.
+    pub(super) fn with_capacity(bytes: usize) -> FrameBuffer {
+        FrameBuffer { buffer: BytesMut::with_capacity(bytes + bytes.min(64 << 10)), open: None }
     }
 
     /// Appends a message to the open frame, or to a new one if that would exceed the size limit.
@@ -48,7 +43,6 @@ impl FrameBuffer {
         let start = self.open.unwrap_or_else(|| self.open_frame(peers));
         let before = self.buffer.len();
         put_traced_message(&mut self.buffer, message, trace);
-        self.messages += 1;
         let size = self.buffer.len() - before;
         peers.traffic().encoded(MessageKind::of(message), size);
         if self.buffer.len() - start - HEAD_BYTES > frame_bytes_max {
@@ -61,7 +55,7 @@ impl FrameBuffer {
                 // Rare: the core bounds what it puts into one message.
                 warn!(peer = %peer, size_bytes = size, limit_bytes = frame_bytes_max, "dropped an oversized peer message");
             }
-        } else if self.buffer.len() - start > peers.options.batch_bytes_max {
+        } else if self.buffer.len() - start > FRAME_TARGET_BYTES {
             self.close_frame();
         }
     }
@@ -98,8 +92,14 @@ impl FrameBuffer {
         &mut self.buffer
     }
 
-    /// Resets the buffer after a complete write, keeping a small allocation. Returns the number of messages.
-    pub(super) fn clear(&mut self) -> usize {
+    /// The frame of one batch of the send queue, with its length.
+    pub(super) fn into_first_frame(mut self) -> Bytes {
+        let size_bytes = head(self.finish()).map_or(0, |head| HEAD_BYTES + head.size_bytes);
+        self.buffer.split_to(size_bytes).freeze()
+    }
+
+    /// Resets the buffer after a complete write, keeping a small allocation.
+    pub(super) fn clear(&mut self) {
         self.buffer.clear();
         // `capacity()` covers only the space after the written bytes, so test the allocation's size this way.
         if self.buffer.try_reclaim(BUFFER_KEPT_BYTES + 1) {
@@ -107,19 +107,21 @@ impl FrameBuffer {
         }
         rewind(&mut self.buffer);
         self.open = None;
-        core::mem::take(&mut self.messages)
     }
 }
 
-/// The length of the first frame in `buffer`, once its prefix has arrived.
-pub(super) fn size(buffer: &[u8]) -> Option<usize> {
-    let head: [u8; HEAD_BYTES] = buffer.get(..HEAD_BYTES)?.try_into().ok()?;
-    Some(usize::try_from(u32::from_le_bytes(head)).unwrap_or(usize::MAX))
+/// The length prefix of a frame.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FrameHead {
+    pub(super) size_bytes: usize,
+    pub(super) is_fragment: bool,
 }
 
-/// Decodes a frame without its length prefix.
-pub(super) fn decode(frame: Bytes, decoded_bytes_max: usize) -> Result<DecodedFrame, PeerWireError> {
-    decode_frame_within(frame, decoded_bytes_max)
+/// The prefix of the first frame in `buffer`, once it has arrived.
+pub(super) fn head(buffer: &[u8]) -> Option<FrameHead> {
+    let head = u32::from_le_bytes(*buffer.first_chunk()?);
+    let size_bytes = usize::try_from(head & !FRAGMENT_BIT).unwrap_or(usize::MAX);
+    Some(FrameHead { size_bytes, is_fragment: head & FRAGMENT_BIT != 0 })
 }
 
 #[cfg(test)]
@@ -130,8 +132,7 @@ mod tests {
     #[test]
     fn the_buffer_of_a_large_frame_is_freed_once_it_is_written() {
         for (bytes, is_kept) in [(100 << 10, true), (8 << 20, false)] {
-            let mut frames = FrameBuffer::default();
-            frames.reserve(bytes);
+            let mut frames = FrameBuffer::with_capacity(bytes);
             frames.finish().put_bytes(7, bytes);
             frames.finish().advance(bytes);
             frames.clear();

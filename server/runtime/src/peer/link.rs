@@ -1,89 +1,78 @@
-//! The outbound link to one peer: its connection, its send queue, and the task that reconnects.
+//! The outbound link to one address: its connection, and the task that reconnects.
 //!
-//! While the connection is open and the queue is empty, an iteration's messages are encoded into the buffer
-//! and written directly. The task writes what the socket does not accept immediately. It also handles large
-//! messages, which are encoded on another thread.
+//! An iteration writes its messages directly. The task writes what the socket did not accept then, and reports to the core.
+//! The send queue ends with its connection, since the protocols have to find out anyway what that has lost.
 
 use super::connect::{PeerConnection, connect, wait_for_full_mtu};
 use super::departed::Departed;
-use super::frame::FrameBuffer;
-use super::writer::{Writer, split};
+use super::sender::{Attachment, Sender};
 use super::{PeerError, PeerInput, PeerInputHandler, Peers};
-use crate::memory_budget::Reservation;
-use crate::offload;
 use crate::task;
-use bytes::Buf;
 use core::cell::RefCell;
 use core::future::pending;
 use core::time::Duration;
 use messages::api::AddressReport;
+use messages::link::LinkEvent;
+use messages::link::queue::QueueLimits;
+use messages::link::size::size_estimate;
 use messages::{Message, Trace};
-use proto::peer::size_estimate;
-use ring::members::Gossip;
 use ring::{NodeId, NodeRef};
 use std::collections::VecDeque;
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::io::AsyncReadExt;
-use tokio::net::tcp::OwnedReadHalf;
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// A full-size packet is sent at least this often, to detect a path that has started to drop them.
-const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a large frame waits for memory that other links hold. The peer of such a link may be paused.
-const FRAME_PERMIT_WAIT: Duration = Duration::from_millis(200);
 /// A connection that lasted this long resets the reconnect backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// How often a backlog that does not change is reported.
+const BACKLOG_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A queued message and its recipient.
+/// A message that waits for a connection to its recipient.
 #[derive(Debug)]
-struct QueuedMessage {
+struct HeldMessage {
     to: NodeId,
-    size: usize,
+    size_bytes: usize,
     message: Message,
-    trace: Option<Trace>,
-    /// The memory of a message that is relayed for another node. This node's own share their values with its logs.
-    _reservation: Option<Reservation>,
-}
-
-/// An established connection. All its unwritten messages are in `frames`.
-#[derive(Debug)]
-struct OpenConnection {
-    peer: NodeRef,
-    protocol: u32,
-    writer: Writer,
-    frames: FrameBuffer,
-    has_sent: bool,
-    /// The payload of a full-size packet, and when the last one was written.
-    packet_bytes: usize,
-    packet_at: Instant,
-}
-
-impl OpenConnection {
-    /// Pads the pending write to a full-size packet if none was sent recently.
-    fn pad_if_due(&mut self) {
-        let is_full = self.frames.len() >= self.packet_bytes;
-        if is_full || self.packet_at.elapsed() >= FULL_PACKET_INTERVAL {
-            self.packet_at = Instant::now();
-            if !is_full {
-                self.frames.pad_to_packet(self.packet_bytes);
-            }
-        }
-    }
+    attachment: Attachment,
 }
 
 #[derive(Debug, Default)]
 struct LinkState {
-    queue: VecDeque<QueuedMessage>,
-    /// The estimated size of the queue.
-    bytes: usize,
-    /// The connection, while its task has nothing to do.
-    open: Option<OpenConnection>,
+    held: VecDeque<HeldMessage>,
+    held_bytes: usize,
+    open: Option<Sender>,
+    /// This link's part of [`Peers::waiting`].
+    waiting: usize,
     is_staged: bool,
     is_closed: bool,
+}
+
+impl LinkState {
+    #[inline]
+    fn push(&mut self, next: HeldMessage, peers: &Peers) {
+        if let Some(open) =
+            self.open.as_mut().filter(|open| next.to == open.peer.id || next.to == NodeId::ANY)
+        {
+            return open.push(next.message, next.size_bytes, next.attachment, peers);
+        }
+        self.held_bytes += next.size_bytes;
+        self.held.push_back(next);
+        let bytes_max = peers.options.queue_bytes_max;
+        while let Some(oldest) = self.held.pop_front_if(|m| self.held_bytes - m.size_bytes > bytes_max) {
+            self.held_bytes -= oldest.size_bytes;
+        }
+    }
+
+    fn recount(&mut self, peers: &Peers) {
+        let waiting = self.held.len() + self.open.as_ref().map_or(0, Sender::waiting);
+        peers.replace_waiting(core::mem::replace(&mut self.waiting, waiting), waiting);
+    }
 }
 
 /// The link to whichever process listens at one address.
@@ -105,77 +94,24 @@ impl Link {
     /// Stages a message. Returns whether it is the first since the last flush.
     pub(super) fn stage(&self, to: NodeId, message: Message, trace: Option<Trace>, peers: &Peers) -> bool {
         let state = &mut *self.state.borrow_mut();
-        peers.add_waiting(1);
-        let size = size_estimate(&message);
-        match &mut state.open {
-            Some(open)
-                if (to == open.peer.id || to == NodeId::ANY)
-                    && state.queue.is_empty()
-                    && message.protocol_min() <= open.protocol
-                    && !offload::is_large(size) =>
-            {
-                open.frames.put(&message, trace, peers, open.peer);
-            }
-            _ => {
-                let is_relayed =
-                    matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
-                let _reservation = is_relayed.then(|| peers.outbound.charge(size));
-                // A ping behind megabytes of entries would make a busy peer look dead.
-                let is_urgent = matches!(message, Message::Gossip(Gossip::Ping { .. } | Gossip::Ack { .. }));
-                let position =
-                    is_urgent.then(|| state.queue.iter().position(|i| offload::is_large(i.size))).flatten();
-                state.bytes += size;
-                state.queue.insert(
-                    position.unwrap_or(state.queue.len()),
-                    QueuedMessage { to, size, message, trace, _reservation },
-                );
-                self.shed_load(state, peers);
-            }
-        }
+        let size_bytes = size_estimate(&message);
+        let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
+        let attachment =
+            Attachment { trace, _reservation: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
+        state.push(HeldMessage { to, size_bytes, message, attachment }, peers);
+        state.recount(peers);
         !core::mem::replace(&mut state.is_staged, true)
-    }
-
-    /// Trims an overfull queue, the newest large messages first, so that a few values cannot displace control traffic.
-    /// The oldest large message stays and does not count, or one above the limit would never be sent.
-    fn shed_load(&self, state: &mut LinkState, peers: &Peers) {
-        while state.bytes > peers.options.queue_bytes_max && state.queue.len() > 1 {
-            let mut large = state.queue.iter().enumerate().filter(|(_, i)| offload::is_large(i.size));
-            let (kept, newest) = (
-                large.next().map(|(position, i)| (position, i.size)),
-                large.next_back().map(|(position, _)| position),
-            );
-            if state.bytes - kept.map_or(0, |(_, size)| size) <= peers.options.queue_bytes_max {
-                break;
-            }
-            let oldest_small = usize::from(kept.is_some_and(|(position, _)| position == 0));
-            let Some(dropped) = state.queue.remove(newest.unwrap_or(oldest_small)) else { break };
-            state.bytes -= dropped.size;
-            peers.sub_waiting(1);
-            debug!(peer = %self.addr, "dropped a message: the peer's send queue is full");
-        }
     }
 
     /// Writes what was staged, and leaves to the task what cannot be written at once.
     pub(super) fn flush(&self, peers: &Peers) {
         let state = &mut *self.state.borrow_mut();
         state.is_staged = false;
-        let mut is_done = state.queue.is_empty();
-        if let Some(open) = &mut state.open
-            && !open.frames.is_empty()
-        {
-            open.has_sent = true;
-            open.pad_if_due();
-            let bytes = open.frames.finish();
-            // The task detects a broken connection.
-            let written = open.writer.try_write(bytes).unwrap_or(0);
-            bytes.advance(written);
-            if bytes.is_empty() && !open.writer.has_unsent() {
-                peers.sub_waiting(open.frames.clear());
-            } else {
-                is_done = false;
-            }
-        }
-        if !is_done {
+        // The task detects a broken connection.
+        let is_done =
+            state.open.as_mut().is_some_and(|open| open.write(peers).is_ok() && !open.is_report_due);
+        state.recount(peers);
+        if !is_done || state.waiting > 0 {
             self.wake.notify_one();
         }
     }
@@ -186,32 +122,36 @@ impl Link {
 
     /// Closes the link and drops its queued messages.
     pub(super) fn close(&self, peers: &Peers) {
-        let state = &mut *self.state.borrow_mut();
-        state.is_closed = true;
-        peers.sub_waiting(state.queue.len());
-        state.queue.clear();
-        state.bytes = 0;
+        let old = self.state.replace(LinkState { is_closed: true, ..LinkState::default() });
+        peers.replace_waiting(old.waiting, 0);
         self.wake.notify_one();
     }
 
-    /// Drops the messages whose recipient fails `should_keep`, and returns those recipients.
+    /// Replaces the connection, and gives a new one the messages that were held for it.
+    fn set_open(&self, open: Option<Sender>, peers: &Peers) {
+        let state = &mut *self.state.borrow_mut();
+        (state.open, state.held_bytes) = (open.filter(|_| !state.is_closed), 0);
+        core::mem::take(&mut state.held).into_iter().for_each(|held| state.push(held, peers));
+        state.recount(peers);
+    }
+
+    /// Drops the held messages whose recipient fails `should_keep`, and returns those recipients.
     fn retain(&self, peers: &Peers, should_keep: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut gone = Vec::new();
         let state = &mut *self.state.borrow_mut();
-        let before = state.queue.len();
-        state.queue.retain(|i| {
+        state.held.retain(|i| {
             let keep = should_keep(i.to);
             if !keep && i.to != NodeId::ANY && !gone.contains(&i.to) {
                 gone.push(i.to);
             }
             keep
         });
-        state.bytes = state.queue.iter().map(|i| i.size).sum();
-        peers.sub_waiting(before - state.queue.len());
+        state.held_bytes = state.held.iter().map(|i| i.size_bytes).sum();
+        state.recount(peers);
         gone
     }
 
-    /// Waits for a queued message and returns its recipient; `None` if the link has closed.
+    /// Waits for a held message and returns its recipient; `None` if the link has closed.
     async fn next_receiver(&self, idle_after: Duration) -> Option<NodeId> {
         loop {
             {
@@ -219,39 +159,15 @@ impl Link {
                 if state.is_closed {
                     return None;
                 }
-                if let Some(first) = state.queue.front() {
+                if let Some(first) = state.held.front() {
                     return Some(first.to);
                 }
             }
             if timeout(idle_after, self.wake.notified()).await.is_err() {
                 let state = &mut *self.state.borrow_mut();
-                state.is_closed |= state.queue.is_empty();
+                state.is_closed |= state.held.is_empty();
             }
         }
-    }
-
-    /// Dequeues one batch of messages for a connection. Also returns the next recipient if it is another node.
-    fn take(&self, open: &OpenConnection, peers: &Peers) -> (Vec<QueuedMessage>, Option<NodeId>) {
-        let (peer, bytes_max) = (open.peer.id, peers.options.batch_bytes_max);
-        let state = &mut *self.state.borrow_mut();
-        let (mut taken, mut size) = (Vec::new(), 0);
-        while let Some(first) = state.queue.front() {
-            if first.to != peer && first.to != NodeId::ANY {
-                return (taken, Some(first.to));
-            }
-            if size > 0 && size + first.size > bytes_max {
-                break;
-            }
-            let Some(mut item) = state.queue.pop_front() else { break };
-            state.bytes -= item.size;
-            if !item.message.adapt_to(open.protocol) {
-                peers.sub_waiting(1);
-                continue;
-            }
-            size += item.size;
-            taken.push(item);
-        }
-        (taken, None)
     }
 }
 
@@ -296,7 +212,9 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                 {
                     info!(peer = %peer, "peer is reachable again");
                 }
-                match write_all_messages(&link, &peers, &on_input, connection, &gone).await {
+                let reason = write_all_messages(&link, &peers, &on_input, connection, &gone).await;
+                link.set_open(None, &peers);
+                match reason {
                     DisconnectReason::Idle | DisconnectReason::OtherReceiver => {}
                     DisconnectReason::MtuRestored => is_mtu_restored = true,
                     DisconnectReason::Broken(cause) => {
@@ -401,10 +319,13 @@ async fn write_all_messages(
     gone: &Departed,
 ) -> DisconnectReason {
     let options = &peers.options;
-    let PeerConnection { stream, peer, protocol, packet_bytes, mtu_limit } = connection;
-    let (mut reader, writer) = split(stream);
-    let ended = wait_for_end(&mut reader);
-    let idle = sleep(options.idle_after);
+    let (peer, mtu_limit) = (connection.peer, connection.mtu_limit);
+    let limits =
+        QueueLimits { bytes_max: options.queue_bytes_max, operation_deadline: options.operation_deadline };
+    let sender = Sender::new(connection, limits);
+    let socket = Rc::clone(&sender.writer.socket);
+    link.set_open(Some(sender), peers);
+    let (ended, idle) = (wait_for_end(&socket), sleep(options.idle_after));
     let wider = async {
         match mtu_limit {
             Some(_) => wait_for_full_mtu(link.addr, peers, peer.id).await,
@@ -412,116 +333,64 @@ async fn write_all_messages(
         }
     };
     tokio::pin!(ended, idle, wider);
-    let packet_at = Instant::now();
-    let mut open = OpenConnection {
-        peer,
-        protocol,
-        writer,
-        frames: FrameBuffer::default(),
-        has_sent: false,
-        packet_bytes,
-        packet_at,
-    };
+    let (mut encoding, mut encoded) = (JoinSet::new(), None);
+    let (mut is_mtu_restored, mut is_stalled) = (false, false);
     loop {
-        let (items, other) = link.take(&open, peers);
-        if !items.is_empty() || !open.frames.is_empty() || open.writer.has_unsent() {
-            let size = items.iter().map(|i| i.size).sum();
-            let waiting = open.frames.messages() + items.len();
-            let frame_permit = async {
-                if offload::is_large(size) {
-                    Some(peers.outbound.acquire_within(size, FRAME_PERMIT_WAIT).await)
-                } else {
-                    None
-                }
-            };
-            let frame_permit = tokio::select! {
-                frame_permit = frame_permit => frame_permit,
-                cause = &mut ended => {
-                    peers.sub_waiting(waiting);
-                    return DisconnectReason::Broken(cause);
-                }
-            };
-            open.frames = encoded(open.frames, items, size, peers, peer).await;
-            open.has_sent = true;
-            let written = tokio::select! {
-                done = open.writer.write_all(open.frames.finish()) => done.map_err(|e| e.to_string()),
-                cause = &mut ended => Err(cause),
-            };
-            peers.sub_waiting(open.frames.clear());
-            drop(frame_permit);
-            if let Err(cause) = written {
-                return DisconnectReason::Broken(cause);
+        let (report, wants_write, is_drained, written_at) = {
+            let state = &mut *link.state.borrow_mut();
+            let Some(open) = &mut state.open else { return DisconnectReason::Idle };
+            encoded.take().into_iter().for_each(|frame| open.on_encoded(frame));
+            if let Err(e) = open.write(peers) {
+                return DisconnectReason::Broken(e.to_string());
             }
-            continue;
-        }
-        if other.is_some_and(|id| gone.contains(id)) {
-            // Members occasionally still address a dead process. Keep the connection to its successor.
-            let dropped = link.retain(peers, |id| !gone.contains(id));
-            notify_lost(link, on_input, &dropped);
-            continue;
-        }
-        if other.is_some() {
+            for job in open.jobs.drain(..) {
+                encoding.spawn_local(job.run(Arc::clone(peers)));
+            }
+            open.is_report_due |= core::mem::take(&mut is_stalled);
+            (open.take_report(), open.wants_write(), open.waiting() == 0, open.written_at)
+        };
+        report.into_iter().for_each(|report| on_input(PeerInput::Link(peer, LinkEvent::Report(report))));
+        // Members occasionally still address a dead process. Keep the connection to its successor. One that is busy
+        // either drains or breaks, so it is not interrupted to look for another process.
+        let is_gone = |id| gone.contains(id) || !is_drained && written_at.elapsed() < BACKLOG_REPORT_INTERVAL;
+        notify_lost(link, on_input, &link.retain(peers, |id| !is_gone(id)));
+        if is_drained && !link.state.borrow().held.is_empty() {
             return DisconnectReason::OtherReceiver;
-        }
-        if link.is_closed() {
-            return DisconnectReason::Idle;
-        }
-        link.state.borrow_mut().open = Some(open);
-        let (mut cause, mut is_idle, mut is_mtu_restored) = (None, false, false);
-        tokio::select! {
-            () = link.wake.notified() => {}
-            () = &mut wider => is_mtu_restored = true,
-            end = &mut ended => cause = Some(end),
-            () = &mut idle => is_idle = true,
-        }
-        // Only this task ever takes the connection.
-        let Some(back) = link.state.borrow_mut().open.take() else { return DisconnectReason::Idle };
-        open = back;
-        if let Some(cause) = cause {
-            peers.sub_waiting(open.frames.messages());
-            return DisconnectReason::Broken(cause);
-        }
-        if is_mtu_restored {
-            peers.sub_waiting(open.frames.messages());
+        } else if is_drained && is_mtu_restored {
             return DisconnectReason::MtuRestored;
-        }
-        if is_idle {
-            if !open.has_sent {
+        } else if is_drained && idle.is_elapsed() {
+            if written_at.elapsed() >= options.idle_after {
                 return DisconnectReason::Idle;
             }
-            open.has_sent = false;
-            idle.as_mut().reset(Instant::now() + options.idle_after);
+            idle.as_mut().reset(written_at + options.idle_after);
+        }
+        let writable = async {
+            tokio::task::yield_now().await;
+            socket.writable().await
+        };
+        tokio::select! {
+            () = link.wake.notified() => {}
+            _ = writable, if wants_write => {}
+            Some(frame) = encoding.join_next() => match frame {
+                Ok(frame) => encoded = Some(frame),
+                Err(e) => return DisconnectReason::Broken(e.to_string()),
+            },
+            () = sleep(BACKLOG_REPORT_INTERVAL), if !is_drained => is_stalled = true,
+            () = &mut wider, if !is_mtu_restored => is_mtu_restored = true,
+            cause = &mut ended => return DisconnectReason::Broken(cause),
+            () = &mut idle, if is_drained => {}
         }
     }
-}
-
-/// Appends `items` to `frames`, on a blocking thread if they are large.
-async fn encoded(
-    mut frames: FrameBuffer,
-    items: Vec<QueuedMessage>,
-    size: usize,
-    peers: &Arc<Peers>,
-    peer: NodeRef,
-) -> FrameBuffer {
-    let peers = Arc::clone(peers);
-    if offload::is_large(size) {
-        frames.reserve(size);
-    }
-    let encode = move || {
-        items.iter().for_each(|i| frames.put(&i.message, i.trace, &peers, peer));
-        frames
-    };
-    offload::run_blocking_if_large(size, encode).await
 }
 
 /// The peer sends nothing after the handshake. Reading only detects that the connection has closed.
-async fn wait_for_end(reader: &mut OwnedReadHalf) -> String {
-    let mut ignored = [0u8; 64];
+async fn wait_for_end(socket: &TcpStream) -> String {
     loop {
-        match reader.read(&mut ignored).await {
+        match socket.readable().await.and_then(|()| socket.try_read(&mut [0; 64])) {
             Ok(0) => return "the peer closed it".to_owned(),
-            Ok(_) => {}
-            Err(e) => return e.to_string(),
+            Err(e) if e.kind() != io::ErrorKind::WouldBlock => return e.to_string(),
+            Ok(_) => tokio::task::yield_now().await,
+            Err(_) => {}
         }
     }
 }

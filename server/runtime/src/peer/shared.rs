@@ -149,12 +149,11 @@ impl Peers {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add_waiting(&self, n: usize) {
-        self.waiting.fetch_add(n, Ordering::Relaxed);
-    }
-
-    pub(super) fn sub_waiting(&self, n: usize) {
-        self.waiting.fetch_sub(n, Ordering::Relaxed);
+    /// Replaces one link's part of that number.
+    pub(super) fn replace_waiting(&self, before: usize, now: usize) {
+        if before != now {
+            self.waiting.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     /// Waits until all messages are written or dropped. Returns false if `limit` expires first.

@@ -1,88 +1,81 @@
-//! The sending side of a connection, with or without TLS.
+//! Non-blocking writes to a connection, with or without TLS.
 //!
 //! A TLS session buffers ciphertext until the socket accepts it, so a writer may have unsent data even after
 //! it has consumed all its input.
 
-use bytes::Buf;
 use std::io::{self, IoSlice, Write};
+use std::rc::Rc;
 use tls::{Connection, MaybeTlsStream};
-use tokio::io::AsyncWriteExt;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tracing::debug;
 
-/// Bytes encrypted before yielding to other tasks.
-const ENCRYPTED_AT_ONCE_MAX: usize = 256 << 10;
+/// Smaller writes may share their packets.
+const UNMERGED_BYTES_MIN: usize = 4 << 10;
 
 /// The sending side of a connection.
 #[derive(Debug)]
 pub(super) struct Writer {
-    socket: OwnedWriteHalf,
+    /// The link's task waits on it. The peer sends nothing after the handshake, so reading needs no decryption.
+    pub(super) socket: Rc<TcpStream>,
     session: Option<Box<Connection>>,
 }
 
-/// Splits a connection. The peer sends nothing more, so the read half needs no decryption.
-pub(super) fn split(stream: MaybeTlsStream) -> (OwnedReadHalf, Writer) {
-    let (socket, session) = stream.into_parts();
-    let (reader, socket) = socket.into_split();
-    (reader, Writer { socket, session: session.map(Box::new) })
-}
-
 impl Writer {
+    pub(super) fn new(stream: MaybeTlsStream) -> Writer {
+        let (socket, session) = stream.into_parts();
+        Writer { socket: Rc::new(socket), session: session.map(Box::new) }
+    }
+
+    /// Makes the socket count as full while it holds this many unsent bytes.
+    pub(super) fn limit_unsent(&self, bytes: usize) {
+        if let Err(e) = platform::limit_unsent(&*self.socket, u32::try_from(bytes).unwrap_or(u32::MAX)) {
+            debug!("cannot set a socket option: {e}");
+        }
+    }
+
     /// Whether the TLS session has buffered data for the socket.
     pub(super) fn has_unsent(&self) -> bool {
         self.session.as_ref().is_some_and(|s| s.wants_write())
     }
 
-    /// Consumes as many bytes as possible without blocking.
+    /// Consumes bytes until none are left or the socket is full, and returns their number.
     pub(super) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(session) = &mut self.session else { return self.socket.try_write(bytes) };
-        let mut taken = 0;
+        let (mut socket, mut taken) = (NonBlockingWriter(&self.socket), 0);
         loop {
-            while session.wants_write() {
-                match session.write_tls(&mut NonBlockingWriter(&self.socket)) {
-                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                    Ok(_) => {}
-                    Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(taken),
-                    Err(e) => return Err(e),
-                }
-            }
-            let rest = bytes.get(taken..).unwrap_or_default();
-            if rest.is_empty() {
-                return Ok(taken);
-            }
-            taken += session.writer().write(rest)?;
-        }
-    }
-
-    /// Writes all of `bytes`, and any buffered data.
-    pub(super) async fn write_all(&mut self, bytes: &mut impl Buf) -> io::Result<()> {
-        if self.session.is_none() {
-            return self.socket.write_all_buf(bytes).await;
-        }
-        loop {
-            let part = bytes.chunk();
-            let taken = self.try_write(&part[..part.len().min(ENCRYPTED_AT_ONCE_MAX)])?;
-            bytes.advance(taken);
-            if self.has_unsent() {
-                self.socket.writable().await?;
-            } else if bytes.has_remaining() {
-                tokio::task::yield_now().await;
-            } else {
-                return Ok(());
+            let written = match &mut self.session {
+                Some(session) if session.wants_write() => session.write_tls(&mut socket),
+                _ if taken == bytes.len() => return Ok(taken),
+                Some(session) => session.writer().write(&bytes[taken..]).inspect(|n| taken += n),
+                None => socket.write(&bytes[taken..]).inspect(|n| taken += n),
+            };
+            match written {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(_) => {}
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(taken),
+                Err(e) => return Err(e),
             }
         }
     }
 }
 
 /// Adapts the socket's non-blocking writes to [`Write`].
-struct NonBlockingWriter<'a>(&'a OwnedWriteHalf);
+struct NonBlockingWriter<'a>(&'a TcpStream);
 
 impl Write for NonBlockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.try_write(bytes)
+        if bytes.len() < UNMERGED_BYTES_MIN {
+            self.0.try_write(bytes)
+        } else {
+            self.write_vectored(&[IoSlice::new(bytes)])
+        }
     }
 
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0.try_write_vectored(parts)
+        if parts.iter().map(|part| part.len()).sum::<usize>() < UNMERGED_BYTES_MIN {
+            return self.0.try_write_vectored(parts);
+        }
+        self.0.try_io(Interest::WRITABLE, || platform::send_unmerged(self.0, parts))
     }
 
     fn flush(&mut self) -> io::Result<()> {

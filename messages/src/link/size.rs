@@ -1,10 +1,10 @@
 //! Sizes of messages, estimated without encoding them, for bounding queues.
 
-use messages::Message;
-use messages::balance::BalanceMessage;
-use messages::collections::{CollectionSummary, QueryResult};
-use messages::message::{AttemptResult, PartitionOp};
-use messages::stale::StaleAnswer;
+use crate::Message;
+use crate::balance::BalanceMessage;
+use crate::collections::{CollectionSummary, QueryResult};
+use crate::message::{AttemptResult, PartitionOp};
+use crate::stale::StaleAnswer;
 use paxos::{Entry, EntryPayload, PaxosBody};
 use ring::ChordMessage;
 use ring::members::Gossip;
@@ -14,7 +14,7 @@ use store::{CommandResult, EditResult, Value};
 #[allow(clippy::too_many_lines, reason = "it has one arm per message")]
 pub fn size_estimate(message: &Message) -> usize {
     const SMALL: usize = 64;
-    const MEMBER: usize = 120;
+    const MEMBER: usize = 300;
     const PEER: usize = 48;
     let value = |v: &Option<Value>| v.as_ref().map_or(0, |v| v.as_bytes().len());
     SMALL
@@ -42,6 +42,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::TxnStatus(_)
                 | PartitionOp::ReadIndex
+                | PartitionOp::Probe(_)
                 | PartitionOp::OpenSession(_)
                 | PartitionOp::Backup(_)
                 | PartitionOp::FinishTxn(..) => 0,
@@ -80,7 +81,7 @@ pub fn size_estimate(message: &Message) -> usize {
             }
             Message::Relay { messages, .. } => messages.iter().map(size_estimate).sum(),
             Message::NoRoom { partitions } => partitions.len() * 2,
-            Message::LastCopy { .. } => 0,
+            Message::LastCopy { .. } | Message::SnapshotAbort { .. } => 0,
             Message::Greeting(g) => 2 * MEMBER + g.retired.len() * 10,
             Message::Gossip(gossip) => match gossip {
                 Gossip::Ping { updates, .. }
@@ -93,7 +94,7 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::Chord(
                 ChordMessage::Found { successors, .. } | ChordMessage::Neighbours { successors, .. },
             ) => successors.len() * PEER,
-            Message::RecoverySurveyReply { summaries: holdings, .. } => holdings.len() * MEMBER,
+            Message::RecoverySurveyReply { summaries: holdings, .. } => holdings.len() * 3 * PEER,
             Message::FreshnessCheckReply { votes_ends, .. } => votes_ends.len() * 8,
             Message::StaleRead { target, .. } => target.size_bytes(),
             Message::StaleReadReply { answer: StaleAnswer::Data(data, _), .. } => data.size_bytes(),

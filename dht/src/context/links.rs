@@ -1,0 +1,284 @@
+//! What the core knows about its links, from the transport's reports: their backlog, their rate, and what is in transit.
+//!
+//! Invariants:
+//! 1. Entries and snapshot chunks are produced only while their class has room, so a slow link holds about
+//!    [`BACKLOG_TIME`] of each class, and one message more.
+//! 2. A backlog that is no longer reported is forgotten, so nothing waits for a connection that has ended.
+//!
+//! Source: `docs/design/protocol.md`, "Flow control".
+
+use super::Context;
+use core::time::Duration;
+use messages::Message;
+use messages::api::LinkStatus;
+use messages::link::size::size_estimate;
+use messages::link::{
+    Class, Lane, LinkEvent, LinkReport, MEDIUM_BYTES_MAX, PAYLOAD_BYTES_MIN, PerClass, SMALL_BYTES_MAX,
+};
+use paxos::LinkRoom;
+use ring::{NodeId, PartitionId, Time, to_u64};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// A class has room while the link sends its backlog within this time.
+const BACKLOG_TIME: Duration = Duration::from_millis(200);
+const BACKLOG_BYTES_MIN: usize = 64 << 10;
+/// The upper bound, which also holds until the link's capacity is known.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+/// A link is full when it has had a backlog for this long.
+const FULL_AFTER: Duration = Duration::from_secs(1);
+/// The transport repeats its events several times within this time.
+const EVENT_VALID_FOR: Duration = Duration::from_millis(700);
+/// A lower capacity was measured during a stall, and says nothing about the link.
+const BYTES_PER_SECOND_MIN: u64 = 125_000;
+/// Rates are averages over at least this time.
+const RATE_PERIOD: Duration = Duration::from_millis(500);
+/// A link without a report for this long is idle, and the transport has closed it.
+const FORGET_AFTER: Duration = Duration::from_secs(120);
+
+/// A rate that is measured over successive periods.
+#[derive(Clone, Copy, Debug, Default)]
+struct RateMeter {
+    bytes: u64,
+    time: Duration,
+    bytes_per_second: Option<u64>,
+}
+
+impl RateMeter {
+    fn add(&mut self, bytes: usize, time: Duration) {
+        (self.bytes, self.time) = (self.bytes + to_u64(bytes), self.time + time);
+        if self.time >= RATE_PERIOD {
+            let rate = u64::try_from(u128::from(self.bytes) * 1000 / self.time.as_millis()).ok();
+            *self = RateMeter { bytes_per_second: rate, ..RateMeter::default() };
+        }
+    }
+
+    fn bytes_within(&self, time: Duration) -> Option<usize> {
+        usize::try_from(
+            u128::from(self.bytes_per_second?.max(BYTES_PER_SECOND_MIN)) * time.as_millis() / 1000,
+        )
+        .ok()
+    }
+}
+
+#[derive(Debug, Default)]
+struct PeerLink {
+    /// The reported backlog, and what was sent since.
+    backlog_bytes: PerClass<usize>,
+    /// Entries wait only for other entries, or reads could starve replication.
+    log_backlog_bytes: PerClass<usize>,
+    valid_until: Time,
+    busy_lanes: Vec<Lane>,
+    reported_at: Time,
+    /// Since when every report has had a backlog.
+    backlog_since: Option<Time>,
+    /// The rate while there was a backlog.
+    capacity: RateMeter,
+    throughput: RateMeter,
+    sent_bytes: u64,
+    /// The partitions whose entries wait for room, in turn, each with the size of its next entry.
+    deferred: VecDeque<(PartitionId, usize)>,
+    is_deferred: BTreeSet<PartitionId>,
+}
+
+impl PeerLink {
+    fn has_backlog(&self) -> bool {
+        self.backlog_bytes != [0; _]
+    }
+
+    fn backlog_bytes_max(&self) -> usize {
+        self.capacity
+            .bytes_within(BACKLOG_TIME)
+            .unwrap_or(usize::MAX)
+            .clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX)
+    }
+
+    fn has_room(&self, class: Class) -> bool {
+        self.backlog_bytes[class.index()] < self.backlog_bytes_max()
+    }
+
+    /// What a leader may send; `None` for anything.
+    fn room_for_entries(&self) -> Option<LinkRoom> {
+        let bytes_max = self.backlog_bytes_max();
+        (self.has_backlog() || bytes_max < BACKLOG_BYTES_MAX).then(|| {
+            let limits =
+                [(Class::Small, 0), (Class::Medium, SMALL_BYTES_MAX), (Class::Large, MEDIUM_BYTES_MAX)];
+            let entry_bytes_max = limits
+                .iter()
+                .find(|(class, _)| self.log_backlog_bytes[class.index()] >= bytes_max)
+                .map_or(usize::MAX, |l| l.1);
+            // A half, so that a batch stays in its class with its headers.
+            LinkRoom {
+                entry_bytes_max,
+                batch_bytes: entry_bytes_max.min(MEDIUM_BYTES_MAX).min(bytes_max) / 2,
+            }
+        })
+    }
+
+    fn forget_backlog(&mut self) {
+        (self.backlog_bytes, self.log_backlog_bytes, self.busy_lanes) = Default::default();
+        (self.backlog_since, self.capacity) = Default::default();
+    }
+
+    fn on_report(&mut self, now: Time, report: LinkReport) {
+        let elapsed = now.since(core::mem::replace(&mut self.reported_at, now));
+        if self.backlog_since.is_some() {
+            self.capacity.add(report.sent_bytes, elapsed);
+        } else if elapsed >= FULL_AFTER {
+            // The link is not the bottleneck, and may have become faster.
+            self.capacity = RateMeter::default();
+        }
+        self.throughput.add(report.sent_bytes, elapsed);
+        self.sent_bytes += to_u64(report.sent_bytes);
+        (self.backlog_bytes, self.busy_lanes) = (report.backlog_bytes, report.busy_lanes);
+        self.log_backlog_bytes = report.log_backlog_bytes;
+        self.valid_until = now + EVENT_VALID_FOR;
+        self.backlog_since = self.has_backlog().then(|| self.backlog_since.unwrap_or(now));
+    }
+}
+
+/// The links about which the transport has reported. Any other has room for everything.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    all: BTreeMap<NodeId, PeerLink>,
+    /// Until when a message of each of these lanes counts as arriving.
+    arriving: BTreeMap<(NodeId, Lane), Time>,
+    /// The links that may have room for deferred entries.
+    resumable: BTreeSet<NodeId>,
+    next_expiry: Time,
+}
+
+impl Links {
+    pub(crate) fn has_room(&self, id: NodeId, class: Class) -> bool {
+        self.all.get(&id).is_none_or(|link| link.has_room(class))
+    }
+
+    pub(crate) fn backlog_bytes(&self, id: NodeId, class: Class) -> usize {
+        self.all.get(&id).map_or(0, |link| link.backlog_bytes[class.index()])
+    }
+
+    /// Whether a medium or large message of this lane has yet to leave for a node.
+    pub(crate) fn is_sending(&self, id: NodeId, lane: Lane) -> bool {
+        self.all.get(&id).is_some_and(|link| link.busy_lanes.contains(&lane))
+    }
+
+    /// Whether such a message is arriving from a node.
+    pub(crate) fn is_arriving(&self, id: NodeId, lane: Lane) -> bool {
+        self.arriving.contains_key(&(id, lane))
+    }
+
+    /// Records that a partition's next entry for a follower waits for room.
+    pub(crate) fn defer(&mut self, id: NodeId, partition: PartitionId, entry_bytes: usize) {
+        if let Some(link) = self.all.get_mut(&id)
+            && link.is_deferred.insert(partition)
+        {
+            link.deferred.push_back((partition, entry_bytes));
+            self.resumable.insert(id);
+        }
+    }
+
+    /// Takes the next partition whose deferred entry has room.
+    #[inline]
+    pub(crate) fn pop_resumable(&mut self) -> Option<PartitionId> {
+        loop {
+            if let Some(link) = self.all.get_mut(self.resumable.first()?) {
+                let bytes_max = link.room_for_entries().map_or(usize::MAX, |room| room.entry_bytes_max);
+                let next = link.deferred.iter().position(|(_, bytes)| *bytes <= bytes_max);
+                if let Some((partition, _)) = next.and_then(|i| link.deferred.remove(i)) {
+                    link.is_deferred.remove(&partition);
+                    return Some(partition);
+                }
+            }
+            self.resumable.pop_first();
+        }
+    }
+}
+
+impl Context {
+    pub(crate) fn on_link_event(&mut self, id: NodeId, event: LinkEvent) {
+        match event {
+            LinkEvent::Report(report) => {
+                let link = self.links.all.entry(id).or_default();
+                link.on_report(self.now, report);
+                self.process.set_link_room(id, link.room_for_entries());
+                self.links.resumable.insert(id);
+            }
+            LinkEvent::Arriving(lane) => {
+                self.members.record_activity(self.now, id);
+                self.links.arriving.insert((id, lane), self.now + EVENT_VALID_FOR + self.round_trip(id));
+            }
+        }
+    }
+
+    /// Counts a message that is about to be sent towards its link's backlog, until the next report.
+    #[inline]
+    pub(crate) fn count_for_link(&mut self, id: NodeId, message: &Message) {
+        let Some(link) = self.links.all.get_mut(&id) else { return };
+        let size_bytes = size_estimate(message);
+        let lane = Lane::of(message, size_bytes);
+        let class = Class::of(lane, size_bytes);
+        // No report follows a small message that is written at once, nor one that takes another link.
+        if class <= Class::Small && !link.has_backlog() || self.members.relay_to(id).is_some() {
+            return;
+        } else if !link.has_backlog() {
+            link.valid_until = self.now + EVENT_VALID_FOR;
+        }
+        link.backlog_bytes[class.index()] += size_bytes;
+        link.log_backlog_bytes[class.index()] += if matches!(lane, Lane::Log(_)) { size_bytes } else { 0 };
+        self.process.set_link_room(id, link.room_for_entries());
+    }
+
+    /// Forgets what the transport no longer reports.
+    pub(crate) fn expire_link_events(&mut self) {
+        let (now, Links { all, arriving, resumable, next_expiry }) = (self.now, &mut self.links);
+        if now < *next_expiry {
+            return;
+        }
+        *next_expiry = now + EVENT_VALID_FOR / 4;
+        arriving.retain(|_, until| now < *until);
+        all.retain(|id, link| {
+            let is_closed = now.since(link.reported_at) >= FORGET_AFTER;
+            if is_closed || link.has_backlog() && now >= link.valid_until {
+                link.forget_backlog();
+                self.process.set_link_room(*id, None);
+                resumable.insert(*id);
+            }
+            !is_closed || !link.deferred.is_empty()
+        });
+    }
+
+    /// The state of the links to the live members.
+    pub(crate) fn link_statuses(&self) -> Vec<LinkStatus> {
+        let status = |(id, link): (&NodeId, &PeerLink)| {
+            let member = self.members.get(*id).filter(|m| m.is_in_ring())?;
+            let is_current = self.now.since(link.reported_at) < 3 * FULL_AFTER;
+            Some(LinkStatus {
+                peer: member.info.node,
+                round_trip: member.round_trip,
+                bytes_per_second: link.throughput.bytes_per_second.filter(|_| is_current).unwrap_or(0),
+                backlog_bytes: to_u64(link.backlog_bytes.iter().sum()),
+                sent_bytes: link.sent_bytes,
+            })
+        };
+        self.links.all.iter().filter_map(status).collect()
+    }
+
+    /// Whether the link to a node has had a backlog for a while.
+    pub(crate) fn is_link_full(&self, id: NodeId) -> bool {
+        self.links
+            .all
+            .get(&id)
+            .and_then(|link| link.backlog_since)
+            .is_some_and(|at| self.now.since(at) >= FULL_AFTER)
+    }
+
+    /// Whether an attempt or a reply of this size would wait for a third of its operation's deadline. Sending it would
+    /// only make later ones miss theirs too.
+    #[inline]
+    pub(crate) fn is_link_overloaded(&self, id: NodeId, size_bytes: usize) -> bool {
+        size_bytes >= PAYLOAD_BYTES_MIN
+            && self.links.all.get(&id).is_some_and(|link| {
+                let bytes_max = link.capacity.bytes_within(self.config.operation_deadline / 3);
+                bytes_max.is_some_and(|max| link.backlog_bytes[Class::by_size(size_bytes).index()] > max)
+            })
+    }
+}

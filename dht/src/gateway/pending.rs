@@ -1,0 +1,127 @@
+//! An operation that has no result yet: what its next attempt carries, and how long that may take.
+
+use super::{GatewayOp, LARGE_BYTES, OperationResult, Waiter};
+use crate::context::Context;
+use core::time::Duration;
+use messages::collections::Query;
+use messages::link::{Class, FLOW_CONTROL_PROTOCOL, Lane, PAYLOAD_BYTES_MIN};
+use messages::message::{PartitionOp, Rejection, WriteProbe};
+use messages::trace::Trace;
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use smallvec::SmallVec;
+use store::{Action, SessionSeq};
+
+/// The minimum throughput assumed for large operations.
+const BYTES_PER_MS: usize = 4 << 10;
+/// A restore saturates the ring, and each retry would put its entries into the log again.
+const RESTORE_TIMEOUT_FACTOR: u32 = 4;
+/// A write is probed before it is repeated if this many of its size are a large write. That is 16 KiB by default.
+const PROBED_WRITES_PER_LARGE: usize = 16;
+/// An attempt needs a round trip to the leader and one to a quorum. The third is for a lost packet.
+const ROUND_TRIPS_PER_ATTEMPT: u32 = 3;
+
+#[derive(Debug)]
+pub(super) struct PendingOperation {
+    pub(super) id: u64,
+    pub(super) waiter: Waiter,
+    pub(super) partition: PartitionId,
+    pub(super) operation: GatewayOp,
+    /// Bytes of keys and values in the operation.
+    pub(super) size: usize,
+    pub(super) seq: Option<SessionSeq>,
+    pub(super) attempt: u32,
+    /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
+    /// duplicated.
+    pub(super) unanswered: SmallVec<[u32; 2]>,
+    pub(super) target: Option<NodeRef>,
+    pub(super) backoff: Duration,
+    /// Whether it last had to wait because its partition was overloaded.
+    pub(super) is_overloaded: bool,
+    /// How often a node has named another as the leader.
+    pub(super) redirects: usize,
+    /// Whether the next attempt ignores the cached leader.
+    pub(super) distrusts_hints: bool,
+    pub(super) began: Time,
+    pub(super) timeout: Duration,
+    /// When the last attempt was sent, or was last seen in the send queue.
+    pub(super) sent_at: Time,
+    /// The leader that has answered a probe by asking for the write itself.
+    pub(super) wanted_by: Option<NodeId>,
+    pub(super) wake_at: Time,
+    pub(super) trace: Option<Trace>,
+}
+
+impl PendingOperation {
+    /// The result if the gateway stops waiting now.
+    pub(super) fn timeout_result(&self, waited: Duration) -> OperationResult {
+        let is_reading = matches!(
+            self.operation,
+            GatewayOp::Read(_)
+                | GatewayOp::ReadAfterLock(_)
+                | GatewayOp::TxnStatus(_)
+                | GatewayOp::Query(..)
+                | GatewayOp::Keys(_)
+                | GatewayOp::FollowerRead(..)
+                | GatewayOp::Backup(..)
+        );
+        if self.unanswered.is_empty() && self.is_overloaded {
+            OperationResult::Rejected(Rejection::Overloaded)
+        } else if self.unanswered.is_empty() || is_reading {
+            OperationResult::Unavailable(waited)
+        } else {
+            OperationResult::Unknown(waited)
+        }
+    }
+
+    fn is_probed(&self, ctx: &Context) -> bool {
+        ctx.config.is_large(self.size * PROBED_WRITES_PER_LARGE)
+    }
+
+    /// Replaces the repetition of a large write with a probe, unless the target has just asked for it.
+    #[inline]
+    pub(super) fn replace_with_probe(&mut self, ctx: &Context, target: NodeId, op: &mut PartitionOp) -> bool {
+        let PartitionOp::Execute(seq, _) = *op else { return false };
+        let probes = self.attempt > 0
+            && self.wanted_by.take() != Some(target)
+            && target != ctx.me.id
+            && self.is_probed(ctx)
+            && ctx.peers.protocol(target).min(ctx.config.peer_protocol_max) >= FLOW_CONTROL_PROTOCOL;
+        if probes {
+            *op = PartitionOp::Probe(WriteProbe { seq, size_bytes: ring::to_u64(self.size) });
+        }
+        probes
+    }
+
+    /// How long an attempt may take on a fast link.
+    #[inline]
+    pub(super) fn attempt_timeout(&self, ctx: &Context) -> Duration {
+        let mut timeout = ctx.config.attempt_timeout;
+        if matches!(self.operation, GatewayOp::Query(_, Query::Changes { .. })) {
+            timeout += ctx.config.watch_poll_timeout;
+        }
+        if self.size > LARGE_BYTES {
+            timeout += Duration::from_millis(ring::to_u64(self.size / BYTES_PER_MS));
+        }
+        if matches!(self.operation, GatewayOp::Execute(Action::Restore { .. } | Action::Administer { .. })) {
+            timeout *= RESTORE_TIMEOUT_FACTOR;
+        }
+        timeout
+    }
+
+    /// The later time at which an unanswered attempt is overdue, if its link is long or has not sent it yet.
+    pub(super) fn extended_timeout(&mut self, ctx: &Context) -> Option<Time> {
+        let target = self.target.filter(|target| ctx.is_live(target.id))?.id;
+        let timeout = self.attempt_timeout(ctx);
+        if ctx.now < self.sent_at + timeout {
+            // It was woken by a loss of leadership.
+            return None;
+        } else if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition))
+            || self.size >= PAYLOAD_BYTES_MIN && !ctx.links.has_room(target, Class::Small)
+        {
+            self.sent_at = ctx.now;
+        }
+        let round_trip = if target == ctx.me.id { ctx.round_trip_max() } else { ctx.round_trip(target) };
+        let extra = (round_trip * ROUND_TRIPS_PER_ATTEMPT).saturating_sub(ctx.config.attempt_timeout);
+        Some((self.sent_at + timeout + extra).min(self.began + self.timeout)).filter(|at| *at > ctx.now)
+    }
+}

@@ -1,0 +1,28 @@
+//! Answers a gateway that asks about a large write before it sends that again.
+
+use super::{Caller, Partition};
+use crate::context::Context;
+use messages::message::{AttemptResult, Rejection, WriteProbe};
+
+impl Partition {
+    /// Treats a probe like a repetition of its write, as far as that needs no payload.
+    pub(super) fn handle_probe(&mut self, ctx: &mut Context, caller: Caller, probe: WriteProbe) {
+        let is_same = |other: &Caller| other.node.id == caller.node.id && other.operation == caller.operation;
+        if self.join_proposal(caller, probe.seq) {
+            return;
+        } else if self.pending.blocked.iter().any(|blocked| is_same(&blocked.caller)) {
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+        }
+        let size_bytes = usize::try_from(probe.size_bytes).unwrap_or(usize::MAX);
+        let cached =
+            self.records.sessions().get(probe.seq.session).and_then(|s| s.small_result(probe.seq.seq));
+        let result = match cached {
+            Some(result) => AttemptResult::Applied(result.clone()),
+            // The write may be among the entries that the election has recovered.
+            None if !self.log.is_serving() => AttemptResult::Rejected(Rejection::Busy),
+            None if self.is_overloaded(ctx, size_bytes, 0) => AttemptResult::Rejected(Rejection::Overloaded),
+            None => AttemptResult::Rejected(Rejection::NotReceived),
+        };
+        caller.respond(ctx, result);
+    }
+}

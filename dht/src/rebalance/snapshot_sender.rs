@@ -1,0 +1,322 @@
+//! The sending side of snapshot transfers: produces chunks while the link and the receiver's window have room.
+//!
+//! The transfers to one node share a lane, and take turns chunk by chunk.
+//!
+//! Invariants:
+//! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
+//! 2. Time in which a chunk waits in the send queue, or behind others that are being acknowledged, is not silence.
+//! 3. A transfer that writes outrun ends and backs off, unless it has the last copy. Those writes are throttled.
+//!
+//! Source: `docs/design/protocol.md`, "Flow control".
+
+mod transfer;
+
+use crate::context::Context;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::TransferStatus;
+use messages::link::{Class, FLOW_CONTROL_PROTOCOL};
+use messages::message::Message;
+use paxos::Index;
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use transfer::{OutgoingTransfer, SnapshotLane, TransferFault};
+
+/// The number of an empty chunk that only asks for an ack. Receivers of all releases answer a chunk out of sequence so.
+pub(super) const PROBE_NUMBER: u32 = u32::MAX;
+/// How often transfers are checked.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+/// The transfers to one node that have further chunks to build. Small snapshots need not wait for a large one.
+const INTERLEAVED_MAX: usize = 4;
+/// The window grows by its configured size for each such part of the round trip, up to [`WINDOW_FACTOR_MAX`].
+const WINDOW_ROUND_TRIP_MS: u128 = 50;
+const WINDOW_FACTOR_MAX: usize = 8;
+/// The most doublings of the pause after a transfer that was outrun or timed out.
+const BACKOFF_DOUBLINGS_MAX: u32 = 7;
+/// The remaining time is estimated once this much has arrived.
+const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
+/// Where both sides abort explicitly, a transfer outlasts an outage of this many times `snapshot_timeout`.
+const OUTAGE_TIMEOUTS: u32 = 15;
+
+/// How long the other side of a transfer may be silent.
+pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
+    let timeouts = if aborts_explicitly(ctx, id) { OUTAGE_TIMEOUTS } else { 1 };
+    ctx.config.snapshot_timeout * timeouts + ctx.round_trip(id) * 4
+}
+
+pub(super) fn aborts_explicitly(ctx: &Context, id: NodeId) -> bool {
+    ctx.peers.protocol(id).min(ctx.config.peer_protocol_max) >= FLOW_CONTROL_PROTOCOL
+}
+
+/// Whether a transfer with a suspected node has come too far to start again.
+pub(super) fn outlasts_suspicion(ctx: &Context, id: NodeId, began: Time) -> bool {
+    aborts_explicitly(ctx, id) && !ctx.is_gone(id) && ctx.now.since(began) > ctx.config.snapshot_timeout
+}
+
+/// A snapshot that waits for its turn. It is dropped unless it is asked for again.
+#[derive(Clone, Copy, Debug)]
+struct WantedSnapshot {
+    asked_at: Time,
+    /// Whether this node, as leader, prepares a future member with it.
+    is_for_learner: bool,
+}
+
+/// The pause after a failed transfer.
+#[derive(Clone, Copy, Debug, Default)]
+struct TransferBackoff {
+    until: Time,
+    doublings: u32,
+    is_outrun: bool,
+}
+
+/// All transfers to one node.
+#[derive(Debug)]
+struct Destination {
+    lane: SnapshotLane,
+    wanted: BTreeMap<PartitionId, WantedSnapshot>,
+    /// The partition that started last. The next one follows it, so that none starves.
+    last_started: PartitionId,
+    running: BTreeMap<PartitionId, OutgoingTransfer>,
+    /// The transfers that may have a chunk to send.
+    turns: VecDeque<PartitionId>,
+    backoffs: BTreeMap<PartitionId, TransferBackoff>,
+    began: Time,
+}
+
+impl Destination {
+    fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let to = self.lane.to.id;
+        let factor =
+            usize::try_from(1 + ctx.round_trip(to).as_millis() / WINDOW_ROUND_TRIP_MS).unwrap_or(usize::MAX);
+        let window_bytes = ctx.config.snapshot_in_flight_bytes_max * factor.min(WINDOW_FACTOR_MAX);
+        while ctx.links.has_room(to, Class::Snapshot) {
+            let may_build = self.lane.is_within(window_bytes);
+            if may_build && self.turns.len() < INTERLEAVED_MAX {
+                self.start_next(ctx, replicas);
+            }
+            let can_send = |id: &PartitionId| self.running.get(id).is_some_and(|t| t.can_send(may_build));
+            let Some(id) = self.turns.iter().position(can_send).and_then(|i| self.turns.remove(i)) else {
+                return;
+            };
+            let Some(transfer) = self.running.get_mut(&id) else { return };
+            match transfer.send_chunk(ctx, replicas, &mut self.lane) {
+                Err(fault) => self.fail(ctx, replicas, id, fault),
+                Ok(()) if transfer.has_unsent() => self.turns.push_back(id),
+                Ok(()) => {}
+            }
+        }
+    }
+
+    fn start_next(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        while let Some((&id, &wanted)) = self.wanted.range(self.last_started..).chain(&self.wanted).next() {
+            self.wanted.remove(&id);
+            let to = self.lane.to;
+            if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
+                && (!wanted.is_for_learner || p.log.is_leader() && !p.log.members().contains(to.id))
+            {
+                self.last_started = PartitionId(id.0 + 1);
+                self.running.insert(id, OutgoingTransfer::begin(ctx, p, to, wanted.is_for_learner));
+                return self.turns.push_back(id);
+            }
+        }
+    }
+
+    fn remove(&mut self, replicas: &mut Replicas, id: PartitionId) {
+        self.turns.retain(|other| *other != id);
+        if let Some(transfer) = self.running.remove(&id) {
+            transfer.end(replicas, &mut self.lane);
+        }
+    }
+
+    fn fail(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, fault: TransferFault) {
+        let Some(transfer) = self.running.get(&id).map(|t| t.id) else { return };
+        if fault != TransferFault::Refused && aborts_explicitly(ctx, self.lane.to.id) {
+            self.lane.send(ctx, Message::SnapshotAbort { partition: id, transfer });
+        }
+        self.remove(replicas, id);
+        if let Some(p) = replicas.get_mut(id) {
+            p.log.remove_learner(self.lane.to.id);
+        }
+        if fault != TransferFault::Interrupted {
+            let backoff = self.backoffs.entry(id).or_default();
+            backoff.doublings = if fault == TransferFault::Refused {
+                0
+            } else {
+                BACKOFF_DOUBLINGS_MAX.min(backoff.doublings + 1)
+            };
+            backoff.is_outrun = fault == TransferFault::Outrun;
+            backoff.until = ctx.now + ctx.config.snapshot_timeout * (1 << backoff.doublings);
+        }
+    }
+
+    fn status(&self, now: Time, replicas: &Replicas) -> Option<TransferStatus> {
+        let outrun = self.backoffs.iter().filter(|(_, backoff)| backoff.is_outrun).map(|(id, _)| id);
+        let is_outrun = outrun.clone().next().is_some();
+        let pending: BTreeSet<&PartitionId> =
+            self.running.keys().chain(self.wanted.keys()).chain(outrun).collect();
+        let unbuilt_bytes = |id: &&PartitionId| match self.running.get(id) {
+            Some(transfer) => transfer.unbuilt_bytes,
+            None => replicas.get(**id).map_or(0, |p| p.records.bytes()),
+        };
+        let remaining_bytes =
+            ring::to_u64(pending.iter().map(unbuilt_bytes).sum::<usize>() + self.lane.unacked_bytes);
+        let sent_bytes = ring::to_u64(self.lane.acked_bytes);
+        // The first acks say more about the round trip than about the rate.
+        let remaining_ms = (!is_outrun && sent_bytes >= ESTIMATED_FROM_BYTES).then(|| {
+            now.since(self.began).as_millis() * u128::from(remaining_bytes) / u128::from(sent_bytes)
+        });
+        let remaining = remaining_ms.and_then(|ms| u64::try_from(ms).ok()).map(Duration::from_millis);
+        let partitions = u32::try_from(pending.len()).ok().filter(|count| *count > 0)?;
+        Some(TransferStatus {
+            to: self.lane.to,
+            partitions,
+            sent_bytes,
+            remaining_bytes,
+            remaining,
+            is_outrun,
+        })
+    }
+
+    fn check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let check = |(id, t): (&PartitionId, &mut OutgoingTransfer)| {
+            Some((*id, t.check(ctx, replicas, &mut self.lane).err()?))
+        };
+        for (id, fault) in self.running.iter_mut().filter_map(check).collect::<Vec<_>>() {
+            self.fail(ctx, replicas, id, fault);
+        }
+        // The rebalancer asks at every check, and a member at every probe of its leader.
+        let (now, request_valid_for) = (ctx.now, 2 * ctx.config.snapshot_timeout);
+        let valid_for = |w: &WantedSnapshot| {
+            if w.is_for_learner { 3 * ctx.config.rebalance_interval } else { request_valid_for }
+        };
+        self.wanted.retain(|_, wanted| now.since(wanted.asked_at) < valid_for(wanted));
+        self.backoffs.retain(|id, backoff| {
+            now.since(backoff.until) < request_valid_for
+                || self.running.contains_key(id)
+                || self.wanted.contains_key(id)
+        });
+    }
+}
+
+/// The outgoing snapshots of one node.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotSender {
+    destinations: BTreeMap<NodeId, Destination>,
+    next_check: Option<Time>,
+}
+
+impl SnapshotSender {
+    /// The number of running transfers.
+    pub(crate) fn count(&self) -> usize {
+        self.destinations.values().map(|d| d.running.len()).sum()
+    }
+
+    /// The progress towards each node that waits for snapshots.
+    pub(crate) fn statuses(&self, now: Time, replicas: &Replicas) -> Vec<TransferStatus> {
+        self.destinations.values().filter_map(|destination| destination.status(now, replicas)).collect()
+    }
+
+    /// Whether a snapshot of the partition is being sent to `to`.
+    pub(crate) fn is_sending(&self, id: PartitionId, to: NodeId) -> bool {
+        self.destinations.get(&to).is_some_and(|d| d.running.contains_key(&id))
+    }
+
+    /// Asks for a transfer, which starts when its turn comes. The caller repeats this for as long as it is needed.
+    pub(crate) fn request(&mut self, ctx: &Context, id: PartitionId, to: NodeRef, is_for_learner: bool) {
+        let destination = self.destinations.entry(to.id).or_insert_with(|| {
+            let (wanted, running, turns, backoffs) = Default::default();
+            Destination {
+                lane: SnapshotLane::new(to),
+                wanted,
+                last_started: id,
+                running,
+                turns,
+                backoffs,
+                began: ctx.now,
+            }
+        });
+        if !destination.running.contains_key(&id)
+            && destination.backoffs.get(&id).is_none_or(|b| b.until <= ctx.now)
+        {
+            destination.wanted.insert(id, WantedSnapshot { asked_at: ctx.now, is_for_learner });
+        }
+        self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
+    }
+
+    /// Sends the chunks for which there is room.
+    #[inline]
+    pub(crate) fn flush(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        self.destinations.values_mut().for_each(|destination| destination.send_chunks(ctx, replicas));
+    }
+
+    /// Handles an ack. Returns whether the receiver has installed the snapshot.
+    pub(crate) fn on_ack(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        (id, transfer): (PartitionId, u64),
+        chunks: u32,
+        installed_at: Option<Index>,
+    ) -> bool {
+        let Some(d) = self.destinations.get_mut(&from.id) else { return false };
+        let Some(t) = d.running.get_mut(&id).filter(|t| t.id == transfer) else { return false };
+        match (t.on_ack(ctx.now, chunks, &mut d.lane), installed_at) {
+            (_, Some(index)) => {
+                if let Some(p) = replicas.get_mut(id) {
+                    p.log.mark_learner_ready(from, index);
+                    ctx.totals.snapshot_keys_sent += ring::to_u64(p.records.len());
+                }
+                ctx.totals.snapshots_sent += 1;
+                d.backoffs.remove(&id);
+                d.remove(replicas, id);
+            }
+            (Err(fault), None) => d.fail(ctx, replicas, id, fault),
+            (Ok(()), None) if t.has_unsent() && !d.turns.contains(&id) => d.turns.push_back(id),
+            (Ok(()), None) => {}
+        }
+        installed_at.is_some()
+    }
+
+    /// Handles the notice that the receiver does not take a snapshot now.
+    pub(crate) fn on_abort(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeId,
+        (id, transfer): (PartitionId, u64),
+    ) {
+        if let Some(d) = self.destinations.get_mut(&from)
+            && d.running.get(&id).is_some_and(|t| t.id == transfer)
+        {
+            d.fail(ctx, replicas, id, TransferFault::Refused);
+        }
+    }
+
+    /// Aborts the short transfers to a node that is suspected, and all to one that is gone.
+    pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas, node: NodeId) {
+        let Some(d) = self.destinations.get_mut(&node) else { return };
+        d.wanted.clear();
+        let lost =
+            d.running.iter().filter(|(_, t)| !(t.is_under_way() && outlasts_suspicion(ctx, node, t.began)));
+        for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
+            d.fail(ctx, replicas, id, TransferFault::Interrupted);
+        }
+    }
+
+    /// Probes silent transfers, and ends those that cannot finish.
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        if self.next_check.is_none_or(|t| t > ctx.now) {
+            return;
+        }
+        self.destinations.retain(|_, d| {
+            d.check(ctx, replicas);
+            !(d.running.is_empty() && d.wanted.is_empty() && d.backoffs.is_empty())
+        });
+        self.next_check = (!self.destinations.is_empty()).then(|| ctx.now + CHECK_INTERVAL);
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.next_check
+    }
+}

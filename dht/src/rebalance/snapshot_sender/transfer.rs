@@ -1,0 +1,342 @@
+//! One outgoing snapshot: its unacknowledged chunks, its probes, and whether its remainder shrinks.
+
+use super::{CHECK_INTERVAL, PROBE_NUMBER, silence_max};
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::rebalance::room::is_last_copy;
+use crate::replication::Replicas;
+use messages::link::Class;
+use messages::link::size::size_estimate;
+use messages::message::Message;
+use paxos::LogSnapshot;
+use ring::{NodeRef, PartitionId, Time};
+use std::collections::VecDeque;
+use store::SnapshotChunk;
+
+/// The remainder is measured at intervals of this many times `snapshot_timeout`.
+const MEASURE_TIMEOUTS: u32 = 3;
+/// A remainder of more keys is estimated from the partition's growth, because visiting them would stall the node.
+const MEASURED_KEYS_MAX: usize = 100_000;
+/// A transfer that breaks off with this much unacknowledged is too expensive to repeat at once.
+const EXPENSIVE_BYTES: usize = 1 << 20;
+/// A transfer is outrun if its remainder has not shrunk in this many measurements. A single burst of writes is no reason.
+const MEASUREMENTS_WITHOUT_PROGRESS_MAX: u32 = 3;
+
+/// Why a transfer ends before it is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TransferFault {
+    /// One side has lost its state or its role. Another transfer may start at once.
+    Interrupted,
+    /// The receiver does not take it now.
+    Refused,
+    /// Much was sent, and the receiver has not answered.
+    TimedOut,
+    /// Writes add to the remainder as fast as chunks take from it.
+    Outrun,
+}
+
+/// The stream of snapshot messages to one node. A *position* is the number of bytes up to the end of a message.
+#[derive(Debug)]
+pub(super) struct SnapshotLane {
+    pub(super) to: NodeRef,
+    position: usize,
+    /// The position of the chunk that was acknowledged last, and when.
+    last_acked: (usize, Time),
+    pub(super) acked_bytes: usize,
+    pub(super) unacked_bytes: usize,
+    unacked_chunks: usize,
+}
+
+impl SnapshotLane {
+    pub(super) fn new(to: NodeRef) -> SnapshotLane {
+        SnapshotLane {
+            to,
+            position: 0,
+            last_acked: (0, Time(0)),
+            acked_bytes: 0,
+            unacked_bytes: 0,
+            unacked_chunks: 0,
+        }
+    }
+
+    /// Whether another chunk may be built. Two always may, so that the link is busy while the receiver stores a large one.
+    pub(super) fn is_within(&self, window_bytes: usize) -> bool {
+        self.unacked_bytes < window_bytes || self.unacked_chunks < 2
+    }
+
+    /// Sends a message, and returns its position.
+    pub(super) fn send(&mut self, ctx: &mut Context, message: Message) -> usize {
+        self.position += size_estimate(&message);
+        ctx.count_for_link(self.to.id, &message);
+        ctx.send(self.to, message);
+        self.position
+    }
+
+    fn is_queued(&self, ctx: &Context, position: usize) -> bool {
+        self.position - position < ctx.links.backlog_bytes(self.to.id, Class::Snapshot)
+    }
+
+    fn release(&mut self, chunk: &UnackedChunk) {
+        self.unacked_bytes -= chunk.size_bytes;
+        self.unacked_chunks -= 1;
+    }
+}
+
+#[derive(Debug)]
+struct UnackedChunk {
+    chunk: SnapshotChunk,
+    size_bytes: usize,
+    position: usize,
+}
+
+/// The last measurement of a transfer's remainder.
+#[derive(Clone, Copy, Debug)]
+struct RemainderSample {
+    at: Time,
+    bytes: usize,
+    /// Progress is a new minimum, or a remainder that merely fluctuates would seem to shrink.
+    least_bytes: usize,
+    times_above_least: u32,
+    partition_bytes: usize,
+}
+
+/// The transfer of one partition to one node.
+#[derive(Debug)]
+pub(super) struct OutgoingTransfer {
+    pub(super) id: u64,
+    partition: PartitionId,
+    pub(super) began: Time,
+    is_for_learner: bool,
+    is_last_copy: bool,
+    unacked: VecDeque<UnackedChunk>,
+    /// The state of the log when the last chunk was built.
+    snapshot: Option<LogSnapshot>,
+    /// The numbers of chunks that are acknowledged, and that are sent. A loss moves the latter back.
+    acked: u32,
+    sent: u32,
+    /// After a loss, one chunk has to arrive before others follow, since the receiver may still be dropping them.
+    is_recovering: bool,
+    /// The position of the last message.
+    position: usize,
+    silent_since: Time,
+    /// When the unanswered probe was sent, and how many chunks were ahead of the first such probe.
+    probe: Option<(Time, u32)>,
+    /// The size of the chunks that are not built yet, approximately.
+    pub(super) unbuilt_bytes: usize,
+    measured: RemainderSample,
+}
+
+impl OutgoingTransfer {
+    pub(super) fn begin(
+        ctx: &mut Context,
+        p: &mut Partition,
+        to: NodeRef,
+        is_for_learner: bool,
+    ) -> OutgoingTransfer {
+        let id = ctx.next_id();
+        // A durable receiver writes the chunks to its WAL, which the previous release may still have to read.
+        let may_split =
+            ctx.peers.protocol(to.id) >= 4 && (!to.id.is_durable() || ctx.peers.feature_level >= 2);
+        p.records.begin_bounded_snapshot(id, ctx.config.metadata_bytes_max(), may_split);
+        OutgoingTransfer {
+            id,
+            partition: p.id,
+            began: ctx.now,
+            is_for_learner,
+            is_last_copy: is_last_copy(ctx, p) && !p.log.members().contains(to.id),
+            unacked: VecDeque::new(),
+            snapshot: None,
+            acked: 0,
+            sent: 0,
+            is_recovering: false,
+            position: 0,
+            silent_since: ctx.now,
+            probe: None,
+            unbuilt_bytes: p.records.bytes(),
+            measured: RemainderSample {
+                at: ctx.now,
+                bytes: usize::MAX,
+                least_bytes: usize::MAX,
+                times_above_least: 0,
+                partition_bytes: p.records.bytes(),
+            },
+        }
+    }
+
+    pub(super) fn end(self, replicas: &mut Replicas, lane: &mut SnapshotLane) {
+        self.unacked.iter().for_each(|chunk| lane.release(chunk));
+        if let Some(p) = replicas.get_mut(self.partition) {
+            p.records.end_snapshot(self.id);
+            p.write_credit_bytes = None;
+        }
+    }
+
+    /// Whether some chunks have arrived, and the last one is not built yet, so that no log is retained for it.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.acked > 0 && self.snapshot.is_none()
+    }
+
+    fn has_lost_chunk(&self) -> bool {
+        self.unacked.back().is_some_and(|last| last.chunk.number >= self.sent)
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.snapshot.is_none() || self.has_lost_chunk()
+    }
+
+    pub(super) fn can_send(&self, may_build: bool) -> bool {
+        // If the probe finds a loss, the receiver has dropped all later chunks too.
+        let may_build = may_build && (self.probe.is_none() || self.unacked.is_empty());
+        (!self.is_recovering || self.sent == self.acked)
+            && (self.has_lost_chunk() || may_build && self.snapshot.is_none())
+    }
+
+    /// Sends the first chunk that was lost, or else a new one.
+    pub(super) fn send_chunk(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        lane: &mut SnapshotLane,
+    ) -> Result<(), TransferFault> {
+        if !self.has_lost_chunk() {
+            self.build_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
+        }
+        let partition = self.partition;
+        if self.is_last_copy && self.sent == 0 && ctx.peers.protocol(lane.to.id) >= 4 {
+            lane.send(ctx, Message::LastCopy { partition });
+        }
+        let next = self
+            .unacked
+            .iter_mut()
+            .rfind(|c| c.chunk.number == self.sent)
+            .ok_or(TransferFault::Interrupted)?;
+        let (chunk, snapshot) = (next.chunk.clone(), self.snapshot.clone().filter(|_| next.chunk.is_last()));
+        next.position =
+            lane.send(ctx, Message::SnapshotChunk { partition, transfer: self.id, chunk, snapshot });
+        if self.sent == self.acked {
+            self.silent_since = ctx.now;
+        }
+        (self.position, self.sent) = (next.position, self.sent + 1);
+        Ok(())
+    }
+
+    fn build_chunk(&mut self, ctx: &Context, replicas: &mut Replicas, lane: &mut SnapshotLane) -> Option<()> {
+        let p = replicas.get_mut(self.partition)?;
+        // The first chunk of a large snapshot is empty, so that it follows a `LastCopy` or a request before that expires.
+        let is_opening = self.sent == 0 && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
+        let chunk = p
+            .records
+            .next_chunk(self.id, if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max })?;
+        let size_bytes = chunk.size_bytes();
+        self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
+        p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
+        if chunk.is_last() {
+            // Retain the entries decided from here on, so that the receiver can catch up from the log.
+            p.log.add_learner(lane.to);
+            (self.snapshot, self.unbuilt_bytes) = (Some(p.log.snapshot()), 0);
+        }
+        lane.unacked_bytes += size_bytes;
+        lane.unacked_chunks += 1;
+        self.unacked.push_back(UnackedChunk { chunk, size_bytes, position: 0 });
+        Some(())
+    }
+
+    pub(super) fn on_ack(
+        &mut self,
+        now: Time,
+        chunks: u32,
+        lane: &mut SnapshotLane,
+    ) -> Result<(), TransferFault> {
+        if chunks == 0 && self.acked > 0 && self.probe.is_some() {
+            // The receiver has dropped this transfer. Earlier chunks cannot be sent again.
+            return Err(TransferFault::Interrupted);
+        } else if chunks < self.acked {
+            return Ok(());
+        }
+        self.silent_since = now;
+        if self.probe.take().is_some_and(|(_, chunks_ahead)| chunks == self.acked && chunks < chunks_ahead) {
+            (self.sent, self.is_recovering) = (chunks, true);
+        }
+        while let Some(first) = self.unacked.pop_front_if(|c| c.chunk.number < chunks) {
+            lane.release(&first);
+            lane.acked_bytes += first.size_bytes;
+            lane.last_acked = (first.position, now);
+            (self.acked, self.is_recovering) = (self.acked + 1, false);
+        }
+        self.sent = self.sent.max(self.acked);
+        Ok(())
+    }
+
+    /// Probes the receiver if it is silent. A transfer that waits for its turn keeps itself alive that way.
+    pub(super) fn check(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        lane: &mut SnapshotLane,
+    ) -> Result<(), TransferFault> {
+        let (now, to) = (ctx.now, lane.to.id);
+        let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
+        let is_obsolete = || {
+            p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
+                || ctx.is_live(to) && ctx.target_members(p.id).iter().all(|n| n.id != to)
+        };
+        if ctx.is_gone(to) || self.is_for_learner && self.snapshot.is_none() && is_obsolete() {
+            return Err(TransferFault::Interrupted);
+        }
+        self.check_remainder(ctx, p)?;
+        let oldest = self.unacked.front().map_or(self.position, |first| first.position);
+        if self.sent == 0 || lane.is_queued(ctx, oldest) {
+            self.silent_since = now;
+        } else if lane.last_acked.0 < oldest {
+            self.silent_since = self.silent_since.max(lane.last_acked.1);
+        }
+        let probed_at = self.probe.map_or(self.silent_since, |(at, _)| at.max(self.silent_since));
+        if now.since(self.silent_since) >= silence_max(ctx, to) {
+            let is_expensive =
+                self.unacked.iter().map(|chunk| chunk.size_bytes).sum::<usize>() >= EXPENSIVE_BYTES;
+            return Err(if is_expensive { TransferFault::TimedOut } else { TransferFault::Interrupted });
+        } else if now.since(probed_at) >= CHECK_INTERVAL.max(ctx.round_trip(to) * 2)
+            && (self.probe.is_none() || !lane.is_queued(ctx, self.position))
+        {
+            self.probe = Some((now, self.probe.map_or(self.sent, |(_, chunks_ahead)| chunks_ahead)));
+            let chunk = SnapshotChunk {
+                number: PROBE_NUMBER,
+                records: Vec::new(),
+                histories: Vec::new(),
+                metadata: None,
+            };
+            let probe = Message::SnapshotChunk {
+                partition: self.partition,
+                transfer: self.id,
+                chunk,
+                snapshot: None,
+            };
+            self.position = lane.send(ctx, probe);
+        }
+        Ok(())
+    }
+
+    fn check_remainder(&mut self, ctx: &Context, p: &mut Partition) -> Result<(), TransferFault> {
+        let (last, partition_bytes) = (self.measured, p.records.bytes());
+        // While one large chunk is on its way, the remainder says nothing.
+        if ctx.now.since(last.at) < ctx.config.snapshot_timeout * MEASURE_TIMEOUTS
+            || self.unbuilt_bytes == last.bytes && last.bytes > 0
+        {
+            return Ok(());
+        }
+        let estimate = self.unbuilt_bytes + partition_bytes.saturating_sub(last.partition_bytes);
+        let bytes = p.records.snapshot_remainder_bytes(self.id, MEASURED_KEYS_MAX).unwrap_or(estimate);
+        let times_above_least =
+            if bytes < last.least_bytes || bytes == 0 { 0 } else { last.times_above_least + 1 };
+        let least_bytes = last.least_bytes.min(bytes);
+        self.measured =
+            RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes };
+        self.unbuilt_bytes = bytes;
+        if times_above_least > 0 && is_last_copy(ctx, p) {
+            p.write_credit_bytes.get_or_insert(0);
+        } else if times_above_least >= MEASUREMENTS_WITHOUT_PROGRESS_MAX && bytes >= last.bytes {
+            return Err(TransferFault::Outrun);
+        }
+        Ok(())
+    }
+}

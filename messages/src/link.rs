@@ -1,0 +1,164 @@
+//! The contract between the core and the links to its peers: which messages keep their order, how they share a link, and
+//! what a link reports.
+//!
+//! Source: `docs/design/protocol.md`, "Flow control".
+
+pub mod queue;
+mod repeats;
+pub mod size;
+
+use crate::message::Message;
+use ring::PartitionId;
+
+/// A smaller message costs about as much as asking whether it is needed.
+pub const PAYLOAD_BYTES_MIN: usize = 1 << 10;
+/// The size limit of [`Class::Small`].
+pub const SMALL_BYTES_MAX: usize = 16 << 10;
+/// The size limit of [`Class::Medium`].
+pub const MEDIUM_BYTES_MAX: usize = 512 << 10;
+/// The peer protocol from which messages travel in fragments, attempts are probed, and transfers are aborted explicitly.
+pub const FLOW_CONTROL_PROTOCOL: u32 = 5;
+
+/// The messages of one lane arrive in order. Those of different lanes may overtake each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Membership and leadership checks. Nothing overtakes them.
+    Control,
+    /// The replication of a partition.
+    Log(PartitionId),
+    /// A gateway's attempts in a partition.
+    Attempts(PartitionId),
+    /// The replies whose size is up to this power of two. They need no order, but must not outnumber the other lanes.
+    Replies(u32),
+    /// The snapshots of all partitions.
+    Snapshots,
+    /// Hints, reports and operators' queries.
+    Other,
+}
+
+impl Lane {
+    /// The lane of a message of this size, which is the same on both hops of a relay.
+    pub fn of(message: &Message, size_bytes: usize) -> Lane {
+        match message {
+            Message::Relay { messages, .. } => {
+                messages.first().map_or(Lane::Other, |first| Lane::of(first, size_bytes))
+            }
+            Message::Log { partition, .. }
+            | Message::SnapshotRequest { partition }
+            | Message::SnapshotAck { partition, .. }
+            | Message::ForceRecovery { partition, .. } => Lane::Log(*partition),
+            Message::Attempt { partition, .. } | Message::StaleRead { partition, .. } => {
+                Lane::Attempts(*partition)
+            }
+            Message::AttemptReply { .. } | Message::StaleReadReply { .. } => {
+                Lane::Replies(size_bytes.next_power_of_two().ilog2())
+            }
+            Message::SnapshotChunk { .. } | Message::LastCopy { .. } | Message::SnapshotAbort { .. } => {
+                Lane::Snapshots
+            }
+            Message::Join { .. }
+            | Message::JoinAccepted(_)
+            | Message::JoinAcceptedAtLevel(..)
+            | Message::JoinDenied(_)
+            | Message::RejoinProbe { .. }
+            | Message::RejoinDenied(_)
+            | Message::Dissolve { .. }
+            | Message::Gossip(_)
+            | Message::Greeting(_)
+            | Message::Chord(_)
+            | Message::IdentityProbe { .. }
+            | Message::IdentityReply { .. }
+            | Message::LeadershipCheck { .. }
+            | Message::LeadershipCheckReply { .. } => Lane::Control,
+            Message::FreshnessCheck { .. }
+            | Message::FreshnessCheckReply { .. }
+            | Message::LeaderHint { .. }
+            | Message::NoRoom { .. }
+            | Message::Balance(_)
+            | Message::Inspect { .. }
+            | Message::InspectReply { .. }
+            | Message::ListCollections { .. }
+            | Message::ListCollectionsReply { .. }
+            | Message::LocalCollections { .. }
+            | Message::RecoverySurvey { .. }
+            | Message::RecoverySurveyReply { .. } => Lane::Other,
+        }
+    }
+}
+
+/// The classes share a link fragment by fragment, so a message waits only for its lane and for others of about its size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    /// [`Lane::Control`].
+    Control,
+    /// Up to [`SMALL_BYTES_MAX`].
+    Small,
+    /// Up to [`MEDIUM_BYTES_MAX`].
+    Medium,
+    /// Anything larger.
+    Large,
+    /// [`Lane::Snapshots`].
+    Snapshot,
+}
+
+/// One value for each class, at [`Class::index`].
+pub type PerClass<T> = [T; 5];
+
+impl Class {
+    /// All classes, the most urgent first.
+    pub const ALL: PerClass<Class> =
+        [Class::Control, Class::Small, Class::Medium, Class::Large, Class::Snapshot];
+
+    /// The class of a message of this size in this lane.
+    pub fn of(lane: Lane, size_bytes: usize) -> Class {
+        match lane {
+            Lane::Control => Class::Control,
+            Lane::Snapshots => Class::Snapshot,
+            Lane::Log(_) | Lane::Attempts(_) | Lane::Replies(_) | Lane::Other => Class::by_size(size_bytes),
+        }
+    }
+
+    /// The class of entries, attempts and replies of this size.
+    pub fn by_size(size_bytes: usize) -> Class {
+        if size_bytes <= SMALL_BYTES_MAX {
+            Class::Small
+        } else if size_bytes <= MEDIUM_BYTES_MAX {
+            Class::Medium
+        } else {
+            Class::Large
+        }
+    }
+
+    /// Its position in [`Class::ALL`].
+    pub fn index(self) -> usize {
+        match self {
+            Class::Control => 0,
+            Class::Small => 1,
+            Class::Medium => 2,
+            Class::Large => 3,
+            Class::Snapshot => 4,
+        }
+    }
+}
+
+/// The state of the link to a peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkReport {
+    /// The bytes that wait to be sent.
+    pub backlog_bytes: PerClass<usize>,
+    /// The part of that which is in the lanes of logs.
+    pub log_backlog_bytes: PerClass<usize>,
+    /// The lanes in which a medium or large message is being sent, or is among the next.
+    pub busy_lanes: Vec<Lane>,
+    /// The bytes written since the last report.
+    pub sent_bytes: usize,
+}
+
+/// What the transport tells the core about a link. The core never queries the transport, so the two can be on different threads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkEvent {
+    /// It follows a new connection and each change of the backlog, and is repeated while there is a backlog.
+    Report(LinkReport),
+    /// A message of this lane is arriving in fragments. It is repeated while that lasts.
+    Arriving(Lane),
+}

@@ -1,0 +1,296 @@
+//! The sending side of an established connection: moves messages from its queue to its socket while that has room.
+//!
+//! While nothing waits, small messages are encoded straight into the write buffer. Large ones are encoded on another
+//! thread, and the other classes keep the socket busy meanwhile.
+
+use super::Peers;
+use super::connect::PeerConnection;
+use super::fragment::FragmentHeader;
+use super::frame::{FrameBuffer, HEAD_BYTES};
+use super::frame_budget::FramePermit;
+use super::unsent_limit::UnsentLimit;
+use super::writer::Writer;
+use crate::memory_budget::Reservation;
+use crate::offload;
+use bytes::{Buf, Bytes};
+use core::time::Duration;
+use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
+use messages::link::{Class, FLOW_CONTROL_PROTOCOL, LinkReport, PerClass};
+use messages::{Message, Trace};
+use ring::{NodeRef, Time};
+use std::io;
+use std::sync::Arc;
+use tokio::time::Instant;
+use tracing::debug;
+
+/// A full-size packet is sent at least this often, to detect a path that has started to drop them.
+const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(1);
+/// The core gets a report at least this often while anything is sent.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Snapshots are compressed for this long after the socket was full, because the link is then slower than this node.
+const COMPRESSES_FOR: Duration = Duration::from_secs(2);
+/// Bytes written before other tasks get their turn.
+const WRITTEN_AT_ONCE_BYTES_MAX: usize = 1 << 20;
+
+/// What a queued message has beside its content.
+#[derive(Debug)]
+pub(super) struct Attachment {
+    pub(super) trace: Option<Trace>,
+    /// The memory of a message that is relayed for another node. This node's own share their values with its logs.
+    pub(super) _reservation: Option<Reservation>,
+}
+
+/// A batch that has to be encoded as a frame of its own.
+#[derive(Debug)]
+pub(super) struct EncodeJob {
+    class: Class,
+    batch: MessageBatch<Attachment>,
+    peer: NodeRef,
+    has_fragments: bool,
+    compresses: bool,
+}
+
+/// The unwritten rest of such a frame.
+#[derive(Debug)]
+pub(super) struct EncodedFrame {
+    class: Class,
+    /// `None` for a peer that takes no fragments.
+    header: Option<FragmentHeader>,
+    bytes: Bytes,
+    _permit: Option<FramePermit>,
+}
+
+impl EncodeJob {
+    /// Waits for memory, and encodes on another thread.
+    pub(super) async fn run(self, peers: Arc<Peers>) -> EncodedFrame {
+        let size_bytes = self.batch.size_bytes;
+        let permit = peers.outbound.acquire(size_bytes).await;
+        offload::run_blocking_if_large(size_bytes, move || self.encode(&peers, Some(permit))).await
+    }
+
+    fn encode(self, peers: &Peers, _permit: Option<FramePermit>) -> EncodedFrame {
+        let (class, mut frames) = (self.class, FrameBuffer::with_capacity(self.batch.size_bytes));
+        self.batch.messages.iter().for_each(|(message, a)| frames.put(message, a.trace, peers, self.peer));
+        let frame = frames.into_first_frame();
+        if !self.has_fragments {
+            return EncodedFrame { class, header: None, bytes: frame, _permit };
+        }
+        let (header, bytes) =
+            FragmentHeader::pack(class, self.batch.lane, frame.slice(HEAD_BYTES..), self.compresses);
+        EncodedFrame { class, header: Some(header), bytes, _permit }
+    }
+}
+
+#[derive(Debug, Default)]
+enum ClassState {
+    #[default]
+    Idle,
+    Encoding,
+    Writing(EncodedFrame),
+}
+
+/// An established connection with its unwritten messages.
+#[derive(Debug)]
+pub(super) struct Sender {
+    pub(super) peer: NodeRef,
+    protocol: u32,
+    pub(super) writer: Writer,
+    queue: SendQueue<Attachment>,
+    classes: PerClass<ClassState>,
+    /// The class whose frame nothing may interrupt, because the peer takes no fragments.
+    exclusive: Option<Class>,
+    /// For the link's task, which returns each result to [`Sender::on_encoded`].
+    pub(super) jobs: Vec<EncodeJob>,
+    frames: FrameBuffer,
+    unsent_limit: UnsentLimit,
+    is_full: bool,
+    /// When the socket last became full.
+    full_at: Instant,
+    opened_at: Instant,
+    pub(super) written_at: Instant,
+    /// The payload of a full-size packet, and when the last one was written.
+    packet_bytes: usize,
+    packet_at: Instant,
+    unreported_bytes: usize,
+    reported_at: Instant,
+    pub(super) is_report_due: bool,
+}
+
+impl Sender {
+    pub(super) fn new(connection: PeerConnection, limits: QueueLimits) -> Sender {
+        let (writer, now) = (Writer::new(connection.stream), Instant::now());
+        writer.limit_unsent(UnsentLimit::INITIAL.bytes());
+        Sender {
+            peer: connection.peer,
+            protocol: connection.protocol,
+            writer,
+            queue: SendQueue::new(limits),
+            classes: PerClass::default(),
+            exclusive: None,
+            jobs: Vec::new(),
+            frames: FrameBuffer::default(),
+            unsent_limit: UnsentLimit::INITIAL,
+            is_full: false,
+            full_at: now,
+            opened_at: now,
+            written_at: now,
+            packet_bytes: connection.packet_bytes,
+            packet_at: now,
+            unreported_bytes: 0,
+            reported_at: now,
+            is_report_due: true,
+        }
+    }
+
+    /// The number of unwritten messages. The write buffer counts as one.
+    pub(super) fn waiting(&self) -> usize {
+        self.queue.len() + usize::from(self.is_full || !self.frames.is_empty())
+    }
+
+    /// Whether [`Sender::write`] has more to do once the socket has room.
+    pub(super) fn wants_write(&self) -> bool {
+        self.is_full || self.next_class().is_some()
+    }
+
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        mut message: Message,
+        size_bytes: usize,
+        attachment: Attachment,
+        peers: &Peers,
+    ) {
+        if self.protocol < proto::peer::PROTOCOL_MAX && !message.adapt_to(self.protocol) {
+            return;
+        }
+        if !self.is_full
+            && self.frames.len() < self.unsent_limit.bytes()
+            && self.queue.may_bypass(&message, size_bytes)
+        {
+            return self.frames.put(&message, attachment.trace, peers, self.peer);
+        }
+        self.is_report_due = true;
+        if !self.queue.push(self.time(Instant::now()), message, size_bytes, attachment) {
+            debug!(peer = %self.peer, "dropped a message: the send queue is full, or has it already");
+        }
+    }
+
+    pub(super) fn on_encoded(&mut self, frame: EncodedFrame) {
+        let index = frame.class.index();
+        self.classes[index] = ClassState::Writing(frame);
+    }
+
+    /// Writes as much as the socket takes. Never blocks.
+    pub(super) fn write(&mut self, peers: &Peers) -> io::Result<()> {
+        let (now, was_full, mut written_bytes) = (Instant::now(), self.is_full, 0);
+        while written_bytes < WRITTEN_AT_ONCE_BYTES_MAX {
+            if !self.is_full {
+                self.fill(now, peers);
+                if self.frames.is_empty() {
+                    break;
+                }
+                self.pad_if_due(now);
+            }
+            let bytes = self.frames.finish();
+            let taken = self.writer.try_write(bytes)?;
+            bytes.advance(taken);
+            written_bytes += taken;
+            self.is_full = !bytes.is_empty() || self.writer.has_unsent();
+            if self.is_full {
+                break;
+            }
+            self.frames.clear();
+        }
+        if written_bytes > 0 {
+            let limit = self.unsent_limit.adapted(written_bytes, was_full.then(|| now - self.full_at));
+            if core::mem::replace(&mut self.unsent_limit, limit) != limit {
+                self.writer.limit_unsent(limit.bytes());
+            }
+            self.written_at = now;
+            self.unreported_bytes += written_bytes;
+            self.is_report_due |= now - self.reported_at >= REPORT_INTERVAL;
+        }
+        if self.is_full && (written_bytes > 0 || !was_full) {
+            self.full_at = now;
+        }
+        Ok(())
+    }
+
+    /// The report for the core, if one is due.
+    pub(super) fn take_report(&mut self) -> Option<LinkReport> {
+        core::mem::take(&mut self.is_report_due).then(|| {
+            self.reported_at = Instant::now();
+            self.queue.report(core::mem::take(&mut self.unreported_bytes))
+        })
+    }
+
+    fn time(&self, now: Instant) -> Time {
+        Time(0) + (now - self.opened_at)
+    }
+
+    fn next_class(&self) -> Option<Class> {
+        self.queue.next_class(|class| {
+            self.exclusive.is_none_or(|only| only == class)
+                && !matches!(self.classes[class.index()], ClassState::Encoding)
+        })
+    }
+
+    /// Moves about one fragment from the queue into the write buffer.
+    fn fill(&mut self, now: Instant, peers: &Peers) {
+        let fragment_bytes = self.unsent_limit.fragment_bytes();
+        while !self.queue.is_empty()
+            && self.frames.len() < fragment_bytes
+            && let Some(class) = self.next_class()
+        {
+            self.is_report_due = true;
+            let ClassState::Writing(frame) = &mut self.classes[class.index()] else {
+                self.begin_batch(now, class, peers);
+                continue;
+            };
+            let part = frame.bytes.split_to(fragment_bytes.min(frame.bytes.len()));
+            let (buffer, left_bytes) = (self.frames.finish(), frame.bytes.len());
+            match frame.header {
+                Some(header) => header.put(buffer, part.len()),
+                None => self.exclusive = (left_bytes > 0).then_some(class),
+            }
+            buffer.extend_from_slice(&part);
+            if left_bytes == 0 {
+                self.classes[class.index()] = ClassState::Idle;
+            }
+            self.queue.advance(self.time(now), class, part.len(), left_bytes);
+        }
+    }
+
+    fn begin_batch(&mut self, now: Instant, class: Class, peers: &Peers) {
+        let batch =
+            self.queue.begin(self.time(now), class).expect("an idle class has a turn only if it has a batch");
+        let has_fragments = self.protocol >= FLOW_CONTROL_PROTOCOL;
+        let compresses = has_fragments && class == Class::Snapshot && now - self.full_at < COMPRESSES_FOR;
+        if class <= Class::Small || batch.size_bytes <= self.unsent_limit.bytes() / 2 && !compresses {
+            let before = self.frames.len();
+            batch
+                .messages
+                .iter()
+                .for_each(|(message, a)| self.frames.put(message, a.trace, peers, self.peer));
+            return self.queue.advance(self.time(now), class, self.frames.len() - before, 0);
+        }
+        let job = EncodeJob { class, batch, peer: self.peer, has_fragments, compresses };
+        // A thread switch for each ordinary chunk would leave a fast link idle.
+        if Class::by_size(job.batch.size_bytes) == Class::Large {
+            self.classes[class.index()] = ClassState::Encoding;
+            self.jobs.push(job);
+        } else {
+            self.on_encoded(job.encode(peers, None));
+        }
+    }
+
+    /// Pads the pending write to a full-size packet if none was sent recently.
+    fn pad_if_due(&mut self, now: Instant) {
+        if self.frames.len() >= self.packet_bytes {
+            self.packet_at = now;
+        } else if now - self.packet_at >= FULL_PACKET_INTERVAL {
+            self.packet_at = now;
+            self.frames.pad_to_packet(self.packet_bytes);
+        }
+    }
+}
