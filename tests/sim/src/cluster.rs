@@ -7,6 +7,7 @@
 //!    accept it from the sender's ring.
 //! 4. Every request gets exactly one reply, unless its process dies.
 
+mod bandwidth;
 mod connections;
 mod cpu;
 mod disks;
@@ -33,6 +34,7 @@ use crate::stale::StaleChecker;
 use crate::sync_rules::SyncChecker;
 use crate::transcript::Transcript;
 use crate::volume::{Exit, Volume, VolumeId};
+use bandwidth::Bandwidth;
 use core::time::Duration;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, Time};
@@ -83,6 +85,11 @@ enum Queued {
         node: NodeId,
         serial: u64,
     },
+    /// A link with a rate has room, or something to send.
+    Link {
+        from: NodeRef,
+        to: NodeRef,
+    },
     Note(SimTimer),
 }
 
@@ -105,6 +112,7 @@ pub struct Cluster<M> {
     processes: BTreeMap<NodeId, Process<M>>,
     at_address: BTreeMap<SocketAddr, NodeId>,
     network: Network,
+    bandwidth: Bandwidth,
     invariants: InvariantChecker,
     coverage: Coverage,
     transcript: Transcript,
@@ -161,6 +169,7 @@ impl<M: Machine> Cluster<M> {
             processes: BTreeMap::new(),
             at_address: BTreeMap::new(),
             network: Network::new(settings.reliable_network(), SimRng::new(seed, RngStream::Network)),
+            bandwidth: Bandwidth::default(),
             invariants: InvariantChecker::default(),
             coverage: Coverage::default(),
             transcript: Transcript::new(is_printed),
@@ -372,6 +381,10 @@ impl<M: Machine> Cluster<M> {
                 self.step_disk(node, serial)?;
                 Ok(None)
             }
+            Queued::Link { from, to } => {
+                self.step_link(from, to)?;
+                Ok(None)
+            }
             Queued::Input { to, input } => {
                 self.arrive(to, input)?;
                 Ok(None)
@@ -423,7 +436,9 @@ impl<M: Machine> Cluster<M> {
             let is_queued = match &input {
                 Input::Timeout => is_due,
                 Input::Request { .. } | Input::Connected { .. } | Input::Synced { .. } => true,
-                Input::Message { .. } | Input::Lost { .. } => p.waiting.len() < WAITING_MAX,
+                Input::Message { .. } | Input::Lost { .. } | Input::Link { .. } => {
+                    p.waiting.len() < WAITING_MAX
+                }
             };
             if is_queued {
                 p.waiting.push_back(input);
@@ -480,6 +495,7 @@ impl<M: Machine> Cluster<M> {
                 self.transcript.note(self.now, "lost", &[to.id.0, peer.id.0]);
                 p.machine.handle_connection_lost(local, peer);
             }
+            Input::Link { peer, event } => p.machine.handle_link(local, peer, event),
             Input::Connected { peer, protocol } => {
                 self.transcript.line(self.now, format_args!("{to} speaks protocol {protocol} with {peer}"));
                 p.machine.handle_peer_protocol(peer, protocol);
@@ -586,6 +602,14 @@ impl<M: Machine> Cluster<M> {
             self.coverage.message(&message);
         }
         self.resources.iter_mut().try_for_each(|r| r.on_sent(me.id, &message))?;
+        if let Some(message) = self.queue_for_link(me, to, message) {
+            self.transmit(me, to, message);
+        }
+        Ok(())
+    }
+
+    /// Gives a message to the network.
+    fn transmit(&mut self, me: NodeRef, to: NodeRef, message: Message) {
         let mut arrivals = core::mem::take(&mut self.arrivals);
         self.network.arrivals(self.now, me.addr, to.addr, &message, &mut arrivals);
         if let Some(at) = self.network.rejection(self.now, me.addr, to.addr) {
@@ -597,9 +621,7 @@ impl<M: Machine> Cluster<M> {
                 format_args!("{} > {} lost {}", me.addr, to.addr, names::message(&message).1),
             );
         }
-        let Some((ring, origin)) = self.processes.get(&me.id).map(|p| (p.ring, p.origin())) else {
-            return Ok(());
-        };
+        let Some((ring, origin)) = self.processes.get(&me.id).map(|p| (p.ring, p.origin())) else { return };
         let mut copies = Some(Box::new(message));
         for (i, at) in arrivals.iter().enumerate() {
             // Mostly there is one arrival, which needs no copy.
@@ -611,7 +633,6 @@ impl<M: Machine> Cluster<M> {
             );
         }
         self.arrivals = arrivals;
-        Ok(())
     }
 
     /// Records a reply. Returns the exit that follows it, if any.

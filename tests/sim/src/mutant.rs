@@ -25,6 +25,7 @@ use core::mem;
 use dht::partition::Partition;
 use dht::{Core, DhtNode, Replay, RestoreError};
 use durable::EarlySync;
+use messages::link::LinkEvent;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::stale::StaleAnswer;
 use messages::storage::{WalSpace, WriteBatch};
@@ -421,6 +422,10 @@ impl Core for MutantNode {
         self.now = now;
         self.read_early_for_client(id, &request);
         self.node.handle_request(now, id, request);
+    }
+    fn handle_link(&mut self, now: Time, peer: NodeRef, event: LinkEvent) {
+        self.now = now;
+        self.node.handle_link(now, peer, event);
     }
     fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         self.now = now;

@@ -9,6 +9,7 @@
 use crate::machine::Machine;
 use crate::volume::VolumeId;
 use core::time::Duration;
+use messages::link::LinkEvent;
 use messages::{Message, Request, RequestId};
 use ring::{NodeId, NodeRef, RingId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -101,6 +102,13 @@ pub enum Input {
     Lost {
         /// The peer at the other end.
         peer: NodeRef,
+    },
+    /// A link with a rate has something to report.
+    Link {
+        /// The peer at the other end.
+        peer: NodeRef,
+        /// The report.
+        event: LinkEvent,
     },
     /// A handshake has finished.
     Connected {

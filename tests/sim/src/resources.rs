@@ -12,7 +12,7 @@
 //! 5. "replay": a start takes about a second of CPU time.
 
 pub mod bursts;
-mod size;
+pub(crate) mod size;
 mod work;
 
 pub use size::memory_bytes;

@@ -41,6 +41,11 @@ impl<M: Machine> Hosts<M> {
         self.cluster.network().clog(links(hosts, hosts), delay)
     }
 
+    /// Makes the links from the hosts in `from` to those in `to` share a rate.
+    pub fn limit_rate(&mut self, from: &[u16], to: &[u16], bytes_per_second: usize) {
+        self.cluster.limit_rate(links(from, to), bytes_per_second);
+    }
+
     /// Ends one network fault.
     pub fn reconnect(&mut self, fault: FaultId) {
         self.cluster.network().end(fault);
@@ -49,5 +54,6 @@ impl<M: Machine> Hosts<M> {
     /// Ends all network faults.
     pub fn heal(&mut self) {
         self.cluster.network().heal();
+        self.cluster.lift_rate_limits();
     }
 }

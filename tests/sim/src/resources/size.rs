@@ -9,7 +9,7 @@ use store::collection::{KeyRange, PageBudget, RangeQuery};
 const ALLOCATION_BYTES_MIN: usize = 32;
 
 /// The size of a value on the wire.
-pub(super) fn encoded_bytes(value: &impl Serialize) -> usize {
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, Size::default()).expect("everything in a message has an encoding")
 }
 

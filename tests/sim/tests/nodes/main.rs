@@ -3,6 +3,7 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 
 mod balancing;
+mod bandwidth;
 mod bounded_state;
 mod collections;
 mod coordinator;

@@ -1,0 +1,233 @@
+//! Flow control on links with a rate: a byte crosses once, and small requests do not wait for large ones.
+
+use core::time::Duration;
+use dht::Config;
+use messages::{Reply, Request};
+use sim::hosts::{Hosts, PARTITIONS, get};
+use sim::network::host;
+use sim::process::Release;
+use store::{Change, Condition, Key, Value};
+
+const MIB: usize = 1 << 20;
+/// One Mbit/s, in bytes per second.
+const MBIT: usize = 125_000;
+
+fn hosts(partitions: u32) -> Hosts {
+    let mut h = Hosts::with(
+        1,
+        Config { partitions, operation_deadline: Duration::from_secs(20), ..Config::default() },
+    );
+    // Hashing megabytes after each input would take most of the time.
+    h.cluster.set_records_check_interval(100_000);
+    h
+}
+
+fn put(key: &str, value: &Value) -> Request {
+    let change = Change::Put { value: value.clone(), condition: Condition::Always };
+    Request::Change { key: Key::new(key.as_bytes()), change }
+}
+
+fn value(bytes: usize) -> Value {
+    Value::bytes(&vec![7; bytes])
+}
+
+fn store(h: &mut Hosts, at: u16, key: &str, value: &Value) {
+    let id = h.submit(at, put(key, value));
+    let reply = h.reply(id);
+    assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+}
+
+/// The first key of each partition that a host leads.
+fn keys_led_by(h: &Hosts, leader: u16) -> Vec<String> {
+    let process = h.cluster.processes().find(|p| host(p.me.addr) == leader).expect("it runs");
+    let led = process.machine.partitions().filter(|p| p.log.is_serving());
+    led.filter_map(|p| Some(String::from_utf8_lossy(p.records.iter().next()?.0.as_bytes()).into_owned()))
+        .collect()
+}
+
+/// Three nodes with open sessions, and a key in most partitions.
+fn ring_with_keys() -> Hosts {
+    let mut h = hosts(PARTITIONS).formed(3);
+    h.advance_ms(5000);
+    (0..150).for_each(|i| h.write(1 + i % 3, &format!("key {}", i / 3)));
+    h
+}
+
+/// Two nodes with `count` values, and the links to a third that has yet to start.
+fn before_join(partitions: u32, count: usize, value: &Value, rate: usize, round_trip_ms: u64) -> Hosts {
+    let mut h = hosts(partitions).formed(2);
+    (0..count).for_each(|i| store(&mut h, 1, &format!("key {i}"), value));
+    h.limit_rate(&[1, 2], &[3], rate);
+    h.delay(&[1, 2, 3], Duration::from_millis(round_trip_ms / 2));
+    h
+}
+
+fn replicas_at(h: &Hosts, at: u16) -> usize {
+    h.cluster.processes().filter(|p| host(p.me.addr) == at).flat_map(|p| p.machine.partitions()).count()
+}
+
+fn assert_carried_once(h: &Hosts, data_bytes: usize) {
+    let carried_bytes = h.cluster.carried_bytes();
+    assert!(
+        (data_bytes..data_bytes * 115 / 100).contains(&carried_bytes),
+        "{carried_bytes} bytes for {data_bytes}"
+    );
+}
+
+#[test]
+fn a_join_fills_its_link_and_sends_each_byte_once() {
+    for (partitions, count, value_bytes, mbit, round_trip_ms, release) in [
+        (1, 12, 8 * MIB, 100, 0, Release::Current),
+        (1, 1000, 16 << 10, 20, 80, Release::Current),
+        (16, 300, 64 << 10, 20, 80, Release::Current),
+        (16, 300, 64 << 10, 20, 80, Release::V0_4),
+        (4, 4, 2 * MIB, 2, 600, Release::Current),
+    ] {
+        let mut h = before_join(partitions, count, &value(value_bytes), mbit * MBIT, round_trip_ms);
+        h.cluster.install(3, release);
+        h.start(3, &[1], false);
+        let time = h.until("the snapshots arrive", |h| u32::try_from(replicas_at(h, 3)) == Ok(partitions));
+        h.until("the node is a member", |h| h.is_fully_replicated(3));
+        assert_carried_once(&h, count * value_bytes);
+        let least = Duration::from_millis(ring::to_u64(count * value_bytes * 1000 / (mbit * MBIT)));
+        assert!(time < least * 5 / 4, "{time:?} instead of {least:?} at {mbit} Mbit/s");
+        h.cluster.check_all_records().expect("the replicas are equal");
+    }
+}
+
+#[test]
+fn a_long_transfer_resumes_after_an_outage() {
+    let mut h = before_join(1, 400, &value(100_000), 20 * MBIT, 20);
+    h.start(3, &[1], false);
+    h.advance_ms(12_000);
+    let cut = h.isolate(3);
+    h.advance_ms(700);
+    h.reconnect(cut);
+    h.until("the node is a member", |h| h.is_fully_replicated(3));
+    assert_carried_once(&h, 40_000_000);
+    h.cluster.check_all_records().expect("the replicas are equal");
+}
+
+/// Writes new keys of 50 kB at this rate, for a time or until `is_done`.
+fn write_at(h: &mut Hosts, at: u16, rate: usize, seconds: usize, is_done: impl Fn(&Hosts) -> bool) {
+    let value = value(50_000);
+    for i in 0..seconds * rate / 50_000 {
+        h.submit(at, put(&format!("a {i}"), &value));
+        h.advance_ms(ring::to_u64(50_000_000 / rate));
+        if is_done(h) {
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_transfer_finishes_if_the_link_is_faster_than_the_writes() {
+    let mut h = before_join(1, 100, &value(100_000), 10 * MBIT, 20);
+    h.start(3, &[1], false);
+    write_at(&mut h, 1, 8 * MBIT, 50, |h| replicas_at(h, 3) == 1);
+    assert_eq!(replicas_at(&h, 3), 1);
+}
+
+#[test]
+fn a_transfer_that_writes_outrun_backs_off() {
+    let mut h = before_join(1, 20, &value(100_000), 2 * MBIT, 20);
+    h.start(3, &[1], false);
+    write_at(&mut h, 1, 3 * MBIT, 240, |_| false);
+    assert!(
+        replicas_at(&h, 3) == 0 && h.cluster.carried_bytes() < 160 * 2 * MBIT,
+        "{}",
+        h.cluster.carried_bytes()
+    );
+}
+
+#[test]
+fn writes_are_throttled_while_they_outrun_the_last_copy() {
+    let mut h = hosts(1).formed(1);
+    (0..20).for_each(|i| store(&mut h, 1, &format!("key {i}"), &value(100_000)));
+    h.limit_rate(&[1], &[2], 2 * MBIT);
+    h.start(2, &[1], false);
+    h.advance_ms(1000);
+    h.submit(1, Request::Leave);
+    write_at(&mut h, 2, 3 * MBIT, 60, |h| replicas_at(h, 2) == 1);
+    assert_eq!(replicas_at(&h, 2), 1);
+}
+
+#[test]
+fn a_slow_follower_falls_behind_and_fills_no_queue() {
+    let (mut h, large) = (ring_with_keys(), value(200_000));
+    let keys = keys_led_by(&h, 1);
+    h.limit_rate(&[1, 2], &[3], 10 * MBIT);
+    for (i, key) in keys.iter().cycle().take(200).enumerate() {
+        h.submit(1, put(key, &large));
+        h.advance_ms(20);
+        let began = h.cluster.now();
+        h.write(2, &format!("key {}", i % 50));
+        assert!(h.cluster.now().since(began) < Duration::from_secs(1));
+    }
+    assert!(
+        (200_000..2 * MIB).contains(&h.cluster.backlog_peak_bytes()),
+        "{}",
+        h.cluster.backlog_peak_bytes()
+    );
+}
+
+#[test]
+fn a_large_write_crosses_each_link_once_and_delays_no_other_partition() {
+    let mut h = ring_with_keys();
+    let keys = keys_led_by(&h, 1);
+    (1..=3).for_each(|to| h.limit_rate(&[1, 2, 3], &[to], 10 * MBIT));
+    let id = h.submit(2, put(&keys[0], &value(4 * MIB)));
+    for _ in 0..6 {
+        h.advance_ms(700);
+        let began = h.cluster.now();
+        store(&mut h, 2, &keys[1], &value(30_000));
+        assert!(h.cluster.now().since(began) < Duration::from_millis(500));
+    }
+    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    h.advance_ms(5000);
+    // To the leader, and from there to two followers.
+    assert_carried_once(&h, 3 * 4 * MIB);
+}
+
+#[test]
+fn the_reply_to_a_large_read_crosses_once() {
+    let mut h = ring_with_keys();
+    let key = &keys_led_by(&h, 1)[0];
+    store(&mut h, 1, key, &value(4 * MIB));
+    h.limit_rate(&[1, 3], &[2], 10 * MBIT);
+    let id = h.submit(2, get(key));
+    assert!(matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. })));
+    h.advance_ms(5000);
+    assert_carried_once(&h, 4 * MIB);
+}
+
+#[test]
+fn a_failover_sends_the_entries_that_a_survivor_lacks_once() {
+    for (ahead, behind) in [(2, 3), (3, 2)] {
+        let mut h = ring_with_keys();
+        let key = &keys_led_by(&h, 1)[0];
+        h.mute(&[1], &[behind], "Accept");
+        (0..4).for_each(|_| store(&mut h, 1, key, &value(3 * MIB)));
+        h.crash(1);
+        h.limit_rate(&[ahead], &[behind], 20 * MBIT);
+        h.limit_rate(&[behind], &[ahead], 20 * MBIT);
+        let began = h.cluster.now();
+        h.write(behind, key);
+        assert!(h.cluster.now().since(began) < Duration::from_secs(8), "{:?}", h.cluster.now().since(began));
+        h.advance_ms(3000);
+        assert_carried_once(&h, 12 * MIB);
+    }
+}
+
+#[test]
+fn reads_that_fill_the_links_do_not_starve_replication() {
+    let mut h = ring_with_keys();
+    let keys = keys_led_by(&h, 1);
+    store(&mut h, 1, &keys[0], &value(15_000));
+    h.limit_rate(&[1], &[2, 3], 10 * MBIT);
+    (0..400).for_each(|i| _ = h.submit(2 + i % 2, get(&keys[0])));
+    h.advance_ms(200);
+    let began = h.cluster.now();
+    h.write(1, &keys[1]);
+    assert!(h.cluster.now().since(began) < Duration::from_millis(500));
+}
