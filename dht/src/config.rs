@@ -58,7 +58,7 @@ pub struct Config {
     pub waiting_per_partition_max: usize,
     /// The interval between the failure detector's pings to a node.
     pub ping_interval: Duration,
-    /// A node is suspected after this long without contact.
+    /// A node is suspected after this long without contact, plus three round trips to it.
     pub suspect_after: Duration,
     /// A node is declared dead after this long without contact. The replicas of a memory-only node are then replaced.
     pub dead_after: Duration,

@@ -7,10 +7,12 @@ mod links;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 mod placement;
+mod ranking;
 pub(crate) mod refusals;
 mod restarts;
 mod round_trips;
 pub(crate) mod space;
+pub(crate) mod syncs;
 
 use crate::config::Config;
 use crate::context::refusals::RefusedWrites;
@@ -27,6 +29,7 @@ use paxos::{BOOT_SHIFT, ProcessState};
 use peers::Peers;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
+use ranking::Ranking;
 use restarts::Restarts;
 use ring::lookup_cache::LookupCache;
 use ring::members::{Impairment, MemberState, Members};
@@ -35,6 +38,7 @@ use ring::{NodeId, NodeKind, NodeRef, PartitionId, Partitions, RingId, Time};
 use space::SpaceBudget;
 use std::collections::{BTreeMap, VecDeque};
 use store::{CommandResult, Key, SessionSeq};
+use syncs::Syncs;
 
 /// A node that has been dead for this long is no longer expected to return.
 pub(crate) const GONE_AFTER: Duration = Duration::from_secs(30);
@@ -70,6 +74,7 @@ pub(crate) struct Context {
     pub(crate) lookup_cache: LookupCache,
     /// Members that should not lead partitions, each with the reason.
     pub(crate) degraded: Vec<(NodeRef, Degradation)>,
+    ranking: Ranking,
     /// When the inputs to placement last changed. `placement_version` counts those changes.
     pub(crate) placement_changed_at: Time,
     pub(crate) placement_version: u64,
@@ -79,6 +84,7 @@ pub(crate) struct Context {
     pub(crate) boots: Boots,
     /// `None` on a memory-only node.
     pub(crate) journal: Option<Box<Journal>>,
+    pub(crate) syncs: Syncs,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_gone: bool,
     pub(crate) disk_space: SpaceBudget,
@@ -129,6 +135,7 @@ impl Context {
             overrides: Overrides::default(),
             lookup_cache: LookupCache::default(),
             degraded: Vec::new(),
+            ranking: Ranking::default(),
             placement_changed_at: now,
             placement_version: 0,
             process: ProcessState::new(me),
@@ -136,6 +143,7 @@ impl Context {
             links: Links::default(),
             boots: Boots::after(Vec::new(), 0, me.id.0),
             journal: None,
+            syncs: Syncs::default(),
             is_disk_full: false,
             is_disk_gone: false,
             disk_space: SpaceBudget::default(),
@@ -189,8 +197,13 @@ impl Context {
 
     /// Whether the batch in flight is overdue, or no batch will be synced again.
     pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.is_sync_slower_than(self.config.disk_stall_after)
+    }
+
+    /// Whether the batch in flight has taken this long, or no batch will be synced again.
+    pub(crate) fn is_sync_slower_than(&self, limit: Duration) -> bool {
         let issued_at = self.journal.as_ref().and_then(|j| Some(j.in_flight.as_ref()?.1));
-        self.is_disk_gone || issued_at.is_some_and(|at| self.now.since(at) >= self.config.disk_stall_after)
+        self.is_disk_gone || issued_at.is_some_and(|at| self.now.since(at) >= limit)
     }
 
     /// Whether the disk has stalled, and no more messages may wait for it.
@@ -200,7 +213,7 @@ impl Context {
 
     /// How long recent syncs took; zero on a memory-only node.
     pub(crate) fn sync_latency(&self) -> Duration {
-        self.journal.as_ref().map_or(Duration::ZERO, |j| j.sync_latency)
+        self.journal.as_ref().map_or(Duration::ZERO, |j| j.sync_latency.max(self.syncs.usual()))
     }
 
     pub(crate) fn send(&mut self, to: NodeRef, message: Message) {

@@ -141,6 +141,7 @@ impl WalWriter {
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, replicas: &mut Replicas, end_position: u64) {
         let Some(journal) = &mut ctx.journal else { return };
         let Some((completion, issued_at)) = journal.in_flight.take() else { return };
+        ctx.syncs.record(ctx.now, issued_at);
         let latency = ctx.now.since(issued_at).min(ctx.config.disk_stall_after);
         journal.sync_latency = latency.max((journal.sync_latency * 7 + latency) / 8);
         journal.head.position = end_position;

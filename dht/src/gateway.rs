@@ -282,18 +282,25 @@ impl Gateway {
         }
         let (partition, last) = (o.partition, o.target);
         let turn = core::mem::take(&mut o.distrusts_hints).then_some(o.redirects / REDIRECTS_MAX);
-        if let Some(leader) = self.sessions.leader(partition).filter(|l| turn.is_none() && ctx.is_live(l.id))
-        {
-            return Some(leader);
+        let is_early = turn.is_none() && ctx.now.since(o.began) < ctx.config.attempt_timeout;
+        let cached = self.sessions.leader(partition).filter(|l| turn.is_none() && ctx.is_live(l.id));
+        if cached.is_some_and(|l| last.is_some() || l.id == ctx.me.id || ctx.outranked(l.id).is_none()) {
+            return cached;
         }
-        let targets = ctx.nodes_to_ask(partition, last.is_some());
-        let live: Vec<NodeRef> = targets.iter().copied().filter(|n| ctx.has_joined(n.id)).collect();
-        let from = match (turn, last) {
-            (Some(turn), _) => turn,
-            // Round robin, starting with the preferred leader.
-            (None, Some(l)) => live.iter().position(|n| n.id == l.id).map_or(0, |i| i + 1),
-            (None, None) => partition.index(),
-        };
+        let mut live = ctx.nodes_to_ask(partition, last.is_some());
+        live.retain(|n| ctx.has_joined(n.id));
+        if last.is_none() {
+            // An outranked leader has probably handed over, and would be slow to say so.
+            let best = ctx.best_leader(partition, &live);
+            return cached
+                .into_iter()
+                .chain(best)
+                .min_by_key(|n| (ctx.is_catching_up(n.id), ctx.leader_rank(n.id)));
+        } else if is_early {
+            ctx.retain_likely_leaders(&mut live);
+        }
+        let after_last = live.iter().position(|n| last.is_some_and(|l| l.id == n.id)).map_or(0, |i| i + 1);
+        let from = turn.unwrap_or(after_last);
         live.get(from % live.len().max(1)).copied()
     }
 

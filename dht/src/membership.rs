@@ -2,6 +2,7 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod death_proof;
+pub(crate) mod fitness_report;
 pub(crate) mod greetings;
 pub(crate) mod joining;
 pub(crate) mod leader_eligibility;

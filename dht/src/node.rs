@@ -30,6 +30,7 @@ use crate::durability::{self, WalWriter};
 use crate::gateway::limits;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
 use crate::membership::death_proof::DeathProofs;
+use crate::membership::fitness_report::FitnessReporter;
 use crate::membership::greetings::{self, Greetings};
 use crate::membership::joining::Joining;
 use crate::membership::leader_eligibility::LeaderEligibility;
@@ -96,6 +97,7 @@ pub struct DhtNode {
     recovery: ForcedRecovery,
     reclaim: Reclaim,
     eligibility: LeaderEligibility,
+    fitness: FitnessReporter,
     stalls: Stalls,
     health: HealthMonitor,
     claim_history: ClaimHistory,
@@ -181,6 +183,7 @@ impl DhtNode {
             recovery: ForcedRecovery::default(),
             reclaim: Reclaim::default(),
             eligibility: LeaderEligibility::default(),
+            fitness: FitnessReporter::default(),
             stalls: Stalls::default(),
             health: HealthMonitor::default(),
             claim_history: ClaimHistory::default(),
@@ -422,6 +425,7 @@ impl DhtNode {
             // The other members treat this node as dead, so it must not vote any more.
             self.replicas.clear(&mut self.ctx);
         }
+        self.report_fitness();
         self.periodic_maintenance();
         self.drain_queues();
     }

@@ -16,6 +16,7 @@ pub(crate) mod replica;
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use crate::replication::Replicas;
+use core::cmp::Reverse;
 use core::time::Duration;
 use messages::collections::Query;
 use messages::message::AttemptResult;
@@ -24,7 +25,7 @@ use messages::{Failure, Message, Reply, RequestId};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The next candidate is asked if the previous one has not answered within this time.
+/// The next candidate is asked if the previous one has not answered within its round trip and this time.
 const HEDGE_DELAY: Duration = Duration::from_millis(15);
 /// How long a read that prefers a current answer waits for its linearizable read alone.
 const CURRENT_WAIT: Duration = Duration::from_millis(30);
@@ -87,7 +88,7 @@ fn can_ask(ctx: &Context, id: NodeId) -> bool {
 /// The nodes that should have a replica, with the one to ask first at the end.
 fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
     let mut all = node.ctx.table_placement(partition);
-    // Start with the preferred leader, as other operations do.
+    // Among members that are about equally near, start with the preferred leader, as other operations do.
     let first = partition.index() % all.len().max(1);
     all.rotate_left(first);
     for member in node.replicas.get(partition).into_iter().flat_map(|p| &p.log.members().nodes) {
@@ -96,7 +97,8 @@ fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
         }
     }
     all.reverse();
-    all.sort_by_key(|n| node.ctx.is_responsive(n.id));
+    let distance = |id| node.ctx.round_trip(id).as_micros() / HEDGE_DELAY.as_micros();
+    all.sort_by_key(|n| (node.ctx.is_responsive(n.id), Reverse(distance(n.id))));
     all
 }
 
@@ -156,10 +158,10 @@ impl PendingRead {
             self.start_linearizable(node);
         }
         let ctx = &mut *node.ctx;
-        self.wake_at = ctx.now + ctx.config.attempt_timeout;
+        self.wake_at = ctx.now + ctx.config.attempt_timeout + ctx.round_trip_max() * 3;
         if let Some(next) = self.untried.pop() {
             self.ask(ctx, next);
-            self.wake_at = ctx.now + HEDGE_DELAY;
+            self.wake_at = ctx.now + HEDGE_DELAY + ctx.round_trip(next.id);
             return None;
         }
         self.awaited.retain(|n| can_ask(ctx, n.id));
@@ -222,7 +224,7 @@ impl StaleReads {
         };
         let mut has_lost_quorum = || {
             let age = node.replicas.get_mut(partition).and_then(|p| p.age(ctx, None));
-            age.is_some_and(|age| age > ctx.config.freshness_interval * MISSED_CHECKS_MAX)
+            age.is_some_and(|age| age > freshness::interval(ctx) * MISSED_CHECKS_MAX)
         };
         let mut reply = None;
         if staleness.prefers_current && !has_lost_quorum() {

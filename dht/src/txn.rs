@@ -189,7 +189,7 @@ impl Transactions {
             Some(tx_request) => {
                 let Some(request) = j.request.take() else { return };
                 let (began, recorder) = (j.began, j.recorder.take());
-                let pause = CONFLICT_BACKOFF * tx_request.conflicts.min(16);
+                let pause = CONFLICT_BACKOFF.max(ctx.distance() / 2) * tx_request.conflicts.min(16);
                 let at = ctx.now + ctx.random_wait(pause);
                 self.wake(at, TxWakeup::Retry(Box::new(tx_request), request, began, recorder));
             }

@@ -131,12 +131,11 @@ impl ProcessState {
     }
 
     /// Records a peer's reply to a leadership check, with its promise count for this process.
-    pub fn on_check_reply(&mut self, node: NodeId, check_id: u64, promise_count: u64) {
+    /// Returns whether its promise count has changed, which outdates its earlier votes.
+    pub fn on_check_reply(&mut self, node: NodeId, check_id: u64, promise_count: u64) -> bool {
         let answer = self.check_replies.entry(node).or_default();
         // Both values only grow, so the later reply has the higher check id.
-        if check_id > answer.0 {
-            *answer = (check_id, promise_count);
-        }
+        check_id > answer.0 && core::mem::replace(answer, (check_id, promise_count)).1 != promise_count
     }
 
     /// Whether `node` has followed this process from its vote with `promise_count` until check `check_id`.

@@ -143,6 +143,12 @@ impl Chord {
         }
     }
 
+    /// Lets further queries wait longer for their replies, in a ring whose longest round trip is this.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        let timeout = self.config.reply_timeout + round_trip * 3;
+        (self.queries.reply_timeout, self.lookups.reply_timeout) = (timeout, timeout);
+    }
+
     /// Joins the ring through any of `hosts`, whose ids need not be known. Retries until it succeeds.
     pub fn join(&mut self, now: Time, hosts: &[NodeRef]) {
         self.phase = ChordPhase::Joining;

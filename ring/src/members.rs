@@ -42,7 +42,8 @@ pub use detector::DetectorConfig;
 pub use gossip::Gossip;
 pub use health::{Health, Impairment};
 pub use info::{MemberInfo, MemberState};
-pub use leadership::{Fitness, Leadership, ZonePreference};
+pub use leadership::{Fitness, Leadership, Standing, ZonePreference};
+pub use round_trip::ROUND_TRIP_ASSUMED;
 pub use table::Member;
 
 use crate::ident::{NodeId, NodeRef};
@@ -184,7 +185,7 @@ impl Members {
     /// Records that `from` has responded to a message of this node. Cheap enough to call for every response.
     pub fn record_answer(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
-        (m.last_exchange, m.unanswered_since) = (now, None);
+        m.unanswered_since = None;
         if let Some(info) = m.held_entry.take() {
             m.last_contact = m.last_contact.max(now);
             self.apply(now, Some(info.node), *info);

@@ -2,13 +2,20 @@
 
 use super::Context;
 use super::restarts::delay_after;
+use paxos::Replica;
 use ring::NodeId;
-use ring::members::Impairment;
+use ring::members::{Impairment, Standing};
+use store::Command;
+
+/// A disk hangs, and is not merely slow, when a sync takes this many times as long as usual.
+const HANG_FACTOR: u32 = 3;
 
 /// How well a member would lead, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeaderRank {
     Fit,
+    /// Another member reports a better standing.
+    Outranked(Standing),
     Degraded,
     /// It has just restarted, and may crash again. That interrupts a partition more than a slow leader does.
     Restarted,
@@ -43,6 +50,22 @@ impl Context {
         self.is_live(id) && matches!(self.impairment(id), None | Some(Impairment::DiskFull))
     }
 
+    /// Whether a partition has a quorum without the members that are down, are stopping or have a disk that stalls.
+    pub(crate) fn has_prompt_quorum(&self, log: &Replica<Command>) -> bool {
+        log.has_quorum(&self.process, |id| self.can_vote(id) && !self.avoids_leading(id))
+    }
+
+    /// Whether this node's disk has stalled for much longer than its syncs usually take.
+    pub(crate) fn is_disk_hanging(&self) -> bool {
+        self.is_disk_stalled() && self.is_sync_slower_than(self.syncs.usual() * HANG_FACTOR)
+    }
+
+    /// Whether a stall keeps this node from accepting, proposing and campaigning in a partition. A disk that is merely slow
+    /// does so only if the quorum can do without it.
+    pub(crate) fn is_sidelined(&self, log: &Replica<Command>) -> bool {
+        self.is_disk_stalled() && (self.is_disk_hanging() || self.has_prompt_quorum(log))
+    }
+
     /// Whether a member is live and not impaired.
     pub(crate) fn is_healthy(&self, id: NodeId) -> bool {
         self.is_live(id) && self.impairment(id).is_none()
@@ -65,7 +88,7 @@ impl Context {
         } else if !self.is_eligible_leader(id) {
             LeaderRank::Degraded
         } else {
-            LeaderRank::Fit
+            self.outranked(id).map_or(LeaderRank::Fit, LeaderRank::Outranked)
         }
     }
 

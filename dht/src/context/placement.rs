@@ -111,7 +111,7 @@ impl Context {
         Overlap::of(nodes.iter().filter_map(|n| self.member_info(n.id)?.profile.as_deref()))
     }
 
-    /// Updates the placement and the list of degraded members from the member table.
+    /// Updates the placement, the list of degraded members and the ranking from the member table.
     pub(crate) fn refresh_placement(&mut self) {
         // Absent members count for the median, or each restart of a crashing one could move leadership between the others.
         let absent: Vec<&MemberInfo> = self.members.absent().map(|m| &m.info).collect();
@@ -138,7 +138,7 @@ impl Context {
                 (self.placement, has_changed) = (Placement::new(self.partitions, holders, profiles), true);
             }
         }
-        if has_changed {
+        if self.refresh_ranking() || has_changed {
             self.recheck_placement();
         }
     }

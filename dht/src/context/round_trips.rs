@@ -7,7 +7,12 @@ use ring::NodeId;
 impl Context {
     /// The usual round trip to a member, or zero if it is unknown.
     pub(crate) fn round_trip(&self, id: NodeId) -> Duration {
-        self.members.get(id).and_then(|m| m.round_trip).unwrap_or_default()
+        self.members.round_trip(id).unwrap_or_default()
+    }
+
+    /// The round trip within which this node reaches half of the ring, or zero if that is unknown or negligible.
+    pub(crate) fn distance(&self) -> Duration {
+        Duration::from_millis(self.members.me().fitness().and_then(|f| f.distance_ms).unwrap_or(0).into())
     }
 
     /// The longest usual round trip to any member.

@@ -275,6 +275,7 @@ impl Bootstrap {
         }
         let since = ctx.now.since(*self.lost_since.get_or_insert(ctx.now));
         let unheard = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
+        let stagger = REBOOTSTRAP_STAGGER + ctx.round_trip_max() * 3;
         let wait = if unheard == 0 {
             Duration::ZERO
         } else if replicas.is_empty() && unheard == 1 {
@@ -282,13 +283,13 @@ impl Bootstrap {
             // suggest a network partition, which is why this case is limited to one.
             ctx.config.dead_after * SILENT_HOLDER_WAIT_FACTOR
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
-            REBOOTSTRAP_STAGGER
+            stagger
         } else {
             return false;
         };
         let before = u32::try_from(others.filter(|m| m.node.id < ctx.me.id).count()).unwrap_or(u32::MAX);
         let is_alone = !replicas.is_empty();
-        since >= wait + if is_alone { Duration::ZERO } else { REBOOTSTRAP_STAGGER * before }
+        since >= wait + if is_alone { Duration::ZERO } else { stagger * before }
     }
 
     /// Whether this node bootstrapped the ring and is part of every quorum. The other of two members is part

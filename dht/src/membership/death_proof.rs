@@ -111,7 +111,10 @@ impl DeathProofs {
         }
         // Back off over time: a restart usually comes soon, and a late one is not urgent.
         let wait = (ctx.config.rejoin_probe_interval * (1 + probe_slowdown(ctx))).max(oldest / 16);
-        self.next_probe = Some(now + ctx.jitter(wait));
+        // The next round invalidates the replies to this one.
+        let round_trip = |id: &NodeId| ctx.members.round_trip(*id).unwrap_or(ctx.round_trip_max());
+        let replies = self.missing.keys().map(round_trip).max().unwrap_or_default() * 2;
+        self.next_probe = Some(now + ctx.jitter(wait.max(replies)));
     }
 
     /// Handles the reply to an identity probe.

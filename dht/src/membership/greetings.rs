@@ -65,7 +65,8 @@ impl Greetings {
         let outdated: Vec<NodeRef> = members.filter(|n| !ctx.peers.is_up_to_date(n.id)).collect();
         if !outdated.is_empty() {
             self.greet_some(ctx, &outdated, ROUND_MAX);
-            self.next_round = Some(ctx.now + ctx.config.rejoin_probe_interval);
+            let nearest = outdated.iter().map(|n| ctx.round_trip(n.id)).min().unwrap_or_default();
+            self.next_round = Some(ctx.now + ctx.config.rejoin_probe_interval + nearest);
         }
     }
 
@@ -101,7 +102,9 @@ pub(crate) fn greet_address(ctx: &mut Context, addr: SocketAddr) {
 /// Greets a node in response to other traffic, at a bounded rate.
 pub(crate) fn greet_unless_recent(ctx: &mut Context, to: NodeRef) {
     let greeted_at = ctx.peers.states.get(&to.id).and_then(|p| p.greeted_at);
-    if greeted_at.is_none_or(|at| ctx.now.since(at) >= ctx.config.ping_interval / 5) {
+    if greeted_at
+        .is_none_or(|at| ctx.now.since(at) >= ctx.round_trip(to.id).max(ctx.config.ping_interval / 5))
+    {
         greet(ctx, to);
     }
 }

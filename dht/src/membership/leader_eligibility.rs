@@ -43,6 +43,11 @@ impl LeaderEligibility {
         }
     }
 
+    /// How late timers have fired recently.
+    pub(crate) fn delay(&self) -> Duration {
+        self.delay
+    }
+
     /// The delay to gossip. It is rounded to a power of two, because every change is sent to the whole ring.
     pub(crate) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
         let late = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);

@@ -25,6 +25,10 @@ use std::net::SocketAddr;
 /// How long a drained node keeps responding, since other nodes may not know of the handover yet.
 const LINGER: Duration = Duration::from_millis(50);
 
+fn linger(ctx: &Context) -> Duration {
+    LINGER.max(ctx.round_trip_max())
+}
+
 /// The state of a graceful leave.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
@@ -61,7 +65,7 @@ impl Leaving {
     /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
     pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
-            && ctx.now.since(self.since) >= ctx.config.suspect_after
+            && ctx.now.since(self.since) >= ctx.config.suspect_after + ctx.round_trip_max()
             && ctx.members.iter().any(|m| m.info.state == MemberState::Alive)
     }
 
@@ -108,7 +112,7 @@ impl Leaving {
         }
         let done = *self.drained_at.get_or_insert(ctx.now);
         let waited = ctx.now.since(done);
-        if waited < LINGER || !is_idle && waited < ctx.config.operation_deadline {
+        if waited < linger(ctx) || !is_idle && waited < ctx.config.operation_deadline {
             return;
         }
         ctx.boots.has_left = true;
@@ -145,7 +149,7 @@ impl Leaving {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        let first = self.drained_at.map(|d| d + LINGER).filter(|at| *at > ctx.now);
+        let first = self.drained_at.map(|d| d + linger(ctx)).filter(|at| *at > ctx.now);
         (ctx.phase == Phase::Leaving).then(|| first.unwrap_or(ctx.now + LINGER))
     }
 }

@@ -28,6 +28,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const INTRODUCE_INTERVAL: Duration = Duration::from_secs(20);
 /// A joining node that gets no response for this long starts its own Chord ring, which merges later.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// It waits longer by this many round trips, for the hops of its lookup.
+const JOIN_ROUND_TRIPS: u32 = 10;
 /// The number of unanswered queries after which Chord gives up on a neighbour.
 const TRIES_MAX: u32 = 12;
 /// The most members through which a node tries to join.
@@ -91,6 +93,7 @@ impl Routing {
     /// Applies an input to Chord and processes its outputs.
     fn drive(&mut self, ctx: &mut Context, input: impl FnOnce(&mut Chord, Time)) {
         if let Some(mut chord) = self.chord.take() {
+            chord.set_round_trip(ctx.round_trip_max());
             input(&mut chord, ctx.now);
             self.process_outputs(ctx, &mut chord);
             self.chord = Some(chord);
@@ -132,7 +135,9 @@ impl Routing {
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let now = ctx.now;
         let Some(chord) = &self.chord else { return };
-        if !chord.is_member() && now.since(self.began) >= JOIN_TIMEOUT {
+        if !chord.is_member()
+            && now.since(self.began) >= JOIN_TIMEOUT + ctx.round_trip_max() * JOIN_ROUND_TRIPS
+        {
             self.begin(ctx, chord.me().position, false);
         } else if chord.next_timeout().is_some_and(|t| t <= now) {
             self.drive(ctx, Chord::handle_timeout);

@@ -60,7 +60,7 @@ impl Stopping {
         } else {
             self.drained_at.get_or_insert(ctx.now);
         }
-        let is_drained = self.drained_at.is_some_and(|at| ctx.now.since(at) >= LINGER);
+        let is_drained = self.drained_at.is_some_and(|at| ctx.now.since(at) >= LINGER + ctx.round_trip_max());
         let is_late = ctx.now.since(self.since) >= ctx.config.operation_deadline;
         if is_drained && is_idle || is_late || ctx.phase == Phase::Left {
             if !ctx.is_disk_stalled() {

@@ -22,7 +22,6 @@ use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, Rejection};
 use ring::members::{Member, MemberEvent, MembersOutput};
 use ring::{Load, NodeId, NodeRef, Profile};
-use std::sync::Arc;
 use store::CommandResult;
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
@@ -411,6 +410,16 @@ impl DhtNode {
         }
     }
 
+    /// Updates this node's report of how well it would lead.
+    pub(super) fn report_fitness(&mut self) {
+        if self.ctx.phase == Phase::Member && self.fitness.is_due(&self.ctx) {
+            let has_replicas = self.fitness.is_caught_up(&self.ctx)
+                || self.replicas.recovering_count() + self.snapshots.incoming_count() == 0
+                    && self.missing_replicas().awaited == 0;
+            self.fitness.check(&mut self.ctx, has_replicas, self.eligibility.delay());
+        }
+    }
+
     /// Gossips and balances this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
     pub(super) fn periodic_maintenance(&mut self) {
         self.maintain_claims();
@@ -456,9 +465,6 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         ctx.members.update_me(ctx.now, |m| {
             m.health = health;
-            if let Some(leadership) = m.leadership.as_mut().map(Arc::make_mut) {
-                leadership.fitness.zone = ctx.config.zone_preference();
-            }
             (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);
             (m.scheduling_delay_ms, m.packet_bytes_max, m.load) = (late_ms, packet_bytes, load);
         });

@@ -2,10 +2,12 @@
 
 use crate::context::Context;
 use crate::context::fitness::LeaderRank;
+use crate::context::syncs::SYNC_MAX;
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use ring::members::Member;
-use ring::{NodeId, NodeRef, PartitionId, Time, pick_preferred_leader};
+use ring::members::{Member, MemberState};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
 /// How long to wait for a leadership transfer before trying it again.
@@ -18,7 +20,7 @@ pub(super) struct LeaderBalancer {
 }
 
 impl LeaderBalancer {
-    /// Hands over before the target placement is reached, if this node is impaired or has to stop soon.
+    /// Hands over before the target placement is reached, if this node is outranked or impaired, or has to stop soon.
     pub(super) fn hand_over_early(
         &mut self,
         ctx: &mut Context,
@@ -28,14 +30,13 @@ impl LeaderBalancer {
         targets: &[NodeRef],
     ) {
         let own_rank = ctx.leader_rank(ctx.me.id);
-        let successor = present
-            .iter()
-            .filter(|n| targets.iter().any(|t| t.id == n.id))
-            .map(|n| (ctx.leader_rank(n.id), n.id));
-        if let Some((_, next)) =
-            successor.min_by_key(|s| s.0).filter(|s| s.0 < own_rank && own_rank > LeaderRank::Degraded)
-        {
-            self.transfer_leadership(ctx, replicas, id, next);
+        if own_rank == LeaderRank::Fit || own_rank == LeaderRank::Degraded {
+            return;
+        }
+        let staying = ctx.leader_order(id, present).filter(|n| targets.iter().any(|t| t.id == n.id));
+        let better = staying.filter(|n| ctx.leader_rank(n.id) < own_rank);
+        if let Some(next) = successor(ctx, better, own_rank > LeaderRank::Degraded) {
+            self.transfer_leadership(ctx, replicas, id, next.id);
         }
     }
 
@@ -47,20 +48,28 @@ impl LeaderBalancer {
         id: PartitionId,
         targets: &[NodeRef],
     ) -> bool {
-        let Some(preferred) = pick_preferred_leader(id, targets) else { return true };
-        let candidates = targets.iter().cycle().skip_while(|n| n.id != preferred.id).take(targets.len());
+        let candidates = ctx.leader_order(id, targets);
         let own_rank = ctx.leader_rank(ctx.me.id);
         // Among impaired members, leadership stays where it is.
         let is_better = |n: &NodeRef| ctx.leader_rank(n.id) < own_rank.max(LeaderRank::DiskFull);
         let leader =
-            candidates.copied().min_by_key(|n| ctx.leader_rank(n.id)).filter(is_better).unwrap_or(ctx.me);
+            candidates.clone().min_by_key(|n| ctx.leader_rank(n.id)).filter(is_better).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
-            // Keep polling a suspected preferred leader: its return does not change the placement version.
+            // Keep polling a suspected member that should lead: its return does not change the placement version.
             // That of an absent one does.
-            let is_absent = ctx.members.get(preferred.id).is_some_and(Member::is_absent);
-            return ctx.is_responsive(preferred.id) || is_absent;
+            let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
+            return present.min_by_key(|n| ctx.outranked(n.id)).is_none_or(|n| ctx.is_responsive(n.id));
         }
-        self.transfer_leadership(ctx, replicas, id, leader.id);
+        let next = if ctx.is_catching_up(leader.id) && targets.iter().any(|n| n.id == ctx.me.id) {
+            // A member of this node's rank would only have to hand over again.
+            let better = candidates.filter(|n| ctx.leader_rank(n.id) < own_rank);
+            successor(ctx, better, own_rank > LeaderRank::Degraded)
+        } else {
+            Some(leader)
+        };
+        if let Some(next) = next {
+            self.transfer_leadership(ctx, replicas, id, next.id);
+        }
         false
     }
 
@@ -74,13 +83,30 @@ impl LeaderBalancer {
         let is_recent = self
             .transfer_started
             .get(&id)
-            .is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT + 2 * ctx.round_trip_max());
+            .is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT + 2 * ctx.round_trip(to));
         if !is_recent
             && ctx.is_responsive(to)
+            && replicas.get(id).is_some_and(|p| is_worth_an_election(ctx, p))
             && replicas.checkpoint_for_handover(ctx, id)
             && replicas.transfer_leadership(ctx, id, to)
         {
             self.transfer_started.insert(id, ctx.now);
         }
     }
+}
+
+/// The best of these members that has caught up. Only an urgent handover goes to one that has not.
+fn successor(ctx: &Context, members: impl Iterator<Item = NodeRef>, is_urgent: bool) -> Option<NodeRef> {
+    let able = members.filter(|n| is_urgent || !ctx.is_catching_up(n.id));
+    able.min_by_key(|n| (ctx.is_catching_up(n.id), ctx.leader_rank(n.id)))
+}
+
+/// Whether a handover does more good than harm. An election that needs a slow vote interrupts the reads, which need no
+/// disk, and the next leader's writes would wait for the same vote.
+fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
+    let must_go = ctx.peers.is_stopping || ctx.is_disk_full || ctx.members.me().state != MemberState::Alive;
+    let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);
+    must_go
+        || ctx.has_prompt_quorum(&p.log)
+        || is_stuck && p.log.has_quorum(&ctx.process, |id| ctx.can_vote(id))
 }

@@ -106,7 +106,9 @@ impl Replicas {
         {
             // Entries stay in memory until they are written.
             let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
-            if ctx.is_disk_stalled() || size_bytes > 0 && ctx.is_batch_full(size_bytes) {
+            let is_sidelined =
+                self.all.get(id).map_or_else(|| ctx.is_disk_stalled(), |p| ctx.is_sidelined(&p.log));
+            if is_sidelined || size_bytes > 0 && ctx.is_batch_full(size_bytes) {
                 return;
             }
             ctx.count_for_batch(size_bytes);

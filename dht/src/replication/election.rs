@@ -2,11 +2,13 @@
 
 use super::Replicas;
 use crate::context::Context;
+use crate::context::space::is_starved;
+use crate::context::syncs::SYNC_MAX;
 use crate::partition::Partition;
 use core::time::Duration;
 use messages::counters::RoundKind;
 use paxos::{ElectionDelay, Outbox};
-use ring::members::Member;
+use ring::members::{Member, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
 use store::Command;
@@ -18,6 +20,29 @@ const BATCHES_AWAITED_MAX: u32 = 6;
 /// The election delay includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in
 /// flight and their own, and the shortest delay is a third of the bound.
 const SYNCS_PER_ELECTION_WAIT: u32 = 6;
+/// The election delay is at least this many round trips, so that the shortest delay exceeds one.
+const ROUND_TRIPS_PER_ELECTION_WAIT: u32 = 4;
+
+/// What another member's vote waits for.
+#[derive(Clone, Copy, Debug, Default)]
+struct VoteDelay {
+    round_trip: Duration,
+    sync: Duration,
+}
+
+impl VoteDelay {
+    fn of(ctx: &Context, id: NodeId) -> VoteDelay {
+        let sync_ms = ctx.member_info(id).and_then(MemberInfo::fitness).map_or(0, |f| f.sync_ms);
+        VoteDelay {
+            round_trip: ctx.round_trip(id),
+            sync: Duration::from_millis(sync_ms.into()).min(SYNC_MAX),
+        }
+    }
+
+    fn total(&self) -> Duration {
+        self.round_trip + self.sync
+    }
+}
 
 impl Replicas {
     /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
@@ -97,7 +122,8 @@ impl Replicas {
             let are_all_back = p.log.members().nodes.iter().all(|n| ctx.is_unsuspected(n.id));
             if self.election_attempts.remove(&id).is_some() {
                 let wait = if are_all_back { ctx.config.ping_interval / 2 } else { ctx.config.suspect_after };
-                self.set_election(id, ctx.now + wait);
+                let round_trip = slowest_needed_vote(ctx, p).round_trip;
+                self.set_election(id, ctx.now + wait + round_trip);
             }
         }
     }
@@ -109,17 +135,15 @@ impl Replicas {
         }
     }
 
-    /// The upper bound of the random election delay. It grows with round-trip time, sync latency and failed
+    /// The upper bound of the random election delay. It grows with the slowest vote that the election needs and with failed
     /// attempts, so that one candidate can win before the next starts, however slow nodes, disks and network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
-        let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
-        let trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
-        // Cap the round trip: an outlier caused by a stall says nothing about the network, and a member that
-        // is always this slow gets suspected.
-        let trip = trip.min(ctx.config.suspect_after);
+        let vote = self.all.get(id).map(|p| slowest_needed_vote(ctx, p)).unwrap_or_default();
         let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
-        ctx.config.election_wait_max.max(trip * 3) * (1 << tries)
-            + ctx.sync_latency() * SYNCS_PER_ELECTION_WAIT
+        // The backoff is for delays that have not been measured.
+        (ctx.config.election_wait_max * (1 << tries))
+            .max(vote.round_trip * (ROUND_TRIPS_PER_ELECTION_WAIT + tries))
+            + (ctx.sync_latency() + vote.sync) * SYNCS_PER_ELECTION_WAIT
     }
 
     /// Whether this node can win an election: a quorum responds and, if it is durable, its disk works and it has greeted
@@ -142,13 +166,15 @@ impl Replicas {
                 || verified_at.is_some_and(|at| ctx.now.since(at) >= wait)
         };
         let members = p.log.members();
-        !ctx.is_disk_stalled() && members.nodes.iter().filter(is_greeted).count() >= members.quorum()
+        !ctx.is_sidelined(&p.log)
+            && !is_starved(ctx, id, &p.log)
+            && members.nodes.iter().filter(is_greeted).count() >= members.quorum()
     }
 
     /// Asks the best other member to campaign if this node's disk prevents it, and returns whether it did. The others
     /// may still follow this node, and would start no election for as long as it responds.
     pub(super) fn delegate_election(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
-        let Some(p) = self.all.get(id).filter(|_| !ctx.can_vote(ctx.me.id)) else { return false };
+        let Some(p) = self.all.get(id).filter(|p| ctx.is_sidelined(&p.log)) else { return false };
         let voters = p.log.members().nodes.iter().copied().filter(|n| ctx.can_vote(n.id));
         let Some(successor) = voters.min_by_key(|n| ctx.leader_rank(n.id)) else { return false };
         self.drive(ctx, id, |p, _, out| p.log.request_election(successor, out));
@@ -221,16 +247,27 @@ fn reaches_quorum(ctx: &Context, p: &Partition) -> bool {
     p.log.has_quorum(&ctx.process, |id| ctx.is_unsuspected(id))
 }
 
+/// The slowest member of the fastest quorum, or the candidate to which this replica has promised if that is slower.
+fn slowest_needed_vote(ctx: &Context, p: &Partition) -> VoteDelay {
+    let may_vote = |id: &NodeId| *id != ctx.me.id && ctx.is_unsuspected(*id);
+    let mut voters: Vec<NodeId> = p.log.members().nodes.iter().map(|n| n.id).filter(may_vote).collect();
+    voters.sort_by_key(|id| (!ctx.can_vote(*id), VoteDelay::of(ctx, *id).total()));
+    voters.truncate(p.log.members().quorum() - 1);
+    voters.extend(Some(p.log.promised().node).filter(may_vote));
+    voters.into_iter().map(|id| VoteDelay::of(ctx, id)).max_by_key(VoteDelay::total).unwrap_or_default()
+}
+
 /// How long a restarted replica waits for a leader to contact it. A member that has kept running knows a leader or elects
 /// one, and that leader may be slow or behind a broken link.
 fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
     let has_kept_running =
         |n: &NodeRef| ctx.can_vote(n.id) && ctx.peers.report(n.id).is_some_and(|r| r.has_kept_running);
-    let election = (ctx.config.election_wait_max + ctx.sync_latency()) * 3;
+    let vote = slowest_needed_vote(ctx, p);
+    let election = (ctx.config.election_wait_max + ctx.sync_latency() + vote.total()) * 3;
     if p.log.members().nodes.iter().any(has_kept_running) {
         election + ctx.config.restart_delay
     } else if is_first(ctx, p) {
-        ctx.config.election_wait_max
+        ctx.config.election_wait_max + vote.round_trip
     } else {
         election
     }
@@ -238,10 +275,7 @@ fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
 
 /// Whether this node is the first of the members that would lead best, counting from the preferred leader.
 fn is_first(ctx: &Context, p: &Partition) -> bool {
-    let nodes = &p.log.members().nodes;
-    let preferred = p.id.index() % nodes.len().max(1);
-    let first = nodes.iter().cycle().skip(preferred).take(nodes.len()).min_by_key(|n| ctx.leader_rank(n.id));
-    first.is_some_and(|n| n.id == ctx.me.id)
+    ctx.best_leader(p.id, &p.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
 }
 
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.

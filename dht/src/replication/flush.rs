@@ -17,6 +17,8 @@ use smallvec::SmallVec;
 
 /// How long a thrifty check may take beyond two round trips, before all members are asked.
 const THRIFTY_GRACE: Duration = Duration::from_millis(5);
+/// A shorter round trip is not worth a round of fresh votes to avoid.
+const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
 
 type Peers = SmallVec<[NodeRef; 8]>;
 
@@ -62,8 +64,10 @@ impl Replicas {
         check_id: u64,
         promise_count: u64,
     ) {
-        ctx.process.on_check_reply(from, check_id, promise_count);
+        let has_new_count = ctx.process.on_check_reply(from, check_id, promise_count);
         self.answer_reads(ctx);
+        // The remaining reads may need fresh votes now.
+        self.flush_queue.needs_check |= has_new_count && !self.flush_queue.reading.is_empty();
     }
 
     /// Answers the confirmed reads, and dequeues the partitions that have no unconfirmed ones left.
@@ -133,7 +137,7 @@ impl Replicas {
             let Some(p) = self.all.get_mut(*id) else { continue };
             let needs_check = is_retry || p.has_new_reads();
             p.assign_check(check_id);
-            if p.log.needs_fresh_votes(&ctx.process) {
+            if p.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, p) {
                 stale.push(*id);
             } else if needs_check {
                 checked.push(*id);
@@ -145,7 +149,7 @@ impl Replicas {
             for p in checked.iter().filter_map(|id| self.all.get(*id)) {
                 add_peers(&mut peers, nearest_quorum(ctx, p));
             }
-            let slowest = peers.iter().map(|peer| round_trip(ctx, peer.id)).max().unwrap_or_default();
+            let slowest = peers.iter().map(|peer| ctx.round_trip(peer.id)).max().unwrap_or_default();
             let timeout = 2 * slowest + THRIFTY_GRACE;
             self.flush_queue.thrifty.get_or_insert(ThriftyCheck {
                 id: check_id,
@@ -184,8 +188,17 @@ fn followers(ctx: &Context, p: &Partition) -> impl Iterator<Item = NodeRef> {
     p.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
 }
 
-fn round_trip(ctx: &Context, id: NodeId) -> Duration {
-    ctx.members.get(id).and_then(|m| m.round_trip).unwrap_or_default()
+/// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated.
+fn lacks_near_vote(ctx: &Context, p: &Partition) -> bool {
+    if ctx.round_trip_max() < FAR_ROUND_TRIP || !p.log.is_leader() {
+        return false;
+    }
+    let is_outdated =
+        |n: &NodeRef| !p.log.can_confirm(&ctx.process, n.id) && ctx.is_responsive(n.id) && ctx.can_vote(n.id);
+    let near = followers(ctx, p).filter(is_outdated).filter_map(|n| ctx.members.round_trip(n.id)).min();
+    near.is_some_and(|near| {
+        nearest_quorum(ctx, p).iter().any(|n| ctx.round_trip(n.id) > near * 2 + FAR_ROUND_TRIP)
+    })
 }
 
 /// The followers that complete a quorum soonest. All partitions rank them alike, so that their choices overlap.
@@ -193,7 +206,7 @@ fn nearest_quorum(ctx: &Context, p: &Partition) -> Peers {
     let mut nodes: Peers = followers(ctx, p).collect();
     nodes.sort_unstable_by_key(|n| {
         let is_useful = ctx.is_responsive(n.id) && p.log.can_confirm(&ctx.process, n.id);
-        (!is_useful, round_trip(ctx, n.id), n.id)
+        (!is_useful, ctx.members.round_trip(n.id).unwrap_or(Duration::MAX), n.id)
     });
     nodes.truncate(p.log.members().quorum() - 1);
     nodes

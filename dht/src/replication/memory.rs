@@ -78,7 +78,7 @@ impl Replicas {
     ) -> Option<Rejection> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
         let (size, headroom) = (action.size_bytes() + action.amplification_bytes(), self.headroom_bytes(ctx));
-        if ctx.is_disk_stalled() {
+        if ctx.is_sidelined(&p.log) {
             return Some(Rejection::Busy);
         } else if let Some(rejection) = p.check_quota(seq, action) {
             return Some(rejection);

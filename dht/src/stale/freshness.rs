@@ -14,6 +14,7 @@
 
 use crate::context::Context;
 use crate::replication::Replicas;
+use core::time::Duration;
 use messages::Message;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -34,7 +35,7 @@ impl FreshnessChecks {
     pub(crate) fn on_partition_changed(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId) {
         if replicas.get(id).is_some_and(|p| !p.freshness.is_confirmed() && p.log.is_member(&ctx.process)) {
             // A check replaces the previous one, whose replies need time to arrive while a ring is busy forming.
-            let interval = ctx.config.freshness_interval;
+            let interval = interval(ctx);
             let soon = (ctx.now + interval / FIRST_CHECK_DIVISOR).max(self.last + interval / 2);
             self.next = Some(self.next.map_or(soon, |at| at.min(soon)));
         }
@@ -44,7 +45,7 @@ impl FreshnessChecks {
         if replicas.is_empty() || ctx.config.peer_protocol_max < 3 {
             self.next = None;
         } else if self.next.is_none_or(|at| at <= ctx.now) {
-            (self.last, self.next) = (ctx.now, Some(ctx.now + ctx.config.freshness_interval));
+            (self.last, self.next) = (ctx.now, Some(ctx.now + interval(ctx)));
             send_check(ctx, replicas);
         }
     }
@@ -52,6 +53,11 @@ impl FreshnessChecks {
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next
     }
+}
+
+/// The time between two checks. A check replaces the previous one, which needs its replies and the entries that they name.
+pub(super) fn interval(ctx: &Context) -> Duration {
+    ctx.config.freshness_interval.max(ctx.distance() * 3)
 }
 
 fn send_check(ctx: &mut Context, replicas: &mut Replicas) {

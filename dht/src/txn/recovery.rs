@@ -23,6 +23,18 @@ use store::{Action, Command, CommandResult, Decision, TxId, TxnStatus};
 const STATUS_CHECK_DELAY: Duration = Duration::from_millis(3);
 /// The longest time between two status checks of one transaction.
 const STATUS_CHECK_BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// A transaction holds a lock for about this many round trips: two for its other locks, and two for its decision.
+const LOCKED_ROUND_TRIPS: u32 = 4;
+
+/// How long a transaction may block an operation, and how long that operation waits. Both grow with the round trip, as far
+/// as the abort still precedes the refusal, and the refusal reaches the gateway before its deadline.
+fn lock_timeouts(ctx: &Context) -> (Duration, Duration) {
+    let (config, round_trip) = (&ctx.config, ctx.round_trip_max());
+    let grown =
+        |floor: Duration, limit: Duration| (floor + round_trip * LOCKED_ROUND_TRIPS).min(limit).max(floor);
+    let wait = grown(config.lock_wait_timeout, config.operation_deadline.saturating_sub(round_trip * 2));
+    (grown(config.lock_age_max, wait * 3 / 4), wait)
+}
 
 #[derive(Debug)]
 struct TrackedTxn {
@@ -115,7 +127,7 @@ impl TxnRecovery {
                 .entry(id)
                 .or_insert((up_to, ctx.running_time + ctx.config.commit_id_retention));
         }
-        let timeout = ctx.config.lock_wait_timeout;
+        let (lock_age_max, timeout) = lock_timeouts(ctx);
         p.reject_blocked(
             ctx,
             Time(ctx.now.0.saturating_sub(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))),
@@ -135,8 +147,12 @@ impl TxnRecovery {
             // A large transaction takes time, and does no harm until it blocks a request.
             let waited = blocking.get(tx).map(|(first, _)| now.since(*first));
             let is_overdue = match waited {
-                Some(waited) => waited >= ctx.config.lock_age_max,
-                None => now.since(m.since) >= ctx.config.lock_age_max.max(ctx.config.operation_deadline),
+                Some(waited) => waited >= lock_age_max,
+                None => {
+                    now.since(m.since)
+                        >= lock_age_max
+                            .max(ctx.config.operation_deadline + ctx.round_trip_max() * LOCKED_ROUND_TRIPS)
+                }
             };
             if m.checked_at.is_some() || m.next > now || !is_overdue && waited.is_none() {
                 continue;

@@ -46,7 +46,7 @@ pub(super) struct Lookup {
 pub(super) struct Lookups {
     open: BTreeMap<u64, Lookup>,
     last: u64,
-    reply_timeout: Duration,
+    pub(super) reply_timeout: Duration,
     queries_max: u32,
 }
 

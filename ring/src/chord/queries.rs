@@ -9,7 +9,7 @@ use core::time::Duration;
 pub(super) struct NeighbourQueries {
     open: Vec<NeighbourQuery>,
     last: u64,
-    reply_timeout: Duration,
+    pub(super) reply_timeout: Duration,
     tries_max: u32,
 }
 

@@ -10,9 +10,11 @@
 //! 2. Time in which this node was stalled does not count as a member's silence.
 //! 3. Only an answer proves that a member is alive. Its other messages delay a suspicion for a bounded time, and a
 //!    large one for as long as it takes to arrive.
+//! 4. The configured timeouts are those of a round trip of zero. Each grows by a few round trips to the member.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard (local health).
 
+use super::round_trip::ROUND_TRIP_ASSUMED;
 use crate::time::Time;
 use core::time::Duration;
 
@@ -72,7 +74,7 @@ impl Default for DetectorConfig {
 }
 
 impl DetectorConfig {
-    /// A monitored member is pinged after this long without an answer, even if it keeps sending.
+    /// A monitored member is pinged at least this often, even if it keeps sending.
     pub(super) fn answer_interval(&self) -> Duration {
         self.suspect_after * 9 / 4
     }
@@ -86,6 +88,12 @@ impl DetectorConfig {
     pub(super) fn step(&self) -> Duration {
         (self.ping_interval / 5).max(Duration::from_millis(1))
     }
+}
+
+/// How much longer a member may be silent because of its round trip: one for the answer, and two for TCP to notice and
+/// repair a loss.
+pub(super) fn allowance(round_trip: Option<Duration>) -> Duration {
+    round_trip.unwrap_or(ROUND_TRIP_ASSUMED) * 3
 }
 
 /// The detector's conclusion about a member that is being probed.
@@ -107,7 +115,11 @@ pub(super) struct ProbeState {
     disconnected_at: Option<Time>,
     /// Acks for probes below this sequence number are stale.
     pub(super) first_probe: u64,
-    /// Direct probes sent.
+    /// The round trip to the member, if it is known.
+    pub(super) round_trip: Option<Duration>,
+    /// When the last of `pings` was sent.
+    pinged_at: Time,
+    /// Direct probes sent, without those that followed another too soon for an ack.
     pub(super) pings: u32,
     /// Indirect probes sent.
     pub(super) indirect_pings: u32,
@@ -126,8 +138,22 @@ impl ProbeState {
             began: now,
             disconnected_at: None,
             first_probe,
+            round_trip: None,
+            pinged_at: now,
             pings: 0,
             indirect_pings: 0,
+        }
+    }
+
+    /// Whether the ack of the last ping may still be on its way. The round trip is also long when many nodes share a CPU,
+    /// and retrying earlier would make it longer.
+    pub(super) fn is_ack_expected(&self, now: Time) -> bool {
+        self.pings > 0 && now.since(self.pinged_at) < self.round_trip.unwrap_or_default() * 5 / 4
+    }
+
+    pub(super) fn on_pinged(&mut self, now: Time) {
+        if !self.is_ack_expected(now) {
+            (self.pings, self.pinged_at) = (self.pings.saturating_add(1), now);
         }
     }
 
@@ -167,9 +193,12 @@ impl ProbeState {
         timeout_doublings: u32,
         has_relays: bool,
     ) -> ProbeVerdict {
-        let silence = now.since(self.silent_since);
+        // A member that has never answered and takes no connection gets no benefit of the doubt.
+        let allowance = allowance(self.round_trip.or(self.disconnected_at.map(|_| Duration::ZERO)));
+        let silence = now.since(self.silent_since).saturating_sub(allowance);
         let is_probed = self.pings >= 2 && (self.indirect_pings >= 1 || !has_relays);
-        let is_disconnected = self.disconnected_at.is_some_and(|h| now.since(h) >= config.suspect_after / 2);
+        let is_disconnected =
+            self.disconnected_at.is_some_and(|h| now.since(h) >= config.suspect_after / 2 + allowance);
         if !is_probed {
             ProbeVerdict::Pending
         } else if is_suspected
@@ -196,7 +225,7 @@ mod tests {
     fn probed_member() -> (DetectorConfig, ProbeState) {
         let config = DetectorConfig::default();
         let mut p = ProbeState::new(&config, Time::from_millis(1000), Time::from_millis(900), 1);
-        (p.pings, p.indirect_pings) = (5, 5);
+        (p.pings, p.indirect_pings, p.round_trip) = (5, 5, Some(Duration::ZERO));
         (config, p)
     }
 
@@ -206,6 +235,16 @@ mod tests {
         assert_eq!(p.verdict(&c, Time::from_millis(1399), false, 0, true), ProbeVerdict::Pending);
         assert_eq!(p.verdict(&c, Time::from_millis(1400), false, 0, true), ProbeVerdict::Suspected);
         assert_eq!(p.verdict(&c, Time::from_millis(1800), true, 0, true), ProbeVerdict::Dead);
+    }
+
+    #[test]
+    fn a_long_or_unknown_round_trip_delays_suspicion() {
+        let (c, mut p) = probed_member();
+        for (round_trip, at_ms) in [(Some(Duration::from_millis(200)), 2000), (None, 3800)] {
+            p.round_trip = round_trip;
+            assert_eq!(p.verdict(&c, Time::from_millis(at_ms - 1), false, 0, true), ProbeVerdict::Pending);
+            assert_eq!(p.verdict(&c, Time::from_millis(at_ms), true, 0, true), ProbeVerdict::Suspected);
+        }
     }
 
     #[test]

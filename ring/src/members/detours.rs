@@ -23,7 +23,7 @@ const PINGS_BEFORE_USE: u32 = 3;
 pub(super) struct Detour {
     via: NodeId,
     since: Time,
-    /// The direct pings since then.
+    /// The direct pings since an ack has been overdue.
     pings: u32,
 }
 
@@ -55,6 +55,13 @@ impl Members {
         self.get(detour.via).filter(|_| self.is_live(detour.via)).map(|m| m.info.node)
     }
 
+    /// The usual round trip to a member, or an upper bound if messages to it take a detour.
+    pub fn round_trip(&self, member: NodeId) -> Option<Duration> {
+        let direct = self.get(member)?.round_trip;
+        let to_relay = self.relay_to(member).and_then(|via| self.get(via.id)?.round_trip);
+        to_relay.map(|to_relay| to_relay * 2 + direct.unwrap_or_default()).or(direct)
+    }
+
     /// The live members that have been reached only through a relay for at least `duration`.
     pub fn relayed(&self, now: Time, duration: Duration) -> impl Iterator<Item = NodeId> {
         let lasting =
@@ -65,7 +72,10 @@ impl Members {
     /// Pings each member with a detour directly, and probes those that have fallen silent.
     pub(super) fn check_detours(&mut self, now: Time) {
         self.detours.retain(|id, _| self.table.others.get(id).is_some_and(|m| m.is_in_ring()));
-        self.detours.values_mut().for_each(|d| d.pings = d.pings.saturating_add(1));
+        for (id, detour) in &mut self.detours {
+            let direct = self.table.others.get(id).and_then(|m| m.round_trip).unwrap_or_default();
+            detour.pings = detour.pings.saturating_add(u32::from(now.since(detour.since) >= direct * 2));
+        }
         for id in self.detours.keys().copied().collect::<Vec<_>>() {
             if self.get(id).is_some_and(|m| now.since(m.last_contact) >= self.config.ping_interval / 2) {
                 self.probe(now, id);

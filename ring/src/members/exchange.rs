@@ -7,6 +7,7 @@
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Demers et al. 1987, epidemic algorithms (push-pull anti-entropy).
 
+use super::detector::allowance;
 use super::table::rank;
 use super::{Gossip, MemberEvent, MemberInfo, MemberState, Members};
 use crate::ident::{NodeId, NodeRef};
@@ -91,7 +92,7 @@ impl Members {
             return;
         }
         let ours = self.next_probe();
-        let expires = now + self.config.dead_after;
+        let expires = now + self.config.dead_after + allowance(self.round_trip(target.id));
         self.relays.insert(ours, RelayedProbe { requester: from, probe, target: target.id, expires });
         let updates = self.updates_for(target.id);
         self.send(target, Gossip::Ping { probe: ours, updates, has_data: self.has_data });
@@ -105,7 +106,7 @@ impl Members {
         m.probe_state = None;
         m.last_contact = now;
         m.is_contact_direct = false;
-        (m.last_exchange, m.unanswered_since) = (now, None);
+        m.unanswered_since = None;
         m.last_relay = Some(from.id);
         if core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(target));
@@ -167,7 +168,9 @@ impl Members {
     pub(super) fn updates_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
         let members = self.table.others.len() + 1;
         let sends_max = 3 * (usize::BITS - members.leading_zeros()) + 3;
-        let ids = self.updates.pick(to, self.config.updates_per_message_max, sends_max);
+        // A member sends its changes to all that it monitors, which in a small ring leaves little to pass on.
+        let load_sends_max = if members <= self.config.monitor_all_max { 3 } else { sends_max };
+        let ids = self.updates.pick(to, self.config.updates_per_message_max, sends_max, load_sends_max);
         let info_of = |id: NodeId| {
             if id == self.me.node.id { Some(&self.me) } else { self.get(id).map(|m| &m.info) }
         };

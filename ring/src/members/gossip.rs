@@ -119,13 +119,20 @@ impl UpdateQueue {
     }
 
     /// Picks up to `count` members whose updates go into the next message to `to`. Each update is sent
-    /// `sends_max` times in total. An update about `to` itself is left out but counts as sent, because in a
+    /// `sends_max` times in total, or `load_sends_max` times if only load changed.
+    /// An update about `to` itself is left out but counts as sent, because in a
     /// ring of two it would otherwise stay queued forever.
-    pub(super) fn pick(&mut self, to: NodeId, count: usize, sends_max: u32) -> Vec<NodeId> {
+    pub(super) fn pick(
+        &mut self,
+        to: NodeId,
+        count: usize,
+        sends_max: u32,
+        load_sends_max: u32,
+    ) -> Vec<NodeId> {
         let picked: Vec<_> = self.queue.iter().take(count).copied().collect();
         for (is_load, sent, id) in &picked {
             self.queue.remove(&(*is_load, *sent, *id));
-            if sent + 1 < sends_max {
+            if sent + 1 < if *is_load { load_sends_max } else { sends_max } {
                 self.queue.insert((*is_load, sent + 1, *id));
                 self.priorities.insert(*id, (*is_load, sent + 1));
             } else {
@@ -145,10 +152,10 @@ mod tests {
         let mut updates = UpdateQueue::default();
         updates.push(NodeId(1), true);
         updates.push(NodeId(2), false);
-        assert_eq!(updates.pick(NodeId(9), 1, 2), [NodeId(2)]);
-        assert_eq!(updates.pick(NodeId(9), 2, 2), [NodeId(2), NodeId(1)]);
+        assert_eq!(updates.pick(NodeId(9), 1, 2, 2), [NodeId(2)]);
+        assert_eq!(updates.pick(NodeId(9), 2, 2, 2), [NodeId(2), NodeId(1)]);
         assert!(!updates.is_urgent());
-        assert_eq!(updates.pick(NodeId(1), 2, 2), []);
-        assert_eq!(updates.pick(NodeId(9), 2, 2), []);
+        assert_eq!(updates.pick(NodeId(1), 2, 2, 2), []);
+        assert_eq!(updates.pick(NodeId(9), 2, 2, 2), []);
     }
 }

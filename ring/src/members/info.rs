@@ -78,7 +78,8 @@ impl MemberInfo {
     /// does not depend.
     pub(super) fn differs_only_in_load(&self, other: &MemberInfo) -> bool {
         let placed = |m: &MemberInfo| (m.node, m.state, m.position, m.impairment(), m.wants_replacement());
-        placed(self) == placed(other) && self.profile == other.profile
+        let standing = |m: &MemberInfo| m.fitness().map(|f| f.standing).unwrap_or_default();
+        placed(self) == placed(other) && standing(self) == standing(other) && self.profile == other.profile
     }
 }
 

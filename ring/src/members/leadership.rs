@@ -1,6 +1,7 @@
 //! What a member leads and how well it would lead, as it reports that in gossip. It needs peer protocol 5.
 
 use super::claims::Claims;
+use crate::ident::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// A member's report about leadership.
@@ -12,11 +13,35 @@ pub struct Leadership {
     pub claims: Claims,
 }
 
-/// The inputs to the ranking of leaders.
+/// A member's verdict on how well it would lead, and the measurements with which the others compare theirs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fitness {
+    /// The verdict.
+    pub standing: Standing,
+    /// Whether its replicas are up to date and it knows its distance. Until then it is given no leadership.
+    pub is_caught_up: bool,
+    /// The round trip within which it reaches half of the ring.
+    pub distance_ms: Option<u16>,
+    /// How long its syncs usually take.
+    pub sync_ms: u16,
+    /// The members to which its link has a lasting backlog. A member cannot see that it receives slowly.
+    pub full_links: Vec<NodeId>,
+}
+
+impl Fitness {
+    /// The most full links in a report.
+    pub const FULL_LINKS_MAX: usize = 8;
+}
+
+/// How well a member would lead. Less is better, and earlier fields count first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Standing {
+    /// Whether it is behind a full link, or syncs much more slowly than most members.
+    pub is_slow: bool,
     /// Whether it is in the zone that should lead.
     pub zone: ZonePreference,
+    /// Whether it is much farther from the others than some member is.
+    pub is_far: bool,
 }
 
 /// How a member's zone relates to the leader zone in its own settings, best first.

@@ -65,9 +65,7 @@ impl Members {
             if s.has_dead || !self.detours.is_empty() { s.digest.min(s.dead_probe) } else { s.digest };
         for id in &s.monitored {
             let m = self.get(*id)?;
-            until = until
-                .min(m.last_contact + self.ping_after(*id))
-                .min(m.last_exchange + self.config.answer_interval());
+            until = until.min(m.last_contact + self.ping_after(*id)).min(m.next_ping(&self.config));
         }
         Some(until)
     }
@@ -133,6 +131,15 @@ impl Members {
         }
     }
 
+    /// Whether the distance to some monitored member is unknown, although that member may answer pings.
+    pub fn is_measuring(&self) -> bool {
+        let is_reachable = |id: NodeId| self.is_live(id) && self.relay_to(id).is_none();
+        self.schedule
+            .monitored
+            .iter()
+            .any(|id| is_reachable(*id) && self.get(*id).is_some_and(|m| m.distance().is_none()))
+    }
+
     /// Starts the periodic step, unless it is running.
     pub(super) fn start(&mut self, now: Time) {
         if self.schedule.step.is_some() || self.me.state == MemberState::Left {
@@ -192,11 +199,12 @@ impl Members {
         let suspects = self.probing.iter().any(|id| self.is_suspected_or_dead(*id));
         let doublings_min = if suspects && self.is_mass_join(now) { MASS_JOIN_TIMEOUT_DOUBLINGS } else { 0 };
         for id in core::mem::take(&mut self.probing) {
-            let relays = self.schedule.members.len();
+            let (relays, round_trip) = (self.schedule.members.len(), self.round_trip(id));
             let Some(m) = self.table.others.get_mut(&id) else { continue };
-            let Some(probe_state) = m.probe_state.as_ref() else { continue };
+            let Some(probe_state) = m.probe_state.as_mut() else { continue };
+            probe_state.round_trip = round_trip;
             let wants_indirect = probe_state.is_indirect_probe_due(&self.config, now);
-            let is_early = m.is_ack_expected(&self.config, now);
+            let is_early = probe_state.is_ack_expected(now);
             match probe_state.verdict(
                 &self.config,
                 now,
@@ -255,11 +263,9 @@ impl Members {
         }
     }
 
-    /// Pings the monitored members that keep sending, but have not answered anything lately.
+    /// Pings the monitored members that keep sending, or whose round trip is uncertain.
     fn ask_for_answers(&mut self, now: Time) {
-        let is_due = |id: &&NodeId| {
-            self.get(**id).is_some_and(|m| now.since(m.last_exchange) >= self.config.answer_interval())
-        };
+        let is_due = |id: &&NodeId| self.get(**id).is_some_and(|m| now >= m.next_ping(&self.config));
         for id in self.schedule.monitored.iter().filter(is_due).copied().collect::<Vec<_>>() {
             self.send_ping(now, id);
         }
@@ -304,12 +310,13 @@ impl Members {
 
     /// Pings a member and keeps probing it until it responds.
     fn ping(&mut self, now: Time, id: NodeId) {
-        let probe = self.probe + 1;
+        let (probe, round_trip) = (self.probe + 1, self.round_trip(id));
         let Some(m) = self.table.others.get_mut(&id).filter(|m| m.is_in_ring()) else { return };
         let contact_at = m.last_contact;
         let probe_state =
             m.probe_state.get_or_insert_with(|| ProbeState::new(&self.config, now, contact_at, probe));
-        probe_state.pings = probe_state.pings.saturating_add(1);
+        probe_state.round_trip = round_trip;
+        probe_state.on_pinged(now);
         self.probing.insert(id);
         self.send_ping(now, id);
     }

@@ -1,5 +1,8 @@
 //! Measures the round trip to one member from pings and their acks.
 //!
+//! Timeouts follow the median of the latest samples. The *distance* is the minimum over several seconds, which queues and
+//! busy processes hardly raise.
+//!
 //! Invariants:
 //! 1. Samples do not overlap in time. A stall of either node therefore spoils one sample, which the median ignores.
 
@@ -7,18 +10,31 @@ use crate::time::Time;
 use core::time::Duration;
 use std::collections::VecDeque;
 
+/// What timeouts assume for a round trip that has not been measured: 600 ms, and a share of setting up the connection.
+pub const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(800);
+
 /// The most unanswered pings that are remembered.
 const IN_FLIGHT_MAX: usize = 32;
+/// The distance is known after this many samples. The first may have waited for the connection.
+const SAMPLES_MIN: usize = 3;
 /// The number of samples that are kept.
 const SAMPLES_MAX: usize = 5;
 /// Longer samples count as this long, which bounds every timeout that allows for round trips.
 const SAMPLE_MAX: Duration = Duration::from_secs(2);
+/// A sample that exceeds twice the median by this much is either a stall or a new route.
+const JUMP_MIN: Duration = Duration::from_millis(100);
+/// The distance is the minimum of the current period and the one before.
+const DISTANCE_PERIOD: Duration = Duration::from_secs(6);
 
 /// The latest round trips to a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrips {
     in_flight: VecDeque<(u64, Time)>,
     samples: VecDeque<Duration>,
+    has_jumped: bool,
+    period_began: Time,
+    /// The shortest samples of the previous period and of the current one.
+    minima: [Duration; 2],
 }
 
 impl RoundTrips {
@@ -29,23 +45,67 @@ impl RoundTrips {
         self.in_flight.push_back((probe, now));
     }
 
-    pub(super) fn on_ack(&mut self, now: Time, probe: u64) {
-        let Some((_, sent)) = self.in_flight.iter().find(|(p, _)| *p == probe) else { return };
+    /// Returns the new estimate, if the ack yields a sample. A jump counts at once, until the next sample refutes it.
+    pub(super) fn on_ack(&mut self, now: Time, probe: u64) -> Option<Duration> {
+        let (_, sent) = self.in_flight.iter().find(|(p, _)| *p == probe)?;
+        let sample = now.since(*sent).min(SAMPLE_MAX);
+        self.in_flight.clear();
+        if self.samples.is_empty() {
+            (self.period_began, self.minima) = (now, [sample; 2]);
+        } else if now.since(self.period_began) >= DISTANCE_PERIOD {
+            (self.period_began, self.minima) = (now, [self.minima[1], sample]);
+        } else {
+            self.minima[1] = self.minima[1].min(sample);
+        }
         if self.samples.len() >= SAMPLES_MAX {
             self.samples.pop_front();
         }
-        self.samples.push_back(now.since(*sent).min(SAMPLE_MAX));
-        self.in_flight.clear();
-    }
-
-    /// When the last unanswered ping was sent.
-    pub(super) fn last_pinged(&self) -> Option<Time> {
-        self.in_flight.back().map(|(_, sent)| *sent)
-    }
-
-    pub(super) fn median(&self) -> Option<Duration> {
+        self.samples.push_back(sample);
         let mut sorted = Vec::from_iter(self.samples.iter().copied());
         sorted.sort_unstable();
-        sorted.get(sorted.len().checked_sub(1)? / 2).copied()
+        let median = sorted[(sorted.len() - 1) / 2];
+        self.has_jumped = sample > median * 2 + JUMP_MIN;
+        Some(if self.has_jumped { sample.min(ROUND_TRIP_ASSUMED).max(median) } else { median })
+    }
+
+    /// Whether the estimate needs another sample soon.
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.has_jumped || self.samples.len() < SAMPLES_MIN
+    }
+
+    pub(super) fn is_awaiting_ack(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    pub(super) fn distance(&self) -> Option<Duration> {
+        (self.samples.len() >= SAMPLES_MIN).then(|| self.minima[0].min(self.minima[1]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The estimate and the distance in milliseconds, after one of these samples in each second.
+    fn after(samples_ms: &[u64]) -> (Option<u128>, Option<u128>) {
+        let (mut trips, mut estimate) = (RoundTrips::default(), None);
+        for (probe, ms) in (0..).zip(samples_ms) {
+            trips.on_pinged(Time::from_millis(probe * 1000), probe);
+            estimate = trips.on_ack(Time::from_millis(probe * 1000 + ms), probe);
+        }
+        (estimate.map(|d| d.as_millis()), trips.distance().map(|d| d.as_millis()))
+    }
+
+    #[test]
+    fn a_jump_counts_until_the_next_sample_refutes_it() {
+        assert_eq!(after(&[1, 1, 1, 600]), (Some(600), Some(1)));
+        assert_eq!(after(&[1, 1, 1, 600, 1]), (Some(1), Some(1)));
+    }
+
+    #[test]
+    fn the_distance_rises_only_if_no_sample_is_short_for_long() {
+        assert_eq!(after(&[200, 200]), (Some(200), None));
+        assert_eq!(after(&[1, 90, 90, 90, 90].repeat(4)), (Some(90), Some(1)));
+        assert_eq!(after(&[[1; 14], [200; 14]].concat()), (Some(200), Some(200)));
     }
 }

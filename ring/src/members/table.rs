@@ -2,11 +2,11 @@
 //!
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
-//! 2. A death report is ignored if there was direct contact with the member within `suspect_after`.
+//! 2. A death report is ignored if there was direct contact with the member too recently to suspect it.
 //! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest.
 
 use crate::ident::NodeId;
-use crate::members::detector::{DetectorConfig, ProbeState};
+use crate::members::detector::{DetectorConfig, ProbeState, allowance};
 use crate::members::info::{MemberInfo, MemberState};
 use crate::members::round_trip::RoundTrips;
 use crate::time::Time;
@@ -22,15 +22,15 @@ pub struct Member {
     pub is_suspected: bool,
     /// The last evidence that it is alive: a direct message, an indirect ack, or its entry into the table.
     pub last_contact: Time,
-    /// The usual round trip: the median of the latest pings.
+    /// The usual round trip of the latest pings.
     pub round_trip: Option<Duration>,
     /// When this node learned of the member's current state.
     pub since: Time,
     /// Whether `last_contact` was a direct message.
     pub(super) is_contact_direct: bool,
     pub(super) probe_state: Option<ProbeState>,
-    /// When it last answered, or was last pinged.
-    pub(super) last_exchange: Time,
+    /// When it was last pinged.
+    pinged_at: Time,
     /// When the first ping since its last answer was sent.
     pub(super) unanswered_since: Option<Time>,
     /// An entry that it sent about itself while it did not answer. It is merged at its next answer.
@@ -57,7 +57,7 @@ impl Member {
             since: now,
             is_contact_direct: false,
             probe_state: None,
-            last_exchange: now,
+            pinged_at: now,
             unanswered_since: None,
             held_entry: None,
             death_notice_sent_at: None,
@@ -88,13 +88,14 @@ impl Member {
     /// Notes that a ping was sent.
     pub(super) fn on_pinged(&mut self, now: Time, probe: u64) {
         self.round_trips.on_pinged(now, probe);
-        self.last_exchange = now;
+        self.pinged_at = now;
         self.unanswered_since.get_or_insert(now);
     }
 
     /// Whether it has left pings unanswered for so long that its other messages no longer count as contact.
     pub(super) fn is_overdue(&self, config: &DetectorConfig, now: Time) -> bool {
-        self.unanswered_since.is_some_and(|since| now.since(since) >= config.answer_timeout())
+        self.unanswered_since
+            .is_some_and(|since| now.since(since) >= config.answer_timeout() + allowance(self.round_trip))
     }
 
     /// Whether the member is leaving pings unanswered, or has been silent since its connection broke. This
@@ -103,17 +104,24 @@ impl Member {
         self.probe_state.as_ref().is_some_and(|p| p.pings >= 2 || p.is_disconnected())
     }
 
-    /// Whether the last ping is younger than the member's usual round-trip time. That time is long when many
-    /// nodes share a CPU, and retrying earlier would make it longer.
-    pub(super) fn is_ack_expected(&self, config: &DetectorConfig, now: Time) -> bool {
-        let typical = self.round_trip.unwrap_or_default().min(config.suspect_after / 3);
-        self.round_trips.last_pinged().is_some_and(|sent| now.since(sent) < typical)
+    /// When it is pinged next even if it keeps sending, for a proof of life and a sample of the round trip.
+    pub(super) fn next_ping(&self, config: &DetectorConfig) -> Time {
+        self.pinged_at
+            + match (self.round_trips.is_uncertain(), self.round_trips.is_awaiting_ack()) {
+                (false, _) => config.answer_interval(),
+                (true, true) => config.ping_interval,
+                (true, false) => config.step(),
+            }
+    }
+
+    /// The shortest round trip of the last seconds, once there are enough samples.
+    pub fn distance(&self) -> Option<Duration> {
+        self.round_trips.distance()
     }
 
     /// Updates the round trip from an ack.
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) {
-        self.round_trips.on_ack(now, probe);
-        self.round_trip = self.round_trips.median();
+        self.round_trip = self.round_trips.on_ack(now, probe).or(self.round_trip);
     }
 }
 
@@ -179,7 +187,9 @@ impl MemberTable {
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
         let was_in = m.is_in_ring();
-        let has_recent_contact = m.is_contact_direct && now.since(m.last_contact) < config.suspect_after;
+        let has_recent_contact = m.is_contact_direct
+            && now.since(m.last_contact)
+                < config.suspect_after + allowance(m.round_trip.or(Some(Duration::ZERO)));
         if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::ContradictedDeath;
         }

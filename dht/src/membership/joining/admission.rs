@@ -4,10 +4,11 @@ use super::{Joining, may_abandon_ring, probation_period};
 use crate::config::feature_level_of_protocol;
 use crate::context::Context;
 use crate::replication::Replicas;
+use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use rand_core::RngCore;
-use ring::members::{MemberInfo, MemberState};
+use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 use ring::{NodeRef, choose_position};
 
 impl Joining {
@@ -100,9 +101,11 @@ impl Joining {
         // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
         // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
         // merge.
-        // The probation is extended while a node waits for its join addresses.
+        // The probation is extended while a node waits for its join addresses, and the other founder may be the last to
+        // connect to them.
         let is_extended = ctx.me.id.is_durable() || self.seed_states.has_waited;
-        if (is_new || is_extended) && has_ring && id < ctx.me.id && ctx.now < self.probation_until {
+        let lag = if is_extended { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
+        if (is_new || is_extended) && has_ring && id < ctx.me.id && ctx.now < self.probation_until + lag {
             self.defer_until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
         }
     }

@@ -13,7 +13,7 @@ use crate::replication::Replicas;
 use messages::api::{Event, Phase};
 use messages::message::{Message, RingInfo};
 use rand_core::RngCore;
-use ring::members::MemberState;
+use ring::members::{MemberState, ROUND_TRIP_ASSUMED};
 use ring::{NodeId, NodeRef, RingId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -128,7 +128,7 @@ impl Joining {
     /// Asks to join a ring for which this node may abandon its own. Every probe from it repeats the request.
     fn request_ring_switch(&mut self, ctx: &mut Context, addr: SocketAddr) {
         self.remember_seed(ctx, addr);
-        self.join_pending_until = ctx.now + ctx.config.rejoin_probe_interval;
+        self.join_pending_until = ctx.now + ctx.config.rejoin_probe_interval + ROUND_TRIP_ASSUMED;
         self.send_join(ctx, addr);
     }
 

@@ -152,7 +152,8 @@ fn replace_a_ring_behind_its_founders_back(seed: u64) -> Hosts {
     h.start_durable(2, &[1]);
     h.step_until("the founder creates its replica", |h| h.replica(2).is_some());
     h.isolate(2);
-    h.advance_ms(2000);
+    // A member that has never answered may be far, and is suspected late.
+    h.advance_ms(4500);
     h.start_durable(3, &[1]);
     h.until("the second ring has a leader", |h| h.leads(1) || h.leads(3));
     assert_eq!(h.rings().len(), 2);

@@ -9,6 +9,7 @@ mod backups;
 mod bootstrap;
 mod checkpoints;
 mod damage;
+mod distance;
 mod full_disks;
 mod identity;
 mod leaving;

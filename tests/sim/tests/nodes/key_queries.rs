@@ -28,6 +28,10 @@ fn list(h: &mut Hosts, host: u16, prefix: &str) -> Vec<KeyInfo> {
 #[test]
 fn the_keys_of_an_acknowledged_transaction_are_listed_while_they_are_still_locked() {
     let (mut h, mut only_locked) = (Hosts::ring(1, 5), 0);
+    // The coordinator's messages, which release the locks, take longer than those of the listing.
+    for other in 2..=5 {
+        h.delay(&[1, other], core::time::Duration::from_millis(8));
+    }
     for round in 0..40 {
         let change = Some(Change::Put { value: Value::int(1), condition: Condition::Always });
         let step = |n| Step { key: Key::new(format!("{round}/{n}").as_bytes()), change: change.clone() };

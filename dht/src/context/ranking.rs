@@ -1,0 +1,78 @@
+//! Ranks the members by the fitness that they gossip. `membership::fitness_report` produces those reports.
+//!
+//! Invariants:
+//! 1. The ranking depends only on the reports, so nodes agree on it as soon as their member tables do.
+//! 2. No member is outranked while one has an older protocol, because that one would hand leadership back.
+
+use super::Context;
+use ring::members::{MemberInfo, Standing};
+use ring::{NodeId, NodeRef, PartitionId};
+use std::collections::BTreeMap;
+
+/// The members that would lead worse than others.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Ranking {
+    is_in_force: bool,
+    outranked: BTreeMap<NodeId, Standing>,
+}
+
+impl Context {
+    /// Updates the ranking from the member table, and returns whether leaders may have to move.
+    pub(super) fn refresh_ranking(&mut self) -> bool {
+        // An entry that was read from disk has no report until its member has been greeted.
+        let is_in_force =
+            self.members.live_infos().all(|m| m.leadership.is_some() || self.is_ungreeted(m.node.id));
+        let standings = self.members.live_infos().filter_map(|m| Some((m.node.id, m.fitness()?.standing)));
+        let best = self.live_holders().filter_map(MemberInfo::fitness).map(|f| f.standing).min();
+        let outranked = standings
+            .filter(|(_, standing)| is_in_force && best.is_some_and(|best| *standing > best))
+            .collect();
+        let has_changed = outranked != self.ranking.outranked;
+        self.ranking = Ranking { is_in_force, outranked };
+        has_changed
+    }
+
+    /// The members that the placement gives replicas, without the dead ones.
+    pub(crate) fn live_holders(&self) -> impl Iterator<Item = &MemberInfo> + Clone {
+        self.members.live_infos().filter(|m| self.placement.holder(m.node.id).is_some())
+    }
+
+    /// A member's standing, if another member has a better one.
+    pub(crate) fn outranked(&self, id: NodeId) -> Option<Standing> {
+        self.ranking.outranked.get(&id).copied()
+    }
+
+    /// Whether a member has yet to get its replicas up to date, or to learn how far it is from the others.
+    pub(crate) fn is_catching_up(&self, id: NodeId) -> bool {
+        self.ranking.is_in_force
+            && self.member_info(id).and_then(MemberInfo::fitness).is_some_and(|f| !f.is_caught_up)
+    }
+
+    /// A partition's members in the order in which those of equal rank should lead, from the preferred leader on.
+    pub(crate) fn leader_order<'a>(
+        &self,
+        partition: PartitionId,
+        members: &'a [NodeRef],
+    ) -> impl Iterator<Item = NodeRef> + Clone + use<'a> {
+        let count = members.len().max(1);
+        let (round, preferred) = (partition.index() / count, partition.index() % count);
+        // The partitions of an outranked member go to the slots on both sides of it.
+        let is_reversed =
+            round % 2 == 1 && members.get(preferred).is_some_and(|n| self.outranked(n.id).is_some());
+        let step = if is_reversed { count - 1 } else { 1 };
+        (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])
+    }
+
+    /// The one of a partition's members that would lead best.
+    pub(crate) fn best_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeRef> {
+        self.leader_order(partition, members)
+            .min_by_key(|n| (self.leader_rank(n.id), self.is_catching_up(n.id)))
+    }
+
+    /// Drops the members that are less likely to lead than another of them.
+    pub(crate) fn retain_likely_leaders(&self, members: &mut Vec<NodeRef>) {
+        let key = |n: &NodeRef| (self.outranked(n.id), self.is_catching_up(n.id));
+        let best = members.iter().map(key).min();
+        members.retain(|n| Some(key(n)) == best);
+    }
+}

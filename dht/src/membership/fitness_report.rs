@@ -1,0 +1,217 @@
+//! Finds out whether this node is far from the others, behind a full link, slow to sync or catching up, and gossips that.
+//!
+//! Each member reports its measurements, compares them with those of the others, and reports the verdict on itself.
+//! `context::ranking` reads only the verdicts.
+//!
+//! Invariants:
+//! 1. Verdicts are relative: members that are equally far apart or equally slow all lead.
+//! 2. A verdict outlasts its cause by a time that doubles with each recurrence, because not leading may be what cured it.
+//! 3. A report does not change while the measurements only fluctuate, so an idle ring does not send it.
+
+use crate::context::Context;
+use core::time::Duration;
+use ring::members::{Fitness, MemberInfo, Standing};
+use ring::{NodeId, Time};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The least time between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Shorter distances and syncs are reported as zero.
+const NEGLIGIBLE: Duration = Duration::from_millis(10);
+/// A member is far if its distance exceeds twice the shortest by this much.
+const FAR_MARGIN: Duration = Duration::from_millis(20);
+/// A member is slow to sync if it exceeds four times the median by this much.
+const SLOW_SYNC_MARGIN: Duration = Duration::from_millis(50);
+/// How long a cause must last. The others have then reported whether they share it.
+const ONSET: Duration = Duration::from_secs(3);
+/// How long the first verdict outlasts its cause. One short round trip proves that a member is near, whereas a link or
+/// a disk also looks good when it has less to do.
+const FAR_HOLD: Duration = Duration::from_secs(1);
+const SLOW_HOLD: Duration = Duration::from_secs(15);
+const HOLD_DOUBLINGS_MAX: u32 = 7;
+/// The hold time starts over after this long without the cause.
+const FORGET_AFTER: Duration = Duration::from_secs(3600);
+
+/// A state that begins and ends later than its cause.
+#[derive(Debug, Default)]
+struct Verdict {
+    holds: bool,
+    /// For how much longer the cause was present than absent, up to [`ONSET`].
+    evidence: Duration,
+    observed_at: Time,
+    doublings: u32,
+}
+
+impl Verdict {
+    /// Accounts for the time that has `passed` with or without the cause, and returns whether the verdict holds.
+    fn update(&mut self, now: Time, passed: Duration, is_observed: bool, first_hold: Duration) -> bool {
+        let absent_for = now.since(self.observed_at);
+        if is_observed {
+            (self.evidence, self.observed_at) = ((self.evidence + passed).min(ONSET), now);
+            self.holds |= self.evidence == ONSET;
+            return self.holds;
+        }
+        self.evidence = self.evidence.saturating_sub(passed);
+        if self.holds && absent_for >= first_hold * (1 << self.doublings) {
+            (self.holds, self.doublings) = (false, (self.doublings + 1).min(HOLD_DOUBLINGS_MAX));
+        } else if absent_for >= FORGET_AFTER {
+            self.doublings = 0;
+        }
+        self.holds
+    }
+}
+
+/// Keeps this node's report up to date.
+#[derive(Debug, Default)]
+pub(crate) struct FitnessReporter {
+    /// In running time, because a stall is no evidence.
+    checked_at: Time,
+    far: Verdict,
+    slow: Verdict,
+    /// The number of deaths that this node had refuted when it last caught up.
+    caught_up_after: Option<u64>,
+}
+
+impl FitnessReporter {
+    pub(crate) fn is_due(&self, ctx: &Context) -> bool {
+        ctx.running_time.since(self.checked_at) >= CHECK_INTERVAL
+    }
+
+    /// Whether this node has caught up since it started, and since it was last considered dead.
+    pub(crate) fn is_caught_up(&self, ctx: &Context) -> bool {
+        self.caught_up_after == Some(ctx.members.deaths_refuted())
+    }
+
+    /// Updates the report. `scheduling_delay` is how late this node's timers fire.
+    pub(crate) fn check(&mut self, ctx: &mut Context, has_replicas: bool, scheduling_delay: Duration) {
+        let now = ctx.running_time;
+        let passed = now.since(core::mem::replace(&mut self.checked_at, now));
+        let Some(before) = ctx.members.me().fitness() else { return };
+        let distance = distance(ctx).filter(|_| before.distance_ms.is_some() || !ctx.members.is_measuring());
+        // A busy process delays both its pings and their acks.
+        let margin = if self.far.holds { FAR_MARGIN / 2 } else { FAR_MARGIN + scheduling_delay * 4 };
+        let is_far = distance.zip(shortest_distance(ctx)).is_some_and(|(own, best)| own > best * 2 + margin);
+        // A new member must have its verdict before it is offered any leadership.
+        self.far.holds |= is_far && self.caught_up_after.is_none();
+        if has_replicas && distance.is_some() {
+            self.caught_up_after = Some(ctx.members.deaths_refuted());
+        }
+        let is_caught_up = self.is_caught_up(ctx);
+        let is_slow =
+            is_caught_up && (is_slow_to_sync(ctx) || is_behind_full_link(ctx.me.id, &full_links(ctx)));
+        let fitness = Fitness {
+            standing: Standing {
+                is_slow: self.slow.update(now, passed, is_slow, SLOW_HOLD),
+                zone: ctx.config.zone_preference(),
+                is_far: self.far.update(now, passed, is_far, FAR_HOLD),
+            },
+            is_caught_up,
+            distance_ms: distance.map(|d| steady_ms(before.distance_ms.unwrap_or(0), d)),
+            sync_ms: steady_ms(before.sync_ms, ctx.syncs.usual()),
+            full_links: own_full_links(ctx),
+        };
+        if fitness != *before {
+            ctx.members.update_me(ctx.now, |m| {
+                if let Some(leadership) = &mut m.leadership {
+                    Arc::make_mut(leadership).fitness = fitness;
+                }
+            });
+            ctx.refresh_placement();
+        }
+    }
+}
+
+fn millis(ms: u16) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+/// The figure to report for a measurement: the previous one, unless that is clearly off.
+fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
+    if measured.abs_diff(millis(reported_ms)) < NEGLIGIBLE.max(measured / 4) {
+        reported_ms
+    } else if measured < NEGLIGIBLE {
+        0
+    } else {
+        u16::try_from(measured.as_millis()).unwrap_or(u16::MAX)
+    }
+}
+
+/// The round trip within which this node reaches half of the nodes that hold replicas, itself included. Absent members
+/// count, so that a restart does not change it.
+fn distance(ctx: &Context) -> Option<Duration> {
+    let mut all: Vec<Duration> =
+        ctx.hash_ring().iter().filter_map(|(_, n)| ctx.members.get(n.id)?.distance()).collect();
+    all.sort_unstable();
+    all.get((all.len() / 2).saturating_sub(1)).copied()
+}
+
+fn shortest_distance(ctx: &Context) -> Option<Duration> {
+    let others = ctx.live_holders().filter(|m| m.node.id != ctx.me.id);
+    others.filter_map(|m| m.fitness()?.distance_ms).min().map(millis)
+}
+
+/// Whether this node keeps syncing, and a majority of the members is much faster at it.
+fn is_slow_to_sync(ctx: &Context) -> bool {
+    let own = ctx.syncs.usual();
+    if own <= SLOW_SYNC_MARGIN || ctx.now.since(ctx.syncs.completed_at) > own + ONSET / 3 {
+        return false;
+    }
+    let reports = ctx.live_holders().filter_map(MemberInfo::fitness);
+    let faster = reports.clone().filter(|f| own > millis(f.sync_ms) * 4 + SLOW_SYNC_MARGIN);
+    faster.count() * 2 > reports.count()
+}
+
+/// The members to which this node's link is full. A link to one that is down or catching up is expected to be.
+fn own_full_links(ctx: &Context) -> Vec<NodeId> {
+    let is_full = |id: &NodeId| ctx.is_link_full(*id) && ctx.is_live(*id) && !ctx.is_catching_up(*id);
+    ctx.members.iter().map(|m| m.info.node.id).filter(is_full).take(Fitness::FULL_LINKS_MAX).collect()
+}
+
+/// The sender and the receiver of each link that is reported as full.
+fn full_links(ctx: &Context) -> Vec<(NodeId, NodeId)> {
+    let reports = ctx.members.live_infos().filter_map(|m| Some((m.node.id, m.fitness()?)));
+    reports
+        .flat_map(|(from, f)| f.full_links.iter().take(Fitness::FULL_LINKS_MAX).map(move |to| (from, *to)))
+        .collect()
+}
+
+/// Whether the bottleneck of some full link is at this node. It is at the end that has full links with more members. In a
+/// tie it is at the receiver, since the sender's other followers get the same entries.
+fn is_behind_full_link(me: NodeId, links: &[(NodeId, NodeId)]) -> bool {
+    let peers = |id: NodeId| {
+        let both_ways = links.iter().flat_map(|(from, to)| [(*from, *to), (*to, *from)]);
+        both_ways.filter(|link| link.0 == id).collect::<BTreeSet<_>>().len()
+    };
+    let own = peers(me);
+    links.iter().any(|(from, to)| *from == me && own > peers(*to) || *to == me && own >= peers(*from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_link_is_blamed_on_the_end_that_has_more_of_them() {
+        let blamed = |links: &[(u64, u64)]| {
+            let links: Vec<_> = links.iter().map(|(from, to)| (NodeId(*from), NodeId(*to))).collect();
+            (1..=3).filter(|id| is_behind_full_link(NodeId(*id), &links)).collect::<Vec<_>>()
+        };
+        assert_eq!(blamed(&[(1, 3)]), [3]);
+        assert_eq!(blamed(&[(3, 1), (3, 2)]), [3]);
+        assert_eq!(blamed(&[(1, 3), (2, 3), (3, 1)]), [3]);
+    }
+
+    #[test]
+    fn a_verdict_ignores_a_brief_cause_and_holds_twice_as_long_after_each_recurrence() {
+        let (mut verdict, mut now, second) = (Verdict::default(), Time(0), Duration::from_secs(1));
+        let held_seconds = [2, 3, 3, 3].map(|cause_seconds| {
+            let holds = |nth: &u32| {
+                now = now + second;
+                verdict.update(now, second, *nth < cause_seconds, SLOW_HOLD)
+            };
+            (0..100).filter(holds).count()
+        });
+        assert_eq!(held_seconds, [0, 15, 30, 60]);
+    }
+}
