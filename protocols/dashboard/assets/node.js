@@ -1,6 +1,6 @@
 // Node: what this node holds and does, its peers, its settings, and the way out.
 
-import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, scroll, span, stateCell, table, text } from "./dom.js";
+import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, plural, scroll, span, stateCell, table, text } from "./dom.js";
 import { colour, live, watch } from "./live.js";
 import { log } from "./log.js";
 import { arcsOf } from "./picture.js";
@@ -41,26 +41,39 @@ function drain() {
     h("p", { class: "soft" }, "Drain the node to remove it permanently, or before maintenance if it has no data directory."), open, dialog, said);
 }
 
-/** The replicas that this node is sending, by receiver. The card is hidden while there are none. */
-function transfers() {
-  const t = table("Transfers", [["Receiver"], ["Progress"], ["Partitions left", "num"], ["Time left", "num"]]);
-  const element = h("section", { class: "card", hidden: true }, h("h2", {}, "Transfers from this node"), scroll(t, "Transfers"));
-  const rowOf = (m) => {
-    const { partitions, sent_bytes: sent, remaining_bytes: left, remaining_seconds: seconds, is_outrun: isOutrun } = m.transfer;
-    const words = `${bytes(sent)} of ${bytes(sent + left)}`;
-    const bar = () => h("div", { class: "quota" }, words, h("progress", { max: 1, value: sent / (sent + left || 1), "aria-hidden": "true" }));
-    return {
-      key: m.node,
-      cells: [
-        { text: m.overlay_address, dot: colour(m.node) }, { text: words, make: bar }, { text: count(partitions), cls: "num" },
-        isOutrun ? { text: "writes are faster", badge: "bad", cls: "num" } : { text: seconds === null ? "–" : span(seconds), cls: "num" },
-      ],
-    };
-  };
+const LINKS_MAX = 50;
+
+/** The progress of a transfer, and the time that is left. */
+function transferCells({ partitions, sent_bytes: sent, remaining_bytes: left, remaining_seconds: seconds, is_outrun: isOutrun }) {
+  const words = `${bytes(sent)} of ${bytes(sent + left)}`;
+  const bar = () => h("div", { class: "quota" }, words, h("progress", { max: 1, value: sent / (sent + left || 1), "aria-hidden": "true" }));
+  return [
+    { text: words, make: bar, title: `${plural(partitions, "partition")} left` },
+    isOutrun ? { text: "outrun", title: "Writes are faster than the transfer", badge: "bad", cls: "num" }
+      : { text: seconds === null ? "–" : span(seconds), cls: "num" },
+  ];
+}
+
+/** What this node is sending to each member. Of a large ring, the links with a transfer or the most backlog. */
+function links() {
+  const t = table("Links", [["To"], ["Round trip", "num"], ["Rate", "num"], ["Backlog", "num"], ["Transfer"], ["Time left", "num"]]);
+  const title = h("h2");
+  const element = h("section", { class: "card", hidden: true }, title, scroll(t, "Links", " tall"));
+  const rowOf = ({ node: key, overlay_address: address, link, transfer }) => ({
+    key,
+    cells: [
+      { text: address, dot: colour(key) }, { text: micros(link?.round_trip_microseconds), cls: "num" },
+      { text: link ? `${bytes(link.bytes_per_second)}/s` : "–", cls: "num" }, { text: bytes(link?.backlog_bytes), cls: "num" },
+      ...(transfer ? transferCells(transfer) : ["–", { text: "–", cls: "num" }]),
+    ],
+  });
+  const pending = (m) => (m.transfer?.remaining_bytes ?? 0) + (m.link?.backlog_bytes ?? 0);
   const update = (members) => {
-    const receivers = members.filter((m) => m.transfer);
-    element.hidden = receivers.length === 0;
-    patchRows(t.body, receivers.map(rowOf));
+    const linked = members.filter((m) => m.link || m.transfer), isCut = linked.length > LINKS_MAX;
+    if (isCut) linked.sort((a, b) => pending(b) - pending(a));
+    element.hidden = linked.length === 0;
+    text(title, isCut ? `The ${LINKS_MAX} busiest links from this node` : "Links from this node");
+    patchRows(t.body, linked.slice(0, LINKS_MAX).map(rowOf));
   };
   return { element, update };
 }
@@ -90,9 +103,8 @@ export function node() {
     ["Consensus rounds", (x) => Object.entries(x.inside.rounds).map(([k, n]) => `${k} ${count(n)}`).join(", ")],
   ]);
   const peers = table("Peers", [["Peer", "", "minmax(0, 1.3fr)"], ["Clients", "", "minmax(0, 1fr)"], ["State", "", "6rem"],
-    ["Round trip", "num", "6rem"], ["Rate", "num", "6.5rem"], ["Backlog", "num", "5.5rem"],
-    ["Last seen", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
-  const sending = transfers();
+    ["Round trip", "num", "6rem"], ["Last seen", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
+  const sending = links();
   const pieces = table("Ranges", [["Replica"], ["First offset"], ["Last offset"], ["Share", "num"]]);
   const noPieces = h("p", { class: "empty" }, "This node owns no ranges.");
   const checks = table("Readiness", [["Check"], ["State"], ["Reason"]]);
@@ -130,7 +142,6 @@ export function node() {
         m.client_address ? { text: m.client_address, href: `http:${"//"}${m.client_address}/#node`, cls: "wide" } : "–",
         stateCell(m),
         { text: m.is_self || isGone(m) ? "–" : micros(m.round_trip_microseconds), cls: "num" },
-        { text: m.link ? `${bytes(m.link.bytes_per_second)}/s` : "–", cls: "num" }, { text: bytes(m.link?.backlog_bytes), cls: "num" },
         { text: m.is_self ? "–" : `${m.heard_ago_milliseconds < 60000 ? `${(m.heard_ago_milliseconds / 1000).toFixed(1)} s` : span(Math.round(m.heard_ago_milliseconds / 60000) * 60)} ago`, cls: "num" },
         { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
       ],
