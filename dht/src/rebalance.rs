@@ -217,6 +217,7 @@ impl Rebalancer {
         };
         if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
+            replicas.begin_handover(ctx, id);
             replicas.mark_unsent(id);
         }
         RebalanceProgress::Pending

@@ -17,6 +17,7 @@ mod backlog;
 mod election;
 mod expiry;
 mod flush;
+mod handover;
 mod memory;
 mod persistence;
 mod pins;
@@ -27,6 +28,7 @@ use crate::partition::{AttemptEffect, Caller, Partition, ReplicaUsage};
 use backlog::Backlog;
 use core::time::Duration;
 use flush::FlushQueue;
+use handover::Handovers;
 use messages::api::{Event, Phase};
 use messages::link::Lane;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
@@ -76,6 +78,7 @@ pub(crate) struct Replicas {
     /// The partitions in which this node does not campaign, because it reaches no quorum.
     awaiting_quorum: BTreeSet<PartitionId>,
     backlog: Backlog,
+    handovers: Handovers,
     /// Partitions led by this node in which a member may be lagging.
     ticking: BTreeSet<PartitionId>,
     next_tick: Option<Time>,
@@ -284,6 +287,7 @@ impl Replicas {
         if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
             return;
         }
+        let Some(op) = self.hold_for_handover(ctx, id, caller, op) else { return };
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
@@ -358,6 +362,9 @@ impl Replicas {
     pub(crate) fn transfer_leadership(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) -> bool {
         let mut is_sent = false;
         self.drive(ctx, id, |p, _, out| is_sent = p.log.transfer_leadership(to, out));
+        if is_sent {
+            self.begin_handover(ctx, id);
+        }
         is_sent
     }
 
@@ -389,6 +396,9 @@ impl Replicas {
         id: PartitionId,
         message: paxos::PaxosMessage<Command>,
     ) {
+        if matches!(message.body, paxos::PaxosBody::TransferLeadership) {
+            self.begin_handover(ctx, id);
+        }
         let mut out = take_outbox(&mut self.out, ctx);
         match self.all.get_mut(id) {
             Some(p) if p.is_stopped => {}
@@ -454,6 +464,7 @@ impl Replicas {
         for event in events {
             self.on_event(ctx, id, event);
         }
+        self.check_handover(ctx, id);
         self.schedule_expiry(ctx, id);
     }
 
@@ -533,6 +544,7 @@ impl Replicas {
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         self.run_backlog(ctx);
+        self.end_overdue_handovers(ctx);
         if self.next_election.is_some_and(|t| t <= now) {
             self.next_election = None;
             let due: Vec<PartitionId> =
@@ -608,6 +620,7 @@ impl Replicas {
         self.next_election
             .into_iter()
             .chain(self.next_tick)
+            .chain(self.handovers.next_timeout)
             .chain(self.flush_queue.thrifty.map(|check| check.due))
             .chain(next_end)
             .chain(self.backlog.next_timeout(ctx.now))

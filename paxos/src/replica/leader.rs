@@ -198,6 +198,11 @@ impl<C: Payload> Replica<C> {
         matches!(&self.role, Role::Leader(l) if l.first_index <= self.chosen)
     }
 
+    /// Whether this replica is the leader, and proposes nothing more because its last entry ends the membership.
+    pub fn is_sealed(&self) -> bool {
+        matches!(&self.role, Role::Leader(l) if l.is_sealed)
+    }
+
     /// Sends each follower the entries proposed since the last call. Decides them if no other vote is needed.
     pub fn replicate(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
         let header = self.accept_header(process);

@@ -231,3 +231,22 @@ fn reads_that_fill_the_links_do_not_starve_replication() {
     h.write(1, &keys[1]);
     assert!(h.cluster.now().since(began) < Duration::from_millis(500));
 }
+
+#[test]
+fn a_write_waits_only_for_the_round_trips_of_a_reconfiguration() {
+    let mut h = before_join(1, 20, &value(100_000), 20 * MBIT, 80);
+    h.advance_ms(10_000);
+    h.write(2, "key");
+    h.start(3, &[1], false);
+    let mut open = Vec::new();
+    for i in 0..500 {
+        open.push((h.put(1 + i % 2, "key"), h.cluster.now()));
+        h.advance_ms(10);
+        open.retain(|(id, _)| !matches!(h.take(*id), Some(Some(Reply::Changed { .. }))));
+        assert!(
+            open.iter().all(|(_, began)| h.cluster.now().since(*began) < Duration::from_millis(400)),
+            "at {i}"
+        );
+    }
+    assert!(h.is_fully_replicated(3));
+}

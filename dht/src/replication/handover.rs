@@ -1,0 +1,103 @@
+//! Holds attempts during a planned change of membership or leader, which takes about two round trips.
+//!
+//! A gateway that is turned away asks the other members in turn. Over long links that takes far longer than the change.
+//!
+//! Invariants:
+//! 1. A held attempt has had no effect. It is handled as if it had just arrived, when the change ends or is overdue.
+
+use super::Replicas;
+use crate::context::Context;
+use crate::partition::{Caller, Partition};
+use core::time::Duration;
+use messages::link::SMALL_BYTES_MAX;
+use messages::message::PartitionOp;
+use ring::{PartitionId, Time};
+use std::collections::BTreeMap;
+
+/// Below this round trip, a retry costs less than the gateway's backoff.
+const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
+const ROUND_TRIPS_MAX: u32 = 4;
+/// The attempts that one node holds. Each is a small write.
+const HELD_MAX: usize = 256;
+
+#[derive(Debug)]
+struct Handover {
+    until: Time,
+    held: Vec<(Caller, PartitionOp)>,
+}
+
+/// The planned changes in which this node takes part.
+#[derive(Debug, Default)]
+pub(super) struct Handovers {
+    all: BTreeMap<PartitionId, Handover>,
+    held_count: usize,
+    pub(super) next_timeout: Option<Time>,
+}
+
+/// Whether a member can neither propose nor name another leader.
+fn is_between_leaders(ctx: &Context, p: &Partition) -> bool {
+    p.log.is_member(&ctx.process) && (p.log.leader().is_none() || p.log.is_sealed())
+}
+
+impl Replicas {
+    /// Notes that this node has proposed a membership, or gives or takes the leadership.
+    pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
+        let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
+        let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
+        if round_trip >= ROUND_TRIP_MIN {
+            let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
+            self.handovers.all.entry(id).or_insert(Handover { until, held: Vec::new() });
+            self.handovers.next_timeout = Some(self.handovers.next_timeout.map_or(until, |at| at.min(until)));
+        }
+    }
+
+    /// Holds an attempt if its partition is being handed over, and returns it otherwise.
+    #[inline]
+    pub(super) fn hold_for_handover(
+        &mut self,
+        ctx: &Context,
+        id: PartitionId,
+        caller: Caller,
+        op: PartitionOp,
+    ) -> Option<PartitionOp> {
+        let Some(handover) = self.handovers.all.get_mut(&id) else { return Some(op) };
+        let is_small_write = matches!(op, PartitionOp::OpenSession(_) | PartitionOp::FinishTxn(..))
+            || matches!(&op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX);
+        if !is_small_write
+            || self.handovers.held_count >= HELD_MAX
+            || !self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
+        {
+            return Some(op);
+        }
+        handover.held.push((caller, op));
+        self.handovers.held_count += 1;
+        None
+    }
+
+    /// Handles the held attempts of a partition that has a leader again.
+    #[inline]
+    pub(super) fn check_handover(&mut self, ctx: &mut Context, id: PartitionId) {
+        if self.handovers.all.get(&id).is_some_and(|handover| !handover.held.is_empty())
+            && !self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
+        {
+            self.end_handover(ctx, id);
+        }
+    }
+
+    pub(super) fn end_overdue_handovers(&mut self, ctx: &mut Context) {
+        if self.handovers.next_timeout.is_some_and(|at| at <= ctx.now) {
+            let overdue = self.handovers.all.iter().filter(|(_, handover)| handover.until <= ctx.now);
+            for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
+                self.end_handover(ctx, id);
+            }
+            self.handovers.next_timeout = self.handovers.all.values().map(|handover| handover.until).min();
+        }
+    }
+
+    fn end_handover(&mut self, ctx: &mut Context, id: PartitionId) {
+        for (caller, op) in self.handovers.all.remove(&id).into_iter().flat_map(|handover| handover.held) {
+            self.handovers.held_count -= 1;
+            self.on_attempt(ctx, id, caller, op);
+        }
+    }
+}
