@@ -527,6 +527,15 @@ impl Gateway {
         }
     }
 
+    /// Takes the leader that the local replica has begun to follow, which saves the next operation a redirect.
+    pub(crate) fn on_partition_changed(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId) {
+        if let Some(leader) =
+            replicas.get(id).and_then(|p| p.log.leader()).filter(|_| ctx.config.caches_leaders)
+        {
+            self.sessions.set_leader(id, Some(leader));
+        }
+    }
+
     /// Schedules a retry of the attempts that were sent to a node which is now suspected or gone.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
         self.sessions.forget_leader(node);

@@ -291,6 +291,7 @@ impl DhtNode {
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);
                 self.rebalancer.schedule_stray_check(ctx);
+                self.gateway.on_partition_changed(ctx, &self.replicas, partition);
                 self.freshness.on_partition_changed(ctx, &self.replicas, partition);
             }
             PartitionNotice::Transactions(partition) => self.tx_recovery.enqueue(ctx, partition),
