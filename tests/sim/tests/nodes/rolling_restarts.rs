@@ -63,7 +63,8 @@ fn a_restart_halts_at_a_node_that_has_no_room_for_a_missing_replica() {
     assert_eq!(orchestrator.restart_all(&mut h), Err(1));
     let status = h.status(1);
     assert!(status.availability.awaited_without_room > 0, "{status:?}");
-    assert!(status.bytes <= ring::to_u64(MEMORY_BYTES * 102 / 100), "{status:?}");
+    // Snapshots are admitted by their encoded size, so the last ones add the overhead of their keys to 102 %.
+    assert!(status.bytes <= ring::to_u64(MEMORY_BYTES * 103 / 100), "{status:?}");
     h.time_to_read(2, &keys);
 }
 
