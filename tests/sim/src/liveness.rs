@@ -6,7 +6,7 @@
 //!
 //! Checks:
 //! 1. "serving": from one failover time on, every request to a core node, or to any node that says it is ready,
-//!    succeeds within half of that time.
+//!    succeeds within half of that time, plus five round trips of a long link.
 //! 2. "harm": few of those requests have to wait for a retry, and a node in a crash loop soon stops leading.
 //! 3. "status": no node reports something false for a whole failover time ([`status`]).
 //! 4. "leases": a renewed lease stays, and an abandoned one ends within a bound ([`leases`]).

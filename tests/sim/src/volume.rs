@@ -105,6 +105,8 @@ pub struct Volume {
     /// Why its last process ended; `None` while one runs.
     pub exit: Option<Exit>,
     pub(crate) is_stalled: bool,
+    /// Added to each sync.
+    pub(crate) sync_delay: Duration,
     /// Whether a write or sync waits for the stall to end.
     pub(crate) is_blocked: bool,
     pub(crate) is_nearly_full: bool,
@@ -122,6 +124,7 @@ impl Volume {
             node: None,
             exit: None,
             is_stalled: false,
+            sync_delay: Duration::ZERO,
             is_blocked: false,
             is_nearly_full: false,
             pending_cut: None,

@@ -150,6 +150,7 @@ impl<M: Machine> Cluster<M> {
     /// Ends a stall of a disk, and frees its space.
     pub fn repair_disk(&mut self, id: VolumeId) {
         self.volume(id).disk().set_capacity(None);
+        self.volume(id).sync_delay = Duration::ZERO;
         self.set_nearly_full(id, false);
         self.stall_disk(id, false);
     }
@@ -209,7 +210,7 @@ impl<M: Machine> Cluster<M> {
                     if rule == Some(Rule::SegmentsKept) {
                         mutant::delete_segments_early(volume.disk(), disk.segment_bytes).ok();
                     }
-                    self.disk_draw.heavy_tailed(disk.sync_latency)
+                    volume.sync_delay + self.disk_draw.heavy_tailed(disk.sync_latency)
                 }
                 Err(storage::Error::Full { .. }) => {
                     self.coverage.count("write to a full disk");

@@ -21,6 +21,8 @@ use std::net::SocketAddr;
 
 /// After this many crashes, a doubling restart delay exceeds the longest uptime in a crash loop by far.
 const CRASHES_AS_LEADER_MAX: u32 = 8;
+/// The lowest supported rate.
+pub const SLOW_LINK_BYTES_PER_SECOND: usize = 250_000;
 
 /// What is wrong with a node outside the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +45,12 @@ pub enum Sickness {
     FullDisk,
     /// Its files were deleted.
     GoneDisk,
+    /// It receives at 2 Mbit/s, and may send no faster.
+    SlowLink,
+    /// Its round trips take up to 600 ms.
+    LongLink,
+    /// Its syncs take up to 1.5 s.
+    SlowDisk,
 }
 
 impl Sickness {
@@ -58,8 +66,19 @@ impl Sickness {
 
     fn draw(d: &mut SimRng, is_durable: bool, is_mixed: bool) -> Sickness {
         use Sickness as S;
-        let mut all = vec![S::Dead, S::Isolated, S::Deaf, S::Mute, S::CrashLoop, S::CrashLoop];
-        all.extend([S::StalledDisk].iter().filter(|_| is_durable));
+        let mut all = vec![
+            S::Dead,
+            S::Isolated,
+            S::Deaf,
+            S::Mute,
+            S::CrashLoop,
+            S::CrashLoop,
+            S::SlowLink,
+            S::SlowLink,
+            S::LongLink,
+            S::LongLink,
+        ];
+        all.extend([S::StalledDisk, S::SlowDisk, S::SlowDisk].iter().filter(|_| is_durable));
         all.extend([S::BrokenLinks; 2].iter().filter(|_| !is_mixed));
         all.extend(
             [S::StalledDisk, S::FullDisk, S::FullDisk, S::GoneDisk]
@@ -105,8 +124,12 @@ pub struct LastingFaults {
     pub sick: Vec<SickNode>,
     /// The links between core nodes that are broken, in this direction or both.
     pub broken_links: Vec<(NodeRef, NodeRef)>,
-    /// Whether some node runs an earlier release.
+    /// Whether some node runs a release before 0.4, which neither relays nor reports impairments.
     pub is_mixed: bool,
+    /// Whether all nodes report their standing, so that leaders avoid the slow ones.
+    pub has_standings: bool,
+    /// The longest round trip that a fault adds.
+    pub round_trip: Duration,
     /// The directed links that are cut.
     cut: Links,
 }
@@ -114,10 +137,11 @@ pub struct LastingFaults {
 impl LastingFaults {
     /// No faults: all running nodes are the core.
     pub fn none<M: Machine>(cluster: &Cluster<M>) -> LastingFaults {
-        let is_mixed = cluster.processes().any(|p| p.protocol_max < Release::Current.protocol_max());
+        let is_mixed = cluster.processes().any(|p| p.protocol_max < Release::V0_4.protocol_max());
         LastingFaults {
             core: cluster.processes().map(|p| p.me).collect(),
             is_mixed,
+            has_standings: cluster.processes().all(|p| p.protocol_max == Release::Current.protocol_max()),
             ..LastingFaults::default()
         }
     }
@@ -164,7 +188,10 @@ impl LastingFaults {
                     | Sickness::CrashLoop
                     | Sickness::StalledDisk
                     | Sickness::FullDisk
-                    | Sickness::GoneDisk => continue,
+                    | Sickness::GoneDisk
+                    | Sickness::SlowLink
+                    | Sickness::LongLink
+                    | Sickness::SlowDisk => continue,
                 };
                 self.cut.extend(is_mute.then_some((at, *other)));
                 self.cut.extend(is_deaf.then_some((*other, at)));
@@ -203,6 +230,11 @@ impl LastingFaults {
         self.sick.iter().any(|s| s.node.id == node && s.sickness.is_unreachable())
     }
 
+    /// Whether some node has this fault.
+    pub fn has(&self, sickness: Sickness) -> bool {
+        self.sick.iter().any(|s| s.sickness == sickness)
+    }
+
     /// Whether a node is in the core.
     pub fn is_core(&self, node: NodeId) -> bool {
         self.core.iter().any(|n| n.id == node)
@@ -226,7 +258,22 @@ impl LastingFaults {
         self.broken_links.iter().for_each(|_| cluster.coverage().count("lasting broken link in the core"));
         for sick in &mut self.sick {
             cluster.coverage().count(&format!("lasting {:?}", sick.sickness));
+            let others = cluster.processes().map(|p| p.me.addr).filter(|other| *other != sick.node.addr);
+            let (inbound, outbound): (Links, Links) =
+                others.map(|other| ((other, sick.node.addr), (sick.node.addr, other))).unzip();
             match (sick.sickness, sick.volume()) {
+                (Sickness::SlowLink, _) => {
+                    cluster.limit_rate(inbound, SLOW_LINK_BYTES_PER_SECOND);
+                    if d.chance(500) {
+                        cluster.limit_rate(outbound, SLOW_LINK_BYTES_PER_SECOND);
+                    }
+                }
+                (Sickness::LongLink, _) => {
+                    let round_trip = d.millis(80, 600);
+                    self.round_trip = self.round_trip.max(round_trip);
+                    cluster.network().clog(&inbound | &outbound, round_trip / 2);
+                }
+                (Sickness::SlowDisk, Some(id)) => cluster.volume(id).sync_delay = d.millis(100, 1500),
                 (Sickness::Dead, _) => cluster.crash(sick.node.id),
                 (Sickness::CrashLoop, _) => sick.next_change = Some(cluster.now()),
                 (Sickness::StalledDisk, Some(id)) => cluster.stall_disk(id, true),
@@ -282,6 +329,7 @@ impl LastingFaults {
     pub fn lift<M: Machine>(&self, cluster: &mut Cluster<M>) -> Result<Vec<VolumeId>, Violation> {
         cluster.transcript().line(cluster.now(), format_args!("the lasting faults end"));
         cluster.network().heal();
+        cluster.lift_rate_limits();
         for sick in &self.sick {
             if let Some(id) = sick.volume() {
                 cluster.repair_disk(id);

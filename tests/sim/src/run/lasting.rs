@@ -8,7 +8,7 @@
 use super::probes::Probe;
 use super::{HEAL_TIME, POLL_INTERVAL, Run};
 use crate::invariants::{Violation, violated};
-use crate::liveness::faults::{LastingFaults, SickNode};
+use crate::liveness::faults::{LastingFaults, SLOW_LINK_BYTES_PER_SECOND, SickNode, Sickness};
 use crate::liveness::leases::LeaseHolder;
 use crate::liveness::status::{StatusChecker, Truth};
 use crate::machine::Machine;
@@ -21,7 +21,7 @@ use messages::{Reply, Request, RequestId};
 use ring::members::MemberState;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Key, LeaseId};
+use store::{Change, Condition, Key, LeaseId, Value};
 
 /// The clients act this often per failover time.
 const TICKS_PER_FAILOVER: u32 = 5;
@@ -37,6 +37,12 @@ const REPLACEMENT_FAILOVERS: u32 = 8;
 /// The share of requests that may wait for a retry, beyond the first few.
 const RETRIED_PER_MILLE_MAX: u64 = 100;
 const RETRIED_FREE: u64 = 5;
+/// A request may be redirected, open a session and then write, through a distant leader to a distant quorum.
+const ROUND_TRIPS_PER_REQUEST_MAX: u32 = 5;
+/// Beside a slow link, clients write values of this size at twice its rate, for this many ticks.
+const BULK_VALUE_BYTES: usize = 50_000;
+const BULK_TICKS: u32 = 12;
+const BULK_KEYS: usize = 4;
 /// Replica state changes seldom during a round, and hashing it would take most of the CPU time.
 const RECORDS_CHECK_INTERVAL: u64 = 512;
 
@@ -52,6 +58,7 @@ struct Round {
     onset: Option<Time>,
     keys: Vec<(PartitionId, Key)>,
     ticks_to_sweep: u32,
+    bulk_ticks_left: u32,
     /// The open probes, each with whether it is part of a sweep.
     probes: Vec<(Probe, bool)>,
     /// Of the single probes that core nodes have served: (all, those that waited for a retry).
@@ -166,6 +173,7 @@ impl<M: Machine> Run<M> {
             onset: Some(self.cluster.now()),
             keys: key_per_partition(&self.settings.config, &format!("p{number}")),
             ticks_to_sweep: 0,
+            bulk_ticks_left: 0,
             probes: Vec::new(),
             served: (0, 0),
             holders: (0..LEASE_HOLDERS).map(holder).collect(),
@@ -203,6 +211,13 @@ impl<M: Machine> Run<M> {
         let is_long = !faults.is_empty() && round.draw.chance(600);
         let failovers = if is_long { round.draw.between(14, 50) } else { 3 };
         let length = round.failover_time * u32::try_from(failovers).unwrap_or(1);
+        // Without standings the slow node keeps leading, and such a load overloads its partitions.
+        if faults.has(Sickness::SlowLink)
+            && faults.has_standings
+            && self.settings.config.memory_bytes_max == usize::MAX
+        {
+            round.bulk_ticks_left = BULK_TICKS;
+        }
         round.faults = faults;
         round.faults.impose(&mut round.draw, &mut self.cluster);
         // A link that was clogged is healthy only once its backlog has arrived.
@@ -268,6 +283,7 @@ impl<M: Machine> Run<M> {
             self.use_leases(round)?;
             self.check_probes(round)?;
             self.send_probes(round)?;
+            self.write_bulk(round)?;
             self.read_stale()?;
             let next = self.cluster.now() + tick;
             while let Some(at) = round.faults.next_change().filter(|at| *at < next) {
@@ -279,6 +295,22 @@ impl<M: Machine> Run<M> {
                 self.uptime_under_faults +=
                     tick * u32::try_from(self.cluster.processes().count()).unwrap_or(0);
             }
+        }
+        Ok(())
+    }
+
+    /// Fills the slow link, and in the last tick deletes the values again.
+    fn write_bulk(&mut self, round: &mut Round) -> Result<(), Violation> {
+        let Some(ticks_left) = round.bulk_ticks_left.checked_sub(1) else { return Ok(()) };
+        round.bulk_ticks_left = ticks_left;
+        self.cluster.coverage().count("bulk writes beside a slow link");
+        let (value, condition) = (Value::bytes(&vec![0; BULK_VALUE_BYTES]), Condition::Always);
+        let change =
+            if ticks_left > 0 { Change::Put { value, condition } } else { Change::Delete { condition } };
+        for i in 0..2 * SLOW_LINK_BYTES_PER_SECOND / BULK_VALUE_BYTES {
+            let Some(node) = round.draw.pick(&round.faults.core) else { break };
+            let key = Key::new(format!("bulk {}", i % BULK_KEYS).as_bytes());
+            self.call(node.id, Request::Change { key, change: change.clone() })?;
         }
         Ok(())
     }
@@ -364,7 +396,10 @@ impl<M: Machine> Run<M> {
     fn check_probes(&mut self, round: &mut Round) -> Result<(), Violation> {
         for (probe, is_sweep) in core::mem::take(&mut round.probes) {
             let (node, is_core) = (probe.node.id, round.faults.is_core(probe.node.id));
-            match self.verdict(&probe, round.failover_time / 2) {
+            match self.verdict(
+                &probe,
+                round.failover_time / 2 + round.faults.round_trip * ROUND_TRIPS_PER_REQUEST_MAX,
+            ) {
                 None => round.probes.push((probe, is_sweep)),
                 Some(Ok(latency)) => {
                     self.cluster.coverage().count(if is_core {
@@ -374,7 +409,8 @@ impl<M: Machine> Run<M> {
                     });
                     if is_core && !is_sweep {
                         round.served.0 += 1;
-                        round.served.1 += u64::from(latency >= self.settings.config.attempt_timeout);
+                        let attempt_time = self.settings.config.attempt_timeout + round.faults.round_trip * 2;
+                        round.served.1 += u64::from(latency >= attempt_time);
                     }
                 }
                 Some(Err(text)) => {
