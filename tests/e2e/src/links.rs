@@ -68,6 +68,24 @@ impl fmt::Display for Link {
     }
 }
 
+/// The packets that a cut drops.
+#[derive(Clone, Copy, Debug)]
+pub enum Cut {
+    /// All of them.
+    All,
+    /// Those between containers on Docker's overlay networks. The engines still reach each other.
+    Overlay,
+}
+
+impl Cut {
+    fn target(self) -> &'static str {
+        match self {
+            Cut::All => "DROP",
+            Cut::Overlay => "DROP --protocol udp --destination-port 4789",
+        }
+    }
+}
+
 fn shell(script: &str) -> Res<String> {
     output(Command::new("sh").args(["-ec", script])).map_err(|e| format!("{script}: {e}"))
 }
@@ -132,14 +150,14 @@ impl Links {
             .ok_or_else(|| format!("{} has no link: {printed}", machine.ip()))
     }
 
-    /// Drops all packets between this machine and the others.
-    pub fn cut_off(&self, machine: &Machine) -> Res<()> {
-        self.rule("--insert", machine, "DROP")
+    /// Drops packets between this machine and the others.
+    pub fn cut_off(&self, machine: &Machine, cut: Cut) -> Res<()> {
+        self.rule("--insert", machine, cut.target())
     }
 
     /// Undoes [`Links::cut_off`].
-    pub fn reconnect(&self, machine: &Machine) -> Res<()> {
-        self.rule("--delete", machine, "DROP")
+    pub fn reconnect(&self, machine: &Machine, cut: Cut) -> Res<()> {
+        self.rule("--delete", machine, cut.target())
     }
 
     fn rule(&self, action: &str, machine: &Machine, target: &str) -> Res<()> {

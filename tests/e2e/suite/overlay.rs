@@ -13,7 +13,7 @@ use crate::deployment::SETTLES_WITHIN;
 use crate::multi_host::Site;
 use client::{Client, Value};
 use harness::docker::SUBNET;
-use harness::links::{Link, Links};
+use harness::links::{Cut, Link, Links};
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
 use harness::process::CLIENT_PORT;
@@ -42,16 +42,23 @@ struct Plan {
     is_durable: bool,
     data_mib: u64,
     /// The hosts that are cut off, one after the other.
-    cuts: &'static [usize],
+    cut_hosts: &'static [usize],
+    cut: Cut,
     cut_time_min: Duration,
 }
 
-/// Its cuts last until the engines, too, regard the host as failed.
-const LONG: Plan =
-    Plan { link: FAR, is_durable: false, data_mib: 8, cuts: &[0, 1], cut_time_min: Duration::from_secs(25) };
+/// In its cuts the engines, too, may give the host up. They then need up to a minute to restore its routes.
+const LONG: Plan = Plan {
+    link: FAR,
+    is_durable: false,
+    data_mib: 8,
+    cut_hosts: &[0, 1],
+    cut: Cut::All,
+    cut_time_min: Duration::from_secs(25),
+};
 
 pub(crate) fn short() -> Res<()> {
-    run(&Plan { data_mib: 1, cuts: &[2], cut_time_min: Duration::ZERO, ..LONG })
+    run(&Plan { data_mib: 1, cut_hosts: &[2], cut: Cut::Overlay, cut_time_min: Duration::ZERO, ..LONG })
 }
 
 pub(crate) fn memory_only() -> Res<()> {
@@ -132,7 +139,7 @@ impl Overlay<'_> {
         wait_for_progress(local.iter().chain([&roaming]))?;
         roaming.ledger.last_error().map_or(Ok(()), |e| Err(format!("a transaction failed: {e:?}")))?;
 
-        for host in self.plan.cuts {
+        for host in self.plan.cut_hosts {
             self.cut_off(*host, &local)?;
             self.wait_whole(HOSTS.len())?;
             wait_for_progress(local.iter().chain([&roaming]))?;
@@ -163,7 +170,7 @@ impl Overlay<'_> {
     fn cut_off(&self, host: usize, local: &[Writer]) -> Res<()> {
         let (inside, outside): (Vec<usize>, Vec<usize>) =
             (0..HOSTS.len()).partition(|node| HOSTS[*node] == host);
-        self.links.cut_off(&self.hosts[host])?;
+        self.links.cut_off(&self.hosts[host], self.plan.cut)?;
         let began = Instant::now();
         until("the others miss the host", SETTLES_WITHIN, || {
             grpc::sees_members(&self.client_addr(outside[0]).to_string(), outside.len())
@@ -179,7 +186,7 @@ impl Overlay<'_> {
         // Each client may still get the response to a transaction from before the cut.
         ensure(commits_inside() <= before + inside.len(), || "a host that is cut off commits".to_owned())?;
         self.report(&format!("the others have served without {}", self.hosts[host].ip()));
-        self.links.reconnect(&self.hosts[host])
+        self.links.reconnect(&self.hosts[host], self.plan.cut)
     }
 
     fn for_all_data<F>(&self, kv: &Client, call: fn(Client, (String, Value)) -> F) -> Res<()>
