@@ -27,9 +27,8 @@ impl Context {
         let outranked = standings
             .filter(|(_, standing)| is_in_force && best.is_some_and(|best| *standing > best))
             .collect();
-        let has_changed = outranked != self.ranking.outranked;
-        self.ranking = Ranking { is_in_force, outranked };
-        has_changed
+        let before = core::mem::replace(&mut self.ranking, Ranking { is_in_force, outranked });
+        before != self.ranking
     }
 
     /// The members that the placement gives replicas, without the dead ones.
@@ -56,9 +55,8 @@ impl Context {
     ) -> impl Iterator<Item = NodeRef> + Clone + use<'a> {
         let count = members.len().max(1);
         let (round, preferred) = (partition.index() / count, partition.index() % count);
-        // The partitions of an outranked member go to the slots on both sides of it.
-        let is_reversed =
-            round % 2 == 1 && members.get(preferred).is_some_and(|n| self.outranked(n.id).is_some());
+        // The partitions of a member that does not lead go to the slots on both sides of it. Older releases use only one.
+        let is_reversed = round % 2 == 1 && self.ranking.is_in_force;
         let step = if is_reversed { count - 1 } else { 1 };
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])
     }

@@ -416,6 +416,7 @@ impl DhtNode {
         if self.ctx.phase == Phase::Member && self.fitness.is_due(&self.ctx) {
             let has_replicas = self.fitness.is_caught_up(&self.ctx)
                 || self.replicas.recovering_count() + self.snapshots.incoming_count() == 0
+                    && self.ctx.is_healthy(self.ctx.me.id)
                     && self.missing_replicas().awaited == 0;
             self.fitness.check(&mut self.ctx, has_replicas, self.eligibility.delay());
         }

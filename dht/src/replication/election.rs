@@ -2,6 +2,7 @@
 
 use super::Replicas;
 use crate::context::Context;
+use crate::context::fitness::LeaderRank;
 use crate::context::space::is_starved;
 use crate::context::syncs::SYNC_MAX;
 use crate::partition::Partition;
@@ -59,7 +60,7 @@ impl Replicas {
             ctx.now
         } else {
             let max = self.election_wait(ctx, id);
-            let least = if goes_last { max * 3 / 2 } else { max / 3 };
+            let least = if goes_last || is_unlikely_leader(ctx, p) { max * 3 / 2 } else { max / 3 };
             ctx.now + least + ctx.random_wait(max)
         };
         self.set_election(id, at);
@@ -276,6 +277,13 @@ fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
 /// Whether this node is the first of the members that would lead best, counting from the preferred leader.
 fn is_first(ctx: &Context, p: &Partition) -> bool {
     ctx.best_leader(p.id, &p.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
+}
+
+/// Whether this node is outranked or catching up, and a member that is neither can lead.
+fn is_unlikely_leader(ctx: &Context, p: &Partition) -> bool {
+    let is_likely = |id| ctx.leader_rank(id) == LeaderRank::Fit && !ctx.is_catching_up(id);
+    (ctx.outranked(ctx.me.id).is_some() || ctx.is_catching_up(ctx.me.id))
+        && p.log.members().nodes.iter().any(|n| is_likely(n.id))
 }
 
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.

@@ -92,10 +92,15 @@ impl Member {
         self.unanswered_since.get_or_insert(now);
     }
 
+    /// The allowance for its round trip. An unknown one is allowed for only once, in the verdict of a probe.
+    fn measured_allowance(&self) -> Duration {
+        allowance(Some(self.round_trip.unwrap_or_default()))
+    }
+
     /// Whether it has left pings unanswered for so long that its other messages no longer count as contact.
     pub(super) fn is_overdue(&self, config: &DetectorConfig, now: Time) -> bool {
         self.unanswered_since
-            .is_some_and(|since| now.since(since) >= config.answer_timeout() + allowance(self.round_trip))
+            .is_some_and(|since| now.since(since) >= config.answer_timeout() + self.measured_allowance())
     }
 
     /// Whether the member is leaving pings unanswered, or has been silent since its connection broke. This
@@ -187,9 +192,8 @@ impl MemberTable {
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
         let was_in = m.is_in_ring();
-        let has_recent_contact = m.is_contact_direct
-            && now.since(m.last_contact)
-                < config.suspect_after + allowance(m.round_trip.or(Some(Duration::ZERO)));
+        let has_recent_contact =
+            m.is_contact_direct && now.since(m.last_contact) < config.suspect_after + m.measured_allowance();
         if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::ContradictedDeath;
         }

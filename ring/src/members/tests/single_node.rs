@@ -3,10 +3,11 @@
 use super::*;
 use proptest::prelude::*;
 
-/// The table of node `i`, with `others` as live members.
+/// The table of node `i`, with `others` as live members on its local network.
 fn lone(config: DetectorConfig, i: u64, others: impl Iterator<Item = u64>) -> Members {
     let mut m = Members::new(config, info(i, 1, MemberState::Alive), i);
     m.merge(Time::from_millis(1000), others.map(|o| info(o, 1, MemberState::Alive)).collect());
+    m.table.others.values_mut().for_each(|other| other.round_trip = Some(Duration::ZERO));
     m
 }
 

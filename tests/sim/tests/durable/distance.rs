@@ -3,6 +3,8 @@
 use crate::support::{ALL, assert_has_all, ring, write_keys};
 use core::time::Duration;
 use dht::Config;
+use messages::api::{TxOutcome, TxRequest};
+use messages::tx::Step;
 use messages::{Event, Reply, Request};
 use ring::Zone;
 use sim::hosts::{Hosts, PARTITIONS, get};
@@ -66,6 +68,31 @@ fn nodes_that_are_all_far_apart_form_one_ring_share_the_leaders_and_fail_over() 
         h.advance_ms(3000);
         serve(&mut h, 1);
     }
+}
+
+#[test]
+fn a_distant_transaction_is_not_aborted_by_the_writes_that_wait_for_it() {
+    let mut h = Hosts::new(1);
+    h.delay(&ALL, ONE_WAY);
+    let mut h = h.formed_durable(3);
+    h.advance_ms(10_000);
+    ALL.into_iter().for_each(|host| _ = serve(&mut h, host));
+    let keys: Vec<String> = (0..6).map(|n| format!("key {n}")).collect();
+    let change = Some(Change::Put { value: Value::int(1), condition: Condition::Always });
+    let steps =
+        keys.iter().map(|key| Step { key: Key::new(key.as_bytes()), change: change.clone() }).collect();
+    let id =
+        h.submit(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
+    h.until("it holds a lock", |h| h.node(1).partitions().any(|p| p.records.locks().next().is_some()));
+    let writes: Vec<_> = keys.iter().map(|key| h.put(1, key)).collect();
+    let began = h.cluster.now();
+    let reply = h.reply(id);
+    assert!(
+        matches!(&reply, Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_))),
+        "{reply:?}"
+    );
+    assert!(h.cluster.now().since(began) < ONE_WAY * 8, "it needed a second attempt");
+    assert!(writes.into_iter().all(|id| matches!(h.reply(id), Some(Reply::Changed { .. }))));
 }
 
 #[test]

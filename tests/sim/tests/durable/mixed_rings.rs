@@ -27,6 +27,8 @@ fn memory_only_nodes_hold_replicas_and_are_reported_until_enough_nodes_are_durab
     h.until("only durable nodes have replicas", |h| {
         h.is_fully_replicated(5) && h.replica(2).is_none() && h.replica(3).is_none()
     });
+    // A node without a replica learns the members from gossip.
+    h.advance_ms(1000);
     assert_eq!(h.status(2).durability.partitions_volatile, 0);
     h.write(2, "through a gateway");
     [2, 3].into_iter().for_each(|host| h.crash(host));
