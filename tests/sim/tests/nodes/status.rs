@@ -50,6 +50,8 @@ fn gossip_does_not_revive_the_members_that_a_node_cannot_send_to() {
     for seed in 1..=3 {
         let mut h = Hosts::ring(seed, 5);
         h.write(1, "first");
+        // The deadline below is for members whose round trips are known.
+        h.advance_ms(500);
         h.cut(&[5], &[2, 3, 4]);
         h.mute(&[1], &[2, 3, 4], "Relay");
         h.advance_ms(1000 + seed * 300);
