@@ -29,6 +29,8 @@ const JOIN_MARGIN: Duration = Duration::from_secs(20);
 const ADAPTS_WITHIN: Duration = Duration::from_secs(2);
 /// Idle traffic is periodic, so it is measured for this many times as long as latency.
 const IDLE_TIMES: u32 = 3;
+/// Traffic stays higher for a while after a join, so an idle cluster gets this much more time to settle.
+const IDLE_AFTER: Duration = Duration::from_secs(35);
 const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -203,6 +205,7 @@ impl Bench<'_> {
             let (_cluster, links) = self.settled(*system, link, &self.machines)?;
             let total =
                 || self.machines.iter().map(|machine| links.received_bytes(machine)).sum::<Res<u64>>();
+            sleep(IDLE_AFTER);
             let (before, began) = (total()?, Instant::now());
             sleep(IDLE_TIMES * self.time());
             let rate_mib = mib(total()? - before) / began.elapsed().as_secs_f64();
