@@ -90,7 +90,7 @@ impl Destination {
             usize::try_from(1 + ctx.round_trip(to).as_millis() / WINDOW_ROUND_TRIP_MS).unwrap_or(usize::MAX);
         let window_bytes = ctx.config.snapshot_in_flight_bytes_max * factor.min(WINDOW_FACTOR_MAX);
         while ctx.links.has_room(to, Class::Snapshot) {
-            let may_build = self.lane.is_within(window_bytes);
+            let may_build = self.lane.window_used_bytes < window_bytes;
             if may_build && self.turns.len() < INTERLEAVED_MAX {
                 self.start_next(ctx, replicas);
             }

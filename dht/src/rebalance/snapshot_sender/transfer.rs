@@ -44,7 +44,8 @@ pub(super) struct SnapshotLane {
     last_acked: (usize, Time),
     pub(super) acked_bytes: usize,
     pub(super) unacked_bytes: usize,
-    unacked_chunks: usize,
+    /// The part of the window that the unacknowledged chunks take.
+    pub(super) window_used_bytes: usize,
 }
 
 impl SnapshotLane {
@@ -55,13 +56,8 @@ impl SnapshotLane {
             last_acked: (0, Time(0)),
             acked_bytes: 0,
             unacked_bytes: 0,
-            unacked_chunks: 0,
+            window_used_bytes: 0,
         }
-    }
-
-    /// Whether another chunk may be built. Two always may, so that the link is busy while the receiver stores a large one.
-    pub(super) fn is_within(&self, window_bytes: usize) -> bool {
-        self.unacked_bytes < window_bytes || self.unacked_chunks < 2
     }
 
     /// Sends a message, and returns its position.
@@ -78,7 +74,7 @@ impl SnapshotLane {
 
     fn release(&mut self, chunk: &UnackedChunk) {
         self.unacked_bytes -= chunk.size_bytes;
-        self.unacked_chunks -= 1;
+        self.window_used_bytes -= chunk.window_bytes;
     }
 }
 
@@ -86,6 +82,7 @@ impl SnapshotLane {
 struct UnackedChunk {
     chunk: SnapshotChunk,
     size_bytes: usize,
+    window_bytes: usize,
     position: usize,
 }
 
@@ -236,8 +233,10 @@ impl OutgoingTransfer {
             (self.snapshot, self.unbuilt_bytes) = (Some(p.log.snapshot()), 0);
         }
         lane.unacked_bytes += size_bytes;
-        lane.unacked_chunks += 1;
-        self.unacked.push_back(UnackedChunk { chunk, size_bytes, position: 0 });
+        // No chunk takes the whole window, so that the link is busy while the receiver stores a large one.
+        let window_bytes = size_bytes.min(ctx.config.snapshot_in_flight_bytes_max.div_ceil(2));
+        lane.window_used_bytes += window_bytes;
+        self.unacked.push_back(UnackedChunk { chunk, size_bytes, window_bytes, position: 0 });
         Some(())
     }
 

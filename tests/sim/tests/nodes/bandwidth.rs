@@ -78,6 +78,7 @@ fn assert_carried_once(h: &Hosts, data_bytes: usize) {
 fn a_join_fills_its_link_and_sends_each_byte_once() {
     for (partitions, count, value_bytes, mbit, round_trip_ms, release) in [
         (1, 12, 8 * MIB, 100, 0, Release::Current),
+        (64, 12, 8 * MIB, 100, 40, Release::Current),
         (1, 1000, 16 << 10, 20, 80, Release::Current),
         (16, 300, 64 << 10, 20, 80, Release::Current),
         (16, 300, 64 << 10, 20, 80, Release::V0_4),
