@@ -46,7 +46,9 @@ impl Replicas {
         let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
         if round_trip >= ROUND_TRIP_MIN {
             let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
-            self.handovers.all.entry(id).or_insert(Handover { until, held: Vec::new() });
+            if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
+                self.handovers.all.insert(id, Handover { until, held: Vec::new() });
+            }
             self.handovers.next_timeout = Some(self.handovers.next_timeout.map_or(until, |at| at.min(until)));
         }
     }
