@@ -192,18 +192,20 @@ async fn handshake(
     hello: &Hello,
     addr: SocketAddr,
     peers: &Peers,
+    round_trip: Duration,
 ) -> Result<(Welcome, Identity), PeerError> {
-    let limit = peers.options.handshake_timeout;
+    let limit = peers.options.handshake_timeout + round_trip * STEP_ROUND_TRIPS;
     timeout(limit, perform_handshake(stream, hello, addr, peers)).await.map_err(|_| PeerError::Silent {
         addr,
-        cause: format!("no response within {} ms", limit.as_millis()),
+        cause: format!("no response within {} ms", peers.options.handshake_timeout.as_millis()),
     })?
 }
 
 /// Asks the process at `addr` who it is, and closes the connection.
 pub(super) async fn ask_identity(addr: SocketAddr, peers: &Peers) -> Result<(Welcome, Identity), PeerError> {
-    let mut stream = connect_tls(socket(addr, peers, None).await?, addr, peers, None).await?;
-    handshake(&mut stream, &hello(peers, NodeId::ANY, 0), addr, peers).await
+    let (tcp, round_trip) = socket(addr, peers, None).await?;
+    let mut stream = connect_tls((tcp, round_trip), addr, peers, None).await?;
+    handshake(&mut stream, &hello(peers, NodeId::ANY, 0), addr, peers, round_trip).await
 }
 
 async fn attempt(
@@ -220,7 +222,7 @@ async fn attempt(
     let packet_bytes = usize::try_from(segment).unwrap_or(0).min(PACKET_BYTES_MAX);
     let mut stream = connect_tls((stream, round_trip), addr, peers, mtu_limit).await?;
     let hello = hello(peers, expected, packet_bytes);
-    let answer = handshake(&mut stream, &hello, addr, peers).await?;
+    let answer = handshake(&mut stream, &hello, addr, peers, round_trip).await?;
     let sender = answer.0.sender.id;
     if let Some(ring) = answer.0.ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
         report(AddressReport::OtherRing { node: sender, ring });
