@@ -12,6 +12,8 @@ use std::sync::Arc;
 const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
 /// Entries of this size cross the slowest supported link within an election delay.
 const PROMPT_BYTES_MAX: usize = 16 << 10;
+const RESENDS_WITHOUT_BACKOFF: u32 = 4;
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 /// A follower can take over while entries of this cost await its vote.
 const HANDOVER_BYTES_MAX: usize = 256 << 10;
 
@@ -48,6 +50,8 @@ pub(super) struct FollowerProgress {
     idle_ticks: u32,
     /// The check id of the last retransmission. A vote with a lower one answers an `Accept` that was ahead of it.
     resent_check_id: u64,
+    /// The retransmissions since its vote last advanced.
+    resends: u32,
     /// The index of the last reported gap, and how often it was reported.
     gap_reports: (Index, u32),
     /// Whether replication is paused because the follower did not respond. Its next vote resumes it.
@@ -76,6 +80,7 @@ impl FollowerProgress {
             progress_at_last_tick: (0, 0),
             idle_ticks: 0,
             resent_check_id: 0,
+            resends: 0,
             gap_reports: (0, 0),
             is_paused: false,
             in_flight_bytes: 0,
@@ -95,6 +100,16 @@ impl FollowerProgress {
         if std::mem::take(&mut self.is_paused) {
             (self.sent, self.in_flight_bytes) = (index.max(self.up_to), 0);
         }
+    }
+
+    /// The ticks before the next probe of a follower that keeps dropping large entries, as one with a full disk does.
+    fn backoff_ticks(&self) -> u32 {
+        let doublings = if self.in_flight_bytes > PROMPT_BYTES_MAX {
+            self.resends.saturating_sub(RESENDS_WITHOUT_BACKOFF)
+        } else {
+            0
+        };
+        (1 << doublings.min(BACKOFF_DOUBLINGS_MAX)) - 1
     }
 
     /// Counts a gap report and returns whether to retransmit: on the first report, then with exponential
@@ -281,7 +296,7 @@ impl<C: Payload> Replica<C> {
             if std::mem::replace(&mut f.progress_at_last_tick, (f.sent, f.up_to)) != (f.sent, f.up_to) {
                 // One that has every entry owes no answer, so it learns of the decision without delay.
                 f.idle_ticks = if is_behind { 0 } else { u32::MAX };
-            } else if f.idle_ticks < delay_ticks(f.node.id) {
+            } else if f.idle_ticks < delay_ticks(f.node.id).max(f.backoff_ticks()) {
                 f.idle_ticks += 1;
             } else {
                 (f.is_paused, f.idle_ticks) = (is_behind, 0);
@@ -355,6 +370,9 @@ impl<C: Payload> Replica<C> {
         let last = self.log.last();
         let Some(f) = l.followers.iter_mut().find(|f| f.node.id == from.id) else { return };
         let has_advanced = vote.up_to > f.up_to;
+        if has_advanced {
+            f.resends = 0;
+        }
         let up_to = f.up_to.max(vote.up_to.min(last));
         f.in_flight_bytes = if up_to >= f.sent {
             0
@@ -378,6 +396,7 @@ impl<C: Payload> Replica<C> {
             && vote.check_id >= f.resent_check_id
             && (f.on_gap_report(vote.up_to) || was_paused)
         {
+            f.resends = f.resends.saturating_add(1);
             f.resent_check_id = process.start_leadership_check();
             (f.sent, f.in_flight_bytes, f.is_throttled) = (f.up_to, 0, false);
             self.replicate(process, out);
