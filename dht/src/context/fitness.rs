@@ -60,6 +60,15 @@ impl Context {
         self.is_disk_stalled() && self.is_sync_slower_than(self.syncs.usual() * HANG_FACTOR)
     }
 
+    /// Whether a member's syncs usually take about as long as a stall. It then still votes where the quorum needs it.
+    pub(crate) fn votes_slowly(&self, id: NodeId) -> bool {
+        let sync_ms = self.member_info(id).and_then(|m| m.fitness()).map_or(0, |fitness| fitness.sync_ms);
+        self.is_live(id)
+            && self.impairment(id) == Some(Impairment::DiskStalled)
+            && u128::from(sync_ms) * 2 >= self.config.disk_stall_after.as_millis()
+            && !(id == self.me.id && self.is_disk_hanging())
+    }
+
     /// Whether a stall keeps this node from accepting, proposing and campaigning in a partition. A disk that is merely slow
     /// does so only if the quorum can do without it.
     pub(crate) fn is_sidelined(&self, log: &Replica<Command>) -> bool {

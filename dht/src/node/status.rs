@@ -49,7 +49,7 @@ impl FaultTolerance {
         let is_running = |id| !ctx.process.is_dead(id) && !is_predecessor(ctx, id);
         let (healthy, voting) = (
             count(&|id| ctx.is_healthy(id) && is_running(id)),
-            count(&|id| ctx.can_vote(id) && is_running(id)),
+            count(&|id| (ctx.can_vote(id) || ctx.votes_slowly(id)) && is_running(id)),
         );
         let (quorum, dead) = (members.len() / 2 + 1, count(&|id| ctx.process.is_dead(id)));
         // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.

@@ -111,3 +111,13 @@ fn a_member_that_is_slow_to_sync_leads_again_when_its_disk_has_recovered() {
     h.cluster.stall_disk(1, false);
     h.until("it leads again", |h| h.node(1).partitions().any(|p| p.log.is_serving()));
 }
+
+#[test]
+fn slow_disks_at_all_nodes_are_no_loss_of_the_quorum() {
+    let mut h = ring_with_sessions();
+    failures_during(&mut h, 5, &ALL, 1500);
+    (0..12).for_each(|n| _ = h.put(3, &format!("key {n:03}")));
+    h.advance_ms(2400);
+    let status = h.status(1);
+    assert!(status.availability.impaired.len() >= 2 && status.is_serving(), "{status:?}");
+}
