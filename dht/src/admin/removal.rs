@@ -59,7 +59,12 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas) -> bool {
     let is_quorum =
         |nodes: &[NodeRef]| nodes.iter().filter(|n| is_unreachable(n.id)).count() > nodes.len() / 2;
     // The placement soon leaves out unreachable members, so it does not show who holds the other partitions.
-    let holders = ctx.members.iter().map(|m| m.info.node.id).chain([ctx.me.id]);
+    let holders = ctx
+        .members
+        .iter()
+        .filter(|m| m.info.state != MemberState::Left)
+        .map(|m| m.info.node.id)
+        .chain([ctx.me.id]);
     let holders = holders.filter(|id| id.kind() != NodeKind::Gateway);
     let unreachable = holders.clone().filter(|id| is_unreachable(*id)).count();
     let is_minority = unreachable >= holders.filter(|id| ctx.is_live(*id)).count()

@@ -139,3 +139,19 @@ fn forced_recovery_waits_until_no_old_quorum_can_return() {
     assert!(h.has(3, "first") && h.has(3, "salvaged"));
     assert_eq!(h.status(3).recovery_epoch, 1);
 }
+
+#[test]
+fn nodes_that_have_left_do_not_keep_a_removal_pending() {
+    let mut h = ring(Hosts::with(1, Config { partitions: 16, ..config() }), 4);
+    for host in 6..=10 {
+        h.start(host, &[1], false);
+        h.advance_ms(1000);
+        h.call(host, Request::Leave);
+    }
+    // This node learns of them only from gossip.
+    h.start_durable(5, &[1]);
+    h.advance_ms(10_000);
+    let lost = h.at(2);
+    h.cut_power(2);
+    remove_when_absent(&mut h, 5, lost);
+}
