@@ -29,7 +29,7 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::counters::RoundKind;
 use messages::message::Message;
-use ring::members::Member;
+use ring::members::{Member, MemberState};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,7 +208,12 @@ impl Rebalancer {
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         // A node that is still receiving its snapshot cannot become a member.
-        let is_healthy = |n: NodeId| ctx.is_responsive(n) && ctx.can_vote(n) && !transfers.is_sending(id, n);
+        let is_healthy = |n: NodeId| {
+            ctx.is_responsive(n)
+                && is_heard_since_deaths(ctx, &present, n)
+                && ctx.can_vote(n)
+                && !transfers.is_sending(id, n)
+        };
         let is_proposed = match zone_preserving_steps(ctx, &present, &targets).filter(|_| !has_dead) {
             Some(steps) => {
                 steps.into_iter().any(|next| p.log.propose_members(&ctx.process, next, is_healthy).is_ok())
@@ -251,6 +256,14 @@ impl Rebalancer {
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next_check.into_iter().chain(self.next_stray_check).min()
     }
+}
+
+/// Whether a member has been in contact since this node declared others of the partition dead. A leader that cannot
+/// receive loses the near members first, and must not drop them while it still waits for a far one.
+fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool {
+    let members = present.iter().filter(|n| !ctx.process.is_dead(n.id)).filter_map(|n| ctx.members.get(n.id));
+    let last_death = members.clone().filter(|m| m.info.state == MemberState::Dead).map(|m| m.since).max();
+    members.filter(|m| m.info.node.id == id).all(|m| Some(m.last_contact) > last_death)
 }
 
 /// A partition's target members. An absent member stays while there is no node to take its place.

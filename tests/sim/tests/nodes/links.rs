@@ -106,3 +106,15 @@ fn a_follower_that_was_cut_off_deposes_no_leader() {
     assert!(h.leads(leader) && h.log(follower).leader().is_some());
     assert_eq!(h.log(follower).promised(), ballot);
 }
+
+#[test]
+fn a_leader_that_cannot_receive_does_not_drop_its_near_member() {
+    let mut h = Hosts::ring(1, 3);
+    h.write(1, "first");
+    h.delay(&[1, 2], core::time::Duration::from_millis(600));
+    h.advance_ms(20_000);
+    assert!(led(&h, 1) > 0);
+    h.cut(&[2, 3], &[1]);
+    h.advance_ms(20_000);
+    assert_serve(&mut h, &[2, 3]);
+}
