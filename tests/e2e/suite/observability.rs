@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 const QUIET: Duration = Duration::from_secs(8);
 const WATCHES: u32 = 4;
 /// Status fields that change from one moment to the next.
-const VOLATILE_FIELDS: [&str; 4] =
-    ["uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
+const VOLATILE_FIELDS: [&str; 5] =
+    ["link", "uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
 /// Positions on the hash ring, for which tables show partitions.
 const JSON_ONLY_FIELDS: [&str; 4] = ["end", "position", "first_offset", "last_offset"];
 /// The number of keys that are checked.
