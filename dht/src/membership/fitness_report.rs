@@ -98,11 +98,13 @@ impl FitnessReporter {
             self.caught_up_after = Some(ctx.members.deaths_refuted());
         }
         let is_caught_up = self.is_caught_up(ctx);
-        let is_slow =
-            is_caught_up && (is_slow_to_sync(ctx) || is_behind_full_link(ctx.me.id, &full_links(ctx)));
+        let has_full_link = is_behind_full_link(ctx.me.id, &full_links(ctx));
+        let is_slow = is_caught_up && (has_full_link || is_slow_to_sync(ctx));
+        // A link counts as full only after a second, and the handover has to wait behind its backlog.
+        let slow_for = if has_full_link { passed * 2 } else { passed };
         let fitness = Fitness {
             standing: Standing {
-                is_slow: self.slow.update(now, passed, is_slow, SLOW_HOLD),
+                is_slow: self.slow.update(now, slow_for, is_slow, SLOW_HOLD),
                 zone: ctx.config.zone_preference(),
                 is_far: self.far.update(now, passed, is_far, FAR_HOLD),
             },

@@ -105,3 +105,10 @@ fn each_broken_bound_is_detected_by_the_check_for_it() {
         assert_detected(name, checks, first_seed);
     }
 }
+
+/// The handover came eight seconds after the link had become slow.
+#[test]
+fn a_leader_behind_an_overloaded_link_hands_over_in_time() {
+    let run = Settings::draw(425, Profile::All, Scenario::Load, 5, 400).with_storage(Storage::Upgrade);
+    assert_pass_and_reach([run.with_liveness(1)].into_iter(), &["bulk writes beside a slow link"]);
+}
