@@ -286,7 +286,7 @@ fn replication_pauses_for_an_unresponsive_follower() {
 }
 
 #[test]
-fn leadership_transfers_only_to_a_caught_up_member() {
+fn leadership_transfers_only_to_a_member_that_keeps_up() {
     let mut s = ScriptedGroup::new(3, 3);
     s.elect(A);
     s.write(A, "x");
@@ -296,6 +296,8 @@ fn leadership_transfers_only_to_a_caught_up_member() {
     assert_eq!(s.replicas[A].leader(), Some(node(B)));
     s.isolated = vec![C];
     s.write(B, "y");
+    assert!(s.call(B, |r, _, out| r.transfer_leadership(node(C).id, out)), "the entry may be on its way");
+    (0..2).for_each(|_| s.tick(B));
     assert!(!s.call(B, |r, _, out| r.transfer_leadership(node(C).id, out)), "C lacks decided entries");
 }
 
