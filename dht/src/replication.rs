@@ -287,7 +287,9 @@ impl Replicas {
         if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
             return;
         }
-        let Some(op) = self.hold_for_handover(ctx, id, caller, op) else { return };
+        if self.awaits_handover(ctx, id, &op) {
+            return self.hold_for_handover(id, caller, op);
+        }
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {

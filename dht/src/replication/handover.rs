@@ -53,27 +53,24 @@ impl Replicas {
         }
     }
 
-    /// Holds an attempt if its partition is being handed over, and returns it otherwise.
+    /// Whether an attempt has to wait for the handover of its partition.
     #[inline]
-    pub(super) fn hold_for_handover(
-        &mut self,
-        ctx: &Context,
-        id: PartitionId,
-        caller: Caller,
-        op: PartitionOp,
-    ) -> Option<PartitionOp> {
-        let Some(handover) = self.handovers.all.get_mut(&id) else { return Some(op) };
-        let is_small_write = matches!(op, PartitionOp::OpenSession(_) | PartitionOp::FinishTxn(..))
-            || matches!(&op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX);
-        if !is_small_write
-            || self.handovers.held_count >= HELD_MAX
-            || !self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
-        {
-            return Some(op);
+    pub(super) fn awaits_handover(&self, ctx: &Context, id: PartitionId, op: &PartitionOp) -> bool {
+        let is_small_write = || {
+            matches!(op, PartitionOp::OpenSession(_) | PartitionOp::FinishTxn(..))
+                || matches!(op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX)
+        };
+        self.handovers.all.contains_key(&id)
+            && self.handovers.held_count < HELD_MAX
+            && is_small_write()
+            && self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
+    }
+
+    pub(super) fn hold_for_handover(&mut self, id: PartitionId, caller: Caller, op: PartitionOp) {
+        if let Some(handover) = self.handovers.all.get_mut(&id) {
+            handover.held.push((caller, op));
+            self.handovers.held_count += 1;
         }
-        handover.held.push((caller, op));
-        self.handovers.held_count += 1;
-        None
     }
 
     /// Handles the held attempts of a partition that has a leader again.

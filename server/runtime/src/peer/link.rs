@@ -54,12 +54,9 @@ struct LinkState {
 }
 
 impl LinkState {
-    #[inline]
     fn push(&mut self, next: HeldMessage, peers: &Peers) {
-        if let Some(open) =
-            self.open.as_mut().filter(|open| next.to == open.peer.id || next.to == NodeId::ANY)
-        {
-            return open.push(next.message, next.size_bytes, next.attachment, peers);
+        if let Some(open) = self.open.as_mut().filter(|open| open.reaches(next.to)) {
+            return open.push(next.message, next.size_bytes, next.attachment);
         }
         self.held_bytes += next.size_bytes;
         self.held.push_back(next);
@@ -95,10 +92,16 @@ impl Link {
     pub(super) fn stage(&self, to: NodeId, message: Message, trace: Option<Trace>, peers: &Peers) -> bool {
         let state = &mut *self.state.borrow_mut();
         let size_bytes = size_estimate(&message);
-        let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
-        let attachment =
-            Attachment { trace, _reservation: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
-        state.push(HeldMessage { to, size_bytes, message, attachment }, peers);
+        if !state
+            .open
+            .as_mut()
+            .is_some_and(|open| open.reaches(to) && open.try_bypass(&message, size_bytes, trace, peers))
+        {
+            let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
+            let attachment =
+                Attachment { trace, _reservation: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
+            state.push(HeldMessage { to, size_bytes, message, attachment }, peers);
+        }
         state.recount(peers);
         !core::mem::replace(&mut state.is_staged, true)
     }

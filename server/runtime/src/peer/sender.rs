@@ -17,7 +17,7 @@ use core::time::Duration;
 use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
 use messages::link::{Class, FLOW_CONTROL_PROTOCOL, LinkReport, PerClass};
 use messages::{Message, Trace};
-use ring::{NodeRef, Time};
+use ring::{NodeId, NodeRef, Time};
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -152,22 +152,33 @@ impl Sender {
         self.is_full || self.next_class().is_some()
     }
 
+    /// Whether a message for this id belongs on this connection.
+    pub(super) fn reaches(&self, id: NodeId) -> bool {
+        id == self.peer.id || id == NodeId::ANY
+    }
+
+    /// Encodes a message into the write buffer if it need not queue, and returns whether it did.
     #[inline]
-    pub(super) fn push(
+    pub(super) fn try_bypass(
         &mut self,
-        mut message: Message,
+        message: &Message,
         size_bytes: usize,
-        attachment: Attachment,
+        trace: Option<Trace>,
         peers: &Peers,
-    ) {
-        if self.protocol < proto::peer::PROTOCOL_MAX && !message.adapt_to(self.protocol) {
-            return;
-        }
-        if !self.is_full
+    ) -> bool {
+        let bypasses = !self.is_full
             && self.frames.len() < self.unsent_limit.bytes()
-            && self.queue.may_bypass(&message, size_bytes)
-        {
-            return self.frames.put(&message, attachment.trace, peers, self.peer);
+            && (self.protocol == proto::peer::PROTOCOL_MAX || message.protocol_min() <= self.protocol)
+            && self.queue.may_bypass(message, size_bytes);
+        if bypasses {
+            self.frames.put(message, trace, peers, self.peer);
+        }
+        bypasses
+    }
+
+    pub(super) fn push(&mut self, mut message: Message, size_bytes: usize, attachment: Attachment) {
+        if !message.adapt_to(self.protocol) {
+            return;
         }
         self.is_report_due = true;
         if !self.queue.push(self.time(Instant::now()), message, size_bytes, attachment) {
