@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn another_version_or_another_node_is_refused() {
-        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(4));
+        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(5));
+        assert_eq!(hello(2, (2, 4)).respond(node(2), None).result, Ok(4));
         assert_eq!(hello(0, (2, 2)).respond(node(2), None).result, Ok(2));
         assert_eq!(hello(2, (1, 1)).respond(node(2), None).result, Err(HandshakeRejection::Version));
         assert_eq!(hello(3, (2, 2)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));
