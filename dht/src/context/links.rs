@@ -271,6 +271,15 @@ impl Context {
             .is_some_and(|at| self.now.since(at) >= FULL_AFTER)
     }
 
+    /// Whether a single large operation can explain the backlog of the link to a node.
+    pub(crate) fn is_link_busy_with_one(&self, id: NodeId) -> bool {
+        self.links.all.get(&id).is_some_and(|link| {
+            link.busy_lanes.len() == 1
+                && link.backlog_bytes[Class::Large.index()] > 0
+                && link.backlog_since.is_some_and(|at| self.now.since(at) < self.config.operation_deadline)
+        })
+    }
+
     /// Whether an attempt or a reply of this size would wait for a third of its operation's deadline. Sending it would
     /// only make later ones miss theirs too.
     #[inline]

@@ -164,9 +164,15 @@ fn is_slow_to_sync(ctx: &Context) -> bool {
     faster.count() * 2 > reports.count()
 }
 
-/// The members to which this node's link is full. A link to one that is down or catching up is expected to be.
+/// The members to which this node's link is full. A link to one that is down or catching up is expected to be, and a
+/// single large write would only have to be sent again to the next leader.
 fn own_full_links(ctx: &Context) -> Vec<NodeId> {
-    let is_full = |id: &NodeId| ctx.is_link_full(*id) && ctx.is_live(*id) && !ctx.is_catching_up(*id);
+    let is_full = |id: &NodeId| {
+        ctx.is_link_full(*id)
+            && !ctx.is_link_busy_with_one(*id)
+            && ctx.is_live(*id)
+            && !ctx.is_catching_up(*id)
+    };
     ctx.members.iter().map(|m| m.info.node.id).filter(is_full).take(Fitness::FULL_LINKS_MAX).collect()
 }
 
