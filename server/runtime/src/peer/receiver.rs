@@ -131,7 +131,10 @@ impl Receiver<'_> {
             self.channels[header.channel] = Some(frame);
             return Ok(());
         }
-        self.decode(frame.packed.into(), Some(header)).await?;
+        // This thread keeps the last reference. A large block that another thread frees stays resident for longer.
+        let packed = Bytes::from(frame.packed);
+        self.decode(packed.clone(), Some(header)).await?;
+        drop(packed);
         // One read can hold many compressed frames, and only the core accounts for their messages.
         self.deliver();
         Ok(())
