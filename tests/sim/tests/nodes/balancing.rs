@@ -155,8 +155,12 @@ fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
         let read =
             |name: &String| Request::Query { collection: Key::new(name.as_bytes()), query: Query::Leases };
         for _ in 0..seconds * 4 {
-            let reads: Vec<_> = names.iter().map(|name| h.submit(1, read(name))).collect();
-            h.advance_ms(250);
+            // In one burst, the reads would raise or lower all rates of a measurement together.
+            let mut reads = Vec::new();
+            for some in names.chunks(4) {
+                reads.extend(some.iter().map(|name| h.submit(1, read(name))));
+                h.advance_ms(10);
+            }
             reads.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Queried(_)))));
         }
         let most = |only_led: bool| {
