@@ -133,8 +133,7 @@ fn announce(settings: &RunSettings, mode: StartMode, node: NodeRef, sockets: &So
 
 impl NodeProcess {
     async fn start(mut settings: RunSettings) -> Result<NodeProcess, RunError> {
-        settings.peers.secure = settings.security.clone().map(NodeTls::load).transpose()?;
-        settings.peers = settings.peers.clone().for_memory_limit(settings.core.memory_bytes_max);
+        configure_peers(&mut settings)?;
         let dir = settings.data_dir.as_deref().map(load::lock).transpose()?;
         let sockets = Sockets::open(&settings).await?;
         extend_probation(&mut settings, sockets.addr);
@@ -310,6 +309,13 @@ impl NodeProcess {
 async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
     let Some(threads) = threads else { return core::future::pending().await };
     threads.ended().await.map_or_else(|| RunError::internal("the WAL's threads ended"), RunError::from)
+}
+
+/// Gives the peer transport its certificates, and limits that fit the memory.
+fn configure_peers(settings: &mut RunSettings) -> Result<(), RunError> {
+    settings.peers.secure = settings.security.clone().map(NodeTls::load).transpose()?;
+    settings.peers = settings.peers.clone().for_memory_limit(settings.core.memory_bytes_max);
+    Ok(())
 }
 
 /// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they are.
