@@ -78,6 +78,6 @@ impl Addressed {
             Some(None) => " --local".to_owned(),
             Some(Some(pid)) => format!(" --local={pid}"),
         };
-        format!("kvnode {arguments} --endpoint {}{local}", text::shell_word(&self.endpoint))
+        format!("kvnode {arguments} --endpoint {}{local}", errors::text::shell_word(&self.endpoint))
     }
 }

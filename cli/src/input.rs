@@ -4,6 +4,7 @@
 
 use client::Value;
 use config::{Layers, Settings};
+use errors::text::decode;
 use errors::{Diagnostic, size_text};
 use formats::json;
 use runtime::json_scan::tree_bytes;
@@ -12,7 +13,6 @@ use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
-use text::decode;
 
 /// Input may take this much in any case.
 const BYTES_MAX_MIN: u64 = 256 << 20;

@@ -6,10 +6,10 @@ use crate::server_flags::ServerFlags;
 use clap::{Args, Parser, ValueEnum};
 use config::{CLIENT_PORT, env_value};
 use errors::Diagnostic;
+use errors::text::{decode, trimmed};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use text::{decode, trimmed};
 
 /// The command line without its command. On its own, it parses the command line of a server.
 #[derive(Debug, Parser)]

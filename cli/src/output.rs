@@ -9,10 +9,10 @@
 
 use clap::ValueEnum;
 use core::fmt;
+use errors::text::escape_for_terminal;
 use errors::{Diagnostic, Exit};
 use serde_json::{Value as Json, json};
 use std::io::{self, IsTerminal, Write};
-use text::escape_for_terminal;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

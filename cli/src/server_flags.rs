@@ -4,9 +4,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use config::{Layers, REPEATABLE_SETTINGS, SETTINGS, SHARED_SETTINGS, env_value, environment, files};
 use errors::Diagnostic;
+use errors::text::trimmed;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use text::trimmed;
 use tls::Files;
 
 /// The server's flags as given.

@@ -4,9 +4,9 @@ use crate::arguments::Cli;
 use crate::output::{Format, cannot_print, print_error};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory};
+use errors::text::shell_word;
 use errors::{Diagnostic, Exit};
 use std::ffi::OsString;
-use text::shell_word;
 
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;

@@ -65,7 +65,7 @@ enum CollectionCommand {
 struct Quota(Option<u64>);
 
 fn parse_quota(text: &str) -> Result<Quota, String> {
-    let text = text::trimmed(text);
+    let text = errors::text::trimmed(text);
     if text.eq_ignore_ascii_case("none") {
         return Ok(Quota(None));
     }

@@ -81,7 +81,7 @@ pub(crate) struct Copy {
 
 /// Parses an address of a ring or of etcd.
 fn source(text: &str) -> Result<String, String> {
-    text::trimmed(text).strip_prefix(etcd::SCHEME).map_or_else(|| endpoint(text), etcd::endpoint)
+    errors::text::trimmed(text).strip_prefix(etcd::SCHEME).map_or_else(|| endpoint(text), etcd::endpoint)
 }
 
 /// The copy state of every plain key.

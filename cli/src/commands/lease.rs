@@ -65,7 +65,7 @@ enum LeaseCommand {
 
 /// Parses an ID in hexadecimal or, if it is too long for that, in decimal as in the JSON field `lease`.
 fn parse_id(text: &str) -> Result<i64, String> {
-    let text = text::trimmed(text);
+    let text = errors::text::trimmed(text);
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let id = match digits.len() {
         ..=ID_DIGITS_MAX => u64::from_str_radix(digits, 16).map(u64::cast_signed).ok(),

@@ -89,7 +89,7 @@ impl Upgrade {
         } else if obstacles.is_empty() {
             format!(
                 "{unfinished}\nevery node is upgraded; to enable the new features and end that option: kvnode upgrade finish --endpoint {}",
-                text::shell_word(target.endpoints().join(","))
+                errors::text::shell_word(target.endpoints().join(","))
             )
         } else {
             format!("{unfinished}\n{obstacles}")

@@ -9,6 +9,7 @@ use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of}
 use clap::{Args, Subcommand};
 use config::env_value;
 use errors::Diagnostic;
+use errors::text::shell_word;
 use permissions::UserPermissions;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -16,7 +17,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
-use text::shell_word;
 
 /// Linux follows no more symlinks in one path either.
 const SYMLINKS_MAX: usize = 40;

@@ -3,8 +3,8 @@
 //! Invariant: decoding is never lossy. The text before an invalid byte is delivered, and then an error with that byte's line.
 
 use super::record::{RECORD_BYTES_MAX, ReadError};
+use errors::text::{EncodingError, detect_utf_16};
 use std::io::Read;
-use text::{EncodingError, detect_utf_16};
 
 const CHUNK_BYTES: u64 = 32 << 10;
 /// The start of files that people mistake for text.

@@ -7,12 +7,12 @@ use super::record::from_base64;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
+use errors::text::look_alike_hint;
 use formats::json::{number, to_json};
 use runtime::json_scan::{SCANNED_BYTES_MIN, tree_bytes};
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use store::value::View;
-use text::look_alike_hint;
 
 /// The deepest nesting of a record's JSON, which is what serde_json parses.
 pub(super) const DEPTH_MAX: usize = 127;

@@ -6,6 +6,8 @@
 //! 1. A code is never reused with another meaning. A test checks that codes are unique.
 //! 2. Each code says whether the operation was not applied or its outcome is unknown: see [`Outcome`].
 
+pub mod text;
+
 use core::fmt;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,13 +5,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use errors::text::look_alike_hint;
 use num_bigint::BigInt;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Number, Value as Json};
 use std::collections::BTreeMap;
 use store::value::{DEPTH_MAX, View};
 use store::{Data, Value};
-use text::look_alike_hint;
 
 /// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
 pub const INTEGER_DIGITS_MAX: usize = 1 << 16;

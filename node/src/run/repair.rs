@@ -11,6 +11,7 @@
 use crate::run_error::RunError;
 use crate::seeds::HostPort;
 use core::time::Duration;
+use errors::text::shell_path;
 use errors::{DATA_OUTDATED, Diagnostic};
 use futures_util::{StreamExt, stream};
 use messages::api::{NodeStatus, Phase, RemoveOutcome};
@@ -24,7 +25,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use storage::{DataDir, Found};
 use store::Key;
-use text::shell_path;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};

@@ -2,7 +2,7 @@
 
 use crate::users_file::UserEntry;
 use core::fmt;
-use text::shell_word;
+use errors::text::shell_word;
 
 /// What a user may do with keys. Writing includes reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,8 +6,8 @@
 //! Source: RFC 6761 (`localhost`), RFC 6762 (`local`), RFC 8375 (`home.arpa`); ICANN, resolution of 29 July 2024
 //! (`internal`).
 
+use errors::text::trimmed;
 use std::path::Path;
-use text::trimmed;
 
 /// Suffixes that cannot be registered in public DNS.
 const PRIVATE_SUFFIXES: [&str; 4] = ["localhost", "local", "home.arpa", "internal"];

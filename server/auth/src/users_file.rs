@@ -9,12 +9,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use core::fmt::Write;
 use errors::Diagnostic;
+use errors::text::{decode, look_alike_hint};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::Path;
 use store::Key;
-use text::{decode, look_alike_hint};
 
 /// The user that unauthenticated requests run as, if it is defined.
 pub const ANONYMOUS: &str = "anonymous";

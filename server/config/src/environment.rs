@@ -11,10 +11,10 @@
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
 
 use super::{Origin, SETTINGS, SHARED_SETTINGS};
+use errors::text::{shell_word, trimmed};
 use errors::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use text::{shell_word, trimmed};
 
 const PREFIX: &str = "KVNODE_";
 /// Variables that the command line reads but that are not server settings.

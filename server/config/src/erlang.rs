@@ -3,10 +3,10 @@
 use crate::validation::{checked, invalid};
 use crate::{ERLANG_PORT, Layers, parse};
 use core::fmt;
+use errors::text::{decode, trimmed};
 use errors::{Diagnostic, FILE_UNREADABLE, SETTING_INVALID};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use text::{decode, trimmed};
 
 /// The cookie of Scalaris' clients. It is in Scalaris' sources, so it protects nothing.
 const DEFAULT_COOKIE: &str = "chocolate chip cookie";

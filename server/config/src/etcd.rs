@@ -4,8 +4,8 @@ use crate::validation::{VALUE_BYTES_CEILING, checked};
 use crate::{ETCD_PORT, Layers, parse};
 use core::time::Duration;
 use errors::Diagnostic;
+use errors::text::trimmed;
 use std::net::SocketAddr;
-use text::trimmed;
 
 /// The most addresses in `--etcd-listen`.
 const LISTENERS_MAX: usize = 256;

@@ -1,9 +1,9 @@
 //! The TOML configuration file, in the encodings that common editors save.
 
 use super::{FileValues, Origin, SETTINGS, Setting, suggestion};
+use errors::text::{decode, look_alike_hint, trimmed};
 use errors::{Diagnostic, FILE_KEY_UNKNOWN, FILE_UNREADABLE};
 use std::path::Path;
-use text::{decode, look_alike_hint, trimmed};
 
 /// Reads and parses the file at `path`. One of Scalaris' may also yield a warning.
 pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnostic> {

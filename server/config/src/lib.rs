@@ -34,9 +34,9 @@ pub use validation::VALUE_BYTES_CEILING;
 use core::fmt;
 use environment::image_default;
 use errors::Diagnostic;
+use errors::text::trimmed;
 use std::collections::BTreeMap;
 use std::path::Path;
-use text::trimmed;
 
 /// The default port for peer traffic.
 pub const PEER_PORT: u16 = 14195;

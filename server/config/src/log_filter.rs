@@ -7,7 +7,7 @@
 //! Source: tracing-subscriber, `EnvFilter`, for the syntax; syslog(3) and others for names of levels.
 
 use crate::suggestion;
-use text::trimmed;
+use errors::text::trimmed;
 
 /// The crates of the server. In a filter, `kvnode` stands for all of them.
 const SERVER_CRATES: [&str; 14] = [

@@ -3,11 +3,11 @@
 mod terms;
 
 use super::{CLIENT_PORT, FileValues, Origin, PEER_PORT};
+use errors::text::decode;
 use errors::{Diagnostic, FILE_UNREADABLE};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use terms::ConfigTerm;
-use text::decode;
 
 /// The keys that are read, each with an example for errors.
 const KEYS: [(&str, &str); 5] = [

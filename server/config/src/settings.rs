@@ -9,11 +9,11 @@ use crate::security::{TlsMode, TlsSettings};
 use crate::validation::VALUE_BYTES_CEILING;
 use crate::validation::{checked, invalid};
 use errors::Diagnostic;
+use errors::text::trimmed;
 use ring::Zone;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
-use text::trimmed;
 use tls::Files;
 
 /// The server's complete configuration.

@@ -8,6 +8,7 @@ use auth::users_file::UsersFile;
 use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
 use config::{Layers, SETTINGS, Settings, parse_file, parse_scalaris_file};
+use errors::text::trimmed;
 use formats::json;
 use grpc::JsonMethods;
 use http::{HeaderMap, HeaderValue, header};
@@ -30,7 +31,6 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use storage::codec;
 use store::Value;
-use text::trimmed;
 use transcoder::Transcoder;
 
 /// Accepts any bytes. Panics only if the decoder under test panics or violates its contract.

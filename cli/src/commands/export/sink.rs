@@ -2,12 +2,12 @@
 
 use crate::transfer::{CSV_HEADER, Record, format_record};
 use errors::Diagnostic;
+use errors::text::escape_for_terminal;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use tempfile::TempPath;
-use text::escape_for_terminal;
 
 const BUFFER_BYTES: usize = 256 << 10;
 

@@ -19,7 +19,7 @@ const NAMED_COLUMNS_MAX: usize = 10;
 
 /// A name in a header, without the letter case and spacing that people vary.
 fn column_name(cell: &Cell) -> String {
-    let name = text::trimmed(&cell.text).trim_start_matches('#').trim_start();
+    let name = errors::text::trimmed(&cell.text).trim_start_matches('#').trim_start();
     name.to_lowercase().replace([' ', '-'], "_")
 }
 

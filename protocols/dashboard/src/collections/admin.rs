@@ -3,11 +3,11 @@
 use super::names;
 use crate::response::{Answer, api_error_json, bad_request};
 use auth::{Permission, Scope};
+use errors::text::shell_word;
 use messages::collections::{CollectionListing, CollectionSummary};
 use serde_json::{Value as Json, json};
 use service::Api;
 use store::Key;
-use text::shell_word;
 
 /// A row of the list. Only a user who may monitor the ring learns the leader.
 pub(super) fn summary_json(api: &Api, c: &CollectionSummary) -> Json {

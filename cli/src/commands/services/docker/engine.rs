@@ -91,7 +91,7 @@ pub(super) struct Events {
 impl Engine {
     /// Parses an address in the form of `DOCKER_HOST`, or the path of a socket.
     pub(crate) fn parse(address: &str) -> Result<Engine, String> {
-        let address = text::trimmed(address);
+        let address = errors::text::trimmed(address);
         match address.split_once("://") {
             Some(("unix", path)) => Ok(Engine::Socket(path.into())),
             Some(("tcp", host)) => {

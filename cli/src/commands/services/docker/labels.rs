@@ -21,7 +21,7 @@ pub(super) fn entry(
     default_network: Option<&str>,
     overlays: &BTreeSet<String>,
 ) -> Result<(String, Value), String> {
-    let label = |name| container.labels.get(name).map(|value| text::trimmed(value));
+    let label = |name| container.labels.get(name).map(|value| errors::text::trimmed(value));
     let name = label(SERVICE).unwrap_or_default();
     check_name(name).map_err(|cause| invalid(SERVICE, name, &cause))?;
     let port = match label(PORT) {
@@ -97,7 +97,7 @@ fn details(labels: &BTreeMap<String, String>) -> Result<Details, String> {
     for (label, value) in labels {
         let invalid = |cause: String| invalid(label, value, &cause);
         if label == TAGS {
-            let tags = value.split(',').map(text::trimmed).filter(|tag| !tag.is_empty());
+            let tags = value.split(',').map(errors::text::trimmed).filter(|tag| !tag.is_empty());
             details.tags = tags.map(parse_tag).collect::<Result<_, _>>().map_err(invalid)?;
         } else if let Some(name) = label.strip_prefix(META_PREFIX) {
             details.meta.extend([parse_meta(&format!("{name}={value}")).map_err(invalid)?]);
