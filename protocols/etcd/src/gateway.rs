@@ -14,6 +14,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use http_server::BODY_TIME_MAX;
 use http_server::body::{ClientBody, read_to_end};
+use http_server::transcoder::{Options, StreamFormat, Transcoder};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use proto::error::ApiError;
 use runtime::{offload, request_budget};
@@ -23,7 +24,6 @@ use std::collections::BTreeMap;
 use std::io;
 use tonic::body::Body;
 use tonic::{Code, Status};
-use transcoder::{Options, StreamFormat, Transcoder};
 
 const STREAM_FORMAT: StreamFormat = StreamFormat {
     envelope: [r#"{"result":"#, "}\n"],

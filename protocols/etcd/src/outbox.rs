@@ -224,10 +224,10 @@ impl Drop for OutboxBody {
 mod tests {
     use super::*;
     use http::Response;
+    use http_server::transcoder::ResponseReader;
     use proto::etcd::mvccpb::{Event, KeyValue};
     use runtime::memory_budget::MemoryBudget;
     use runtime::tenant::Tenant;
-    use transcoder::ResponseReader;
 
     fn outbox(all: &WatchQueues) -> (Arc<Outbox>, OutboxBody) {
         let outbox = Arc::new(Outbox::for_tenant(all.clone()));

@@ -12,6 +12,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{Full, LengthLimitError};
 use http_server::body::{ClientBody, drain_request, read_to_end};
 use http_server::protocol::ResponseFuture;
+use http_server::transcoder::{Options, StreamFormat, Transcoder};
 use http_server::{BODY_TIME_MAX, BoxError};
 use prost_reflect::MethodDescriptor;
 use proto::error::ApiError;
@@ -24,7 +25,6 @@ use std::io;
 use std::sync::Arc;
 use tonic::Status;
 use tonic::body::Body;
-use transcoder::{Options, StreamFormat, Transcoder};
 
 /// The start of every path.
 pub(crate) const PREFIX: &str = "/kvnode/v1/";

@@ -25,6 +25,7 @@ mod relay;
 pub mod request_stream;
 mod router;
 pub mod stream;
+pub mod transcoder;
 pub mod unary;
 
 use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};

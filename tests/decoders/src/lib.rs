@@ -12,6 +12,7 @@ use errors::text::trimmed;
 use formats::json;
 use grpc::JsonMethods;
 use http::{HeaderMap, HeaderValue, header};
+use http_server::transcoder::Transcoder;
 use parking_lot::Mutex;
 use prost::Message;
 use prost_reflect::MessageDescriptor;
@@ -31,7 +32,6 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use storage::codec;
 use store::Value;
-use transcoder::Transcoder;
 
 /// Accepts any bytes. Panics only if the decoder under test panics or violates its contract.
 pub type Decoder = fn(&[u8]);

@@ -5,13 +5,13 @@ use errors::Diagnostic;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
+use http_server::transcoder::Transcoder;
 use prost::Message;
 use proto::error::ApiError;
 use proto::v1;
 use serde_json::{Value as Json, json};
 use tonic::Status;
 use tonic::body::Body;
-use transcoder::Transcoder;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const JSON_LINES: &str = "application/x-ndjson";

@@ -1,6 +1,6 @@
 //! From protobuf to JSON text.
 
-use crate::{Transcoder, VALUE};
+use crate::transcoder::{Transcoder, VALUE};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! From JSON to protobuf.
 
-use crate::{Transcoder, VALUE};
+use crate::transcoder::{Transcoder, VALUE};
 use bytes::{Bytes, BytesMut};
 use core::fmt;
 use errors::abbreviate;

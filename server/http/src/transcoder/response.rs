@@ -1,7 +1,7 @@
 //! Converts the response of a gRPC service to a JSON body.
 
-use crate::Transcoder;
-use crate::response_reader::ResponseReader;
+use crate::transcoder::Transcoder;
+use crate::transcoder::response_reader::ResponseReader;
 use bytes::Bytes;
 use futures_util::stream;
 use http::Response;
