@@ -6,6 +6,7 @@ use crate::body::{Members, is_zero};
 use crate::diagnostics::{malformed, not_supported};
 use crate::identity::Agent;
 use crate::params::parse_duration;
+use crate::registrar::change::{Additions, MAINTENANCE, NewCheck, too_many_checks};
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use formats::discovery::instance::{check_type, default_check_id, default_check_name};
@@ -14,7 +15,6 @@ use formats::discovery::records::{
     CHECKS_MAX, CheckRecord, NodeRecord, ProbeDefinition, ProbeThresholds, ServiceRecord, Status,
     truncate_output,
 };
-use registrar::change::{Additions, MAINTENANCE, NewCheck, too_many_checks};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -287,7 +287,7 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
         tls_skip_verify: members.flag("TLSSkipVerify")?,
         thresholds: Some(thresholds).filter(|thresholds| *thresholds != ProbeThresholds::default()),
     };
-    registrar::dialer::validate(&definition)
+    crate::registrar::dialer::validate(&definition)
         .map_err(|cause| malformed(format!("the target of the check is refused: {cause}")))?;
     Ok(Some(definition))
 }

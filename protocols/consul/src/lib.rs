@@ -22,6 +22,7 @@ mod kv;
 mod local;
 mod params;
 mod read;
+mod registrar;
 mod registration;
 mod response;
 mod session;
@@ -50,7 +51,7 @@ struct ConsulProtocol(Api);
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
-    task::spawn(registrar::runner::run(setup.api.clone()));
+    task::spawn(crate::registrar::runner::run(setup.api.clone()));
     Ok(Box::new(ConsulProtocol(setup.api.clone())))
 }
 

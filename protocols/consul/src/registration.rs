@@ -6,14 +6,14 @@ use crate::diagnostics::malformed;
 use crate::endpoint::RegistrationRoute as Route;
 use crate::identity::{Agent, node_name};
 use crate::params::Params;
+use crate::registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange, maintenance_id};
+use crate::registrar::error::RegistrarError;
 use crate::response::{self, Error};
 use auth::Caller;
 use errors::{Diagnostic, abbreviate};
 use formats::discovery::records::{CheckRecord, truncate_output};
 use http::{Response, StatusCode};
 use http_server::body::ClientBody;
-use registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange, maintenance_id};
-use registrar::error::RegistrarError;
 use runtime::offload;
 use service::Api;
 use service::discovery::access::authorize_any_write;
@@ -34,7 +34,7 @@ pub(crate) async fn answer(
     // A change of a node takes time in proportion to its instances.
     offload::leave_event_loop().await;
     let (node, change) = decode(route, agent, params, &body, &api.info().datacenter)?;
-    registrar::commit::apply(api, caller, &node, &change).await.map_err(|error| match error {
+    crate::registrar::commit::apply(api, caller, &node, &change).await.map_err(|error| match error {
         RegistrarError::UnknownService(id) => {
             let status = if matches!(route, Route::Maintenance(_)) {
                 StatusCode::NOT_FOUND

@@ -41,6 +41,8 @@ const ALIASES: [(&str, &str); 7] = [
     ("base::signals", "runtime::signals"),
     ("base", "runtime::signals"),
 ];
+/// The names in `SERVER_CRATES` that are modules, each with the crate that contains it.
+const NESTED: [(&str, &str); 1] = [("registrar", "consul")];
 
 /// The crates of this program.
 pub fn own_crates() -> impl Iterator<Item = &'static str> {
@@ -193,7 +195,13 @@ pub fn expand_aliases(filter: &str) -> String {
         }
     }
     // Of two directives for one target the later counts, so those that were written come last.
-    added.push(filter.to_owned());
+    added.extend(filter.split(',').map(str::to_owned));
+    for directive in &mut added {
+        let first = directive.split([':', '=']).next();
+        if let Some((_, parent)) = NESTED.iter().find(|(name, _)| first == Some(name)) {
+            *directive = format!("{parent}::{directive}");
+        }
+    }
     added.join(",")
 }
 
@@ -237,6 +245,8 @@ mod tests {
             ("kvnode::http=debug", "http_server", true),
             ("kvnode::access=debug", "auth", true),
             ("runtime::peer=debug", "runtime::peer", true),
+            ("registrar=debug", "consul::registrar::checker", true),
+            ("registrar=warn,kvnode=debug", "consul::registrar::checker", false),
         ] {
             let targets: Targets = expand_aliases(&filter(text, false).expect(text)).parse().expect(text);
             assert_eq!(targets.would_enable(target, &tracing::Level::DEBUG), is_enabled, "{text}: {target}");

@@ -6,8 +6,8 @@
 //! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent deregistration conflicts.
 //! 3. A change that leaves everything as it is writes nothing.
 
-use crate::error::RegistrarError;
-use crate::plan::Plan;
+use crate::registrar::error::RegistrarError;
+use crate::registrar::plan::Plan;
 use auth::{Caller, Permission};
 use errors::Diagnostic;
 use formats::discovery::records::{
@@ -18,12 +18,12 @@ use service::discovery::access::authorize_write;
 use std::collections::BTreeSet;
 
 /// The type of the checks that put an instance or a node into maintenance mode.
-pub const MAINTENANCE: &str = "maintenance";
+pub(crate) const MAINTENANCE: &str = "maintenance";
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
 /// The ID of the check that puts an instance into maintenance mode, or for the empty ID, its node.
-pub fn maintenance_id(service_id: &str) -> String {
+pub(crate) fn maintenance_id(service_id: &str) -> String {
     if service_id.is_empty() {
         NODE_MAINTENANCE.to_owned()
     } else {
@@ -33,33 +33,33 @@ pub fn maintenance_id(service_id: &str) -> String {
 
 /// A check to register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NewCheck {
+pub(crate) struct NewCheck {
     /// Its ID on its node.
-    pub id: String,
+    pub(crate) id: String,
     /// Its record. If it exists and has a TTL or a probe, it keeps its state.
-    pub record: CheckRecord,
+    pub(crate) record: CheckRecord,
     /// How the ring runs it, if it does.
-    pub probe: Option<ProbeDefinition>,
+    pub(crate) probe: Option<ProbeDefinition>,
 }
 
 /// Things to register on one node, all or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Additions {
+pub(crate) struct Additions {
     /// The node itself.
-    pub node: Option<NodeRecord>,
+    pub(crate) node: Option<NodeRecord>,
     /// Whether a node that has a record keeps it.
-    pub keeps_node: bool,
+    pub(crate) keeps_node: bool,
     /// An instance and its ID.
-    pub service: Option<(String, ServiceRecord)>,
+    pub(crate) service: Option<(String, ServiceRecord)>,
     /// Checks with distinct IDs.
-    pub checks: Vec<NewCheck>,
+    pub(crate) checks: Vec<NewCheck>,
     /// Whether the instance's other checks are removed.
-    pub replaces_checks: bool,
+    pub(crate) replaces_checks: bool,
 }
 
 /// A change on one node. Removing what does not exist succeeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RegistryChange {
+pub(crate) enum RegistryChange {
     /// Adds or replaces records.
     Register(Box<Additions>),
     /// Removes the instance with this ID, and its checks.
@@ -232,7 +232,7 @@ impl Planner<'_, '_> {
 }
 
 /// The error for more checks than an instance or a node can have.
-pub fn too_many_checks() -> Diagnostic {
+pub(crate) fn too_many_checks() -> Diagnostic {
     Diagnostic::new(
         errors::TOO_MANY_KEYS,
         "there are too many checks; nothing was applied",

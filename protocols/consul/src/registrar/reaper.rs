@@ -3,9 +3,9 @@
 //! Invariant: it is never early. The time starts again when the check moves to another runner, and after an outage.
 //! It does not run while a recovery could not be seen or written.
 
-use crate::assignment::Assignment;
-use crate::dialer::local_to;
-use crate::plan::{Plan, collection};
+use crate::registrar::assignment::Assignment;
+use crate::registrar::dialer::local_to;
+use crate::registrar::plan::{Plan, collection};
 use formats::discovery::records::{Id, Status};
 use formats::discovery::registry::Registry;
 use futures_util::future::join_all;

@@ -5,13 +5,13 @@
 //! that stay critical, and `mirror` publishes the healthy ones in the collection `services`.
 
 mod assignment;
-pub mod change;
+pub(crate) mod change;
 mod checker;
-pub mod commit;
-pub mod dialer;
-pub mod error;
+pub(crate) mod commit;
+pub(crate) mod dialer;
+pub(crate) mod error;
 mod mirror;
 mod plan;
 mod reaper;
-pub mod runner;
+pub(crate) mod runner;
 mod verdict;

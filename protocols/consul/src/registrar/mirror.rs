@@ -4,8 +4,8 @@
 //! 1. An instance has a copy there while it is not critical. Copies follow from the current state, so a lost or late write is corrected.
 //! 2. A key that is no copy is never changed.
 
-use crate::assignment::Assignment;
-use crate::plan::{compare, delete_op, put_op};
+use crate::registrar::assignment::Assignment;
+use crate::registrar::plan::{compare, delete_op, put_op};
 use formats::discovery::instance::Origin;
 use formats::discovery::records::{Id, Status};
 use formats::discovery::{COLLECTION, DETAILS_BYTES_MAX, Details, key_of};

@@ -2,9 +2,9 @@
 //!
 //! Invariant: only a commit that was certainly not applied is repeated.
 
-use crate::change::{MAINTENANCE, Planner, RegistryChange};
-use crate::error::RegistrarError;
-use crate::plan::Plan;
+use crate::registrar::change::{MAINTENANCE, Planner, RegistryChange};
+use crate::registrar::error::RegistrarError;
+use crate::registrar::plan::Plan;
 use auth::Caller;
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
@@ -20,7 +20,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// Applies a change on the Consul node `node`. `api` has the permissions of the server.
-pub async fn apply(
+pub(crate) async fn apply(
     api: &Api,
     caller: &Caller,
     node: &str,

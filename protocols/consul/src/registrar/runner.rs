@@ -5,11 +5,11 @@
 //! 2. Until something is registered, a node writes nothing and keeps no copy of the registry.
 //! 3. Following changes takes at most a tenth of one thread for the checks, and as much for the mirror.
 
-use crate::assignment::Assignment;
-use crate::checker::Checker;
-use crate::mirror::Corrections;
-use crate::plan::{collection, put_op, release};
-use crate::reaper::Reaper;
+use crate::registrar::assignment::Assignment;
+use crate::registrar::checker::Checker;
+use crate::registrar::mirror::Corrections;
+use crate::registrar::plan::{collection, put_op, release};
+use crate::registrar::reaper::Reaper;
 use core::convert::Infallible;
 use core::time::Duration;
 use formats::discovery::records::{Id, Kind, Marker, encode};
@@ -29,7 +29,7 @@ const TICK: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 9;
 
 /// Works until the node stops. `api` has the permissions of the server.
-pub async fn run(api: Api) {
+pub(crate) async fn run(api: Api) {
     let runner = Runner { own: Id::new(&api.info().overlay_addr.to_string(), ""), api };
     let work = async {
         runner.api.catalog().start_when_registry_is_used().await;

@@ -5,7 +5,7 @@
 //!    quorum and a second run, so a node that is cut off, paused or out of sockets marks nothing critical.
 //! 2. A result with the stored state is not written, except for the first output, and the changed output of a failing check once a minute.
 
-use crate::assignment::Duty;
+use crate::registrar::assignment::Duty;
 use core::time::Duration;
 use formats::discovery::records::{CheckRecord, ProbeRecord, Status};
 use probe::check::Outcome;

@@ -9,7 +9,7 @@ use store::Key;
 
 /// A failed change.
 #[derive(Debug)]
-pub enum RegistrarError {
+pub(crate) enum RegistrarError {
     /// It names an instance that is not registered.
     UnknownService(Id),
     /// It is a heartbeat for something that is no TTL check.

@@ -28,7 +28,7 @@ const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)
 const METADATA_V4: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);
 
 /// The check that a definition describes, or why it cannot be run.
-pub fn validate(definition: &ProbeDefinition) -> Result<HealthCheck, String> {
+pub(crate) fn validate(definition: &ProbeDefinition) -> Result<HealthCheck, String> {
     let check = HealthCheck::parse(&definition.url)?;
     check.host().parse().map_or(Ok(()), refuse_link_local)?;
     check.with_request(&definition.method, &definition.headers, &definition.body)

@@ -4,10 +4,10 @@
 //! 1. A result is written only if the check and this node's registration as a runner are as they were before the run began.
 //! 2. The open connections and name lookups are bounded. Critical checks have their own bounds, and so have new and suspected ones, so that targets that never answer delay no others.
 
-use crate::assignment::{Assignment, Duty, hash};
-use crate::dialer::{Dialer, local_to};
-use crate::plan::Plan;
-use crate::verdict::{Judge, Verdict};
+use crate::registrar::assignment::{Assignment, Duty, hash};
+use crate::registrar::dialer::{Dialer, local_to};
+use crate::registrar::plan::Plan;
+use crate::registrar::verdict::{Judge, Verdict};
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use formats::discovery::records::{CheckRecord, Id, Kind, ProbeRecord, Status};
