@@ -1,8 +1,8 @@
 //! Writes over Erlang's distribution protocol as Scalaris' Java client sends them: one connection, one call at a time.
 
 use crate::VALUE_BYTES;
-use erlang::term::{Reader, Writer};
 use harness::erlang::{ERLANG_PORT, connect, request, result};
+use scalaris::erlang::term::{Reader, Writer};
 use std::net::IpAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -38,7 +38,7 @@ pub(crate) struct Sockets {
     /// The DNS server for service discovery, if enabled.
     pub(crate) dns: Option<dns::Server>,
     /// The Erlang interface, if enabled.
-    pub(crate) erlang: Option<erlang::Server>,
+    pub(crate) erlang: Option<scalaris::erlang::Server>,
 }
 
 impl Sockets {
@@ -196,10 +196,17 @@ async fn bind(addr: SocketAddr, port: &'static str, setting: &'static str) -> Re
     })
 }
 
-async fn bind_erlang(settings: &ErlangSettings, advertised: IpAddr) -> Result<erlang::Server, RunError> {
+async fn bind_erlang(
+    settings: &ErlangSettings,
+    advertised: IpAddr,
+) -> Result<scalaris::erlang::Server, RunError> {
     let (addr, port, setting) = (settings.listen, "Erlang", "--erlang-listen (KVNODE_ERLANG_LISTEN)");
-    let server =
-        erlang::Server::new(bind(addr, port, setting).await?, &settings.name, advertised, settings.epmd_port);
+    let server = scalaris::erlang::Server::new(
+        bind(addr, port, setting).await?,
+        &settings.name,
+        advertised,
+        settings.epmd_port,
+    );
     server.await.map_err(|e| RunError::Bind { port, addr, setting, cause: e.to_string() })
 }
 

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// A finding for `status` if the public cookie is all that protects a port which other machines can reach.
-pub(super) fn finding(settings: &RunSettings, server: Option<&erlang::Server>) -> Option<String> {
+pub(super) fn finding(settings: &RunSettings, server: Option<&scalaris::erlang::Server>) -> Option<String> {
     let ((_, cookie), addr) = (settings.erlang.as_ref()?, server?.addr());
     (cookie.is_default() && !addr.ip().is_loopback()).then(|| {
         format!(
@@ -20,7 +20,7 @@ pub(super) fn finding(settings: &RunSettings, server: Option<&erlang::Server>) -
 }
 
 /// Logs the name to dial, and any finding.
-pub(super) fn announce(settings: &RunSettings, server: Option<&erlang::Server>) {
+pub(super) fn announce(settings: &RunSettings, server: Option<&scalaris::erlang::Server>) {
     if let Some(server) = server {
         info!(target: STARTUP_TARGET, name = %server.name(), address = %server.addr(), "serving Scalaris' Java and Erlang clients");
     }
@@ -41,17 +41,16 @@ pub(super) struct ClientPorts<'a> {
 /// Makes the event loop also run `server`, if there is one.
 pub(super) fn listen_beside(
     http: ClientListener,
-    server: Option<erlang::Server>,
+    server: Option<scalaris::erlang::Server>,
     settings: &RunSettings,
     api: Api,
     ports: ClientPorts<'_>,
 ) -> ClientListener {
     let (Some(server), Some((configured, cookie))) = (server, &settings.erlang) else { return http };
-    let (listen, ended) = server.start(erlang::ServerSetup {
+    let (listen, ended) = server.start(scalaris::erlang::ServerSetup {
         api,
         cookie: cookie.clone(),
         user: configured.user.clone(),
-        range_reader: scalaris::range_read,
         opened: ports.opened.clone(),
         shutdown: ports.shutdown.clone(),
     });

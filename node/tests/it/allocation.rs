@@ -113,7 +113,7 @@ fn logs_values_and_peer_messages_allocate_within_the_bound() {
     for bytes in BYTES {
         let count = bytes / 8;
         let keys = (0..count).map(|n| format!("{n:04x}"));
-        let log = scalaris_api::log::Log { entries: keys.map(|key| (key, Default::default())).collect() };
+        let log = scalaris::api::log::Log { entries: keys.map(|key| (key, Default::default())).collect() };
         let call = format!(
             r#"{{"id":0,"method":"req_list","params":["{}",[]]}}"#,
             scalaris::token::token_of_log(&log)

@@ -4,14 +4,14 @@
 //! 1. An unknown method, or one with the wrong number of parameters, is [`Call::Unknown`]. A method with invalid
 //!    parameters is a [`CallError`].
 
+use crate::api::executor::DELETE_TIMEOUT_MS;
+use crate::api::log::Log;
+use crate::api::operation::{Edit, Operation, Request};
 use crate::call_error::CallError;
 use crate::json::Json;
 use crate::token::log_of_token;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
 use num_bigint::BigUint;
-use scalaris_api::executor::DELETE_TIMEOUT_MS;
-use scalaris_api::log::Log;
-use scalaris_api::operation::{Edit, Operation, Request};
 use store::{Data, Value};
 
 /// The default timeout of `get_ring_size`.

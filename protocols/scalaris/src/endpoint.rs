@@ -1,5 +1,9 @@
 //! Connects [`Server`] to a running node: core requests, virtual nodes and permissions.
 
+use crate::api::executor::{Executor, explain};
+use crate::api::lists::Equality;
+use crate::api::operation::Operation;
+use crate::api::process::ReplicaListing;
 use crate::body::ContentKind;
 use crate::call::{Call, Page, VmCall};
 use crate::envelope::Error;
@@ -25,10 +29,6 @@ use ring::Position;
 use runtime::handle::NodeHandle;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget};
-use scalaris_api::executor::{Executor, explain};
-use scalaris_api::lists::Equality;
-use scalaris_api::operation::Operation;
-use scalaris_api::process::ReplicaListing;
 use service::Api;
 use service::error::closed;
 use service::info::ServerInfo;
@@ -157,13 +157,13 @@ impl JsonRpc {
     }
 }
 
-/// `range_read` for other protocols. Processes list each other's replicas over JSON-RPC, so only this crate can.
-pub fn range_read(
-    api: Api,
+/// `range_read` for Erlang's protocol. Processes list each other's replicas over JSON-RPC.
+pub(crate) async fn range_read(
+    api: &Api,
     from: Position,
     to: Position,
-) -> BoxFuture<'static, Result<ReplicaListing, Diagnostic>> {
-    Box::pin(async move { JsonRpc::new(&api).0.list_replicas(from, to).await })
+) -> Result<ReplicaListing, Diagnostic> {
+    JsonRpc::new(api).0.list_replicas(from, to).await
 }
 
 fn start_inline(

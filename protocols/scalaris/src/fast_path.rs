@@ -1,12 +1,12 @@
 //! The fast path for a body that is a single read or write. Such a call is one request to the core and one reply,
 //! so the event loop can submit it without a future.
 
+use crate::api::operation::{Edit, Operation};
 use crate::body::ContentKind;
 use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Item};
 use crate::json::Json;
 use messages::Request;
-use scalaris_api::operation::{Edit, Operation};
 use store::{Change, Condition, Key};
 
 /// A fast-path call that waits for the core's reply.

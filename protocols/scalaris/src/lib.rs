@@ -2,16 +2,18 @@
 //!
 //! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls.
 //! [`server::Server`] executes them, and depends only on the trait [`node::Node`], which `endpoint` implements for a running
-//! node. Operations and transactions are in `scalaris_api`.
+//! node. Operations and transactions are in [`api`], and [`erlang`] serves them over Erlang's distribution protocol.
 //!
 //! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
 //! server. Differences are in `docs/reference/scalaris.md`.
 
+pub mod api;
 pub mod body;
 pub mod call;
 pub mod call_error;
 mod endpoint;
 pub mod envelope;
+pub mod erlang;
 pub mod error;
 mod fast_path;
 mod http1_fast_path;
@@ -25,5 +27,4 @@ pub mod token;
 mod transaction_tests;
 pub mod value;
 
-pub use endpoint::range_read;
 pub use port::protocol;

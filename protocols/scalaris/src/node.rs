@@ -1,10 +1,10 @@
 //! The interface that the JSON-RPC server needs from its node.
 
+use crate::api::executor::Executor;
 use crate::call::{Call, Page};
 use crate::envelope::Error;
 use core::time::Duration;
 use messages::{Reply, Request};
-use scalaris_api::executor::Executor;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;

@@ -3,9 +3,9 @@
 //! Invariants:
 //! 1. Each object has exactly the members of its Scalaris counterpart, because clients count them.
 
+use crate::api::operation::Outcome;
 use crate::json::Json;
 use crate::value::{Unrepresentable, typed_of_value};
-use scalaris_api::operation::Outcome;
 
 /// The result object for the client.
 pub fn outcome_json(outcome: &Outcome) -> Result<Json, Unrepresentable> {

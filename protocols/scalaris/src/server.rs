@@ -20,6 +20,8 @@ mod vm;
 
 pub use page::refusal;
 
+use crate::api::latencies::Latencies;
+use crate::api::operation::Outcome;
 use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
 use crate::error::refused;
@@ -30,8 +32,6 @@ use messages::api::NodeStatus;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use response_budget::reserve_results;
-use scalaris_api::latencies::Latencies;
-use scalaris_api::operation::Outcome;
 use std::sync::Arc;
 use tokio::time::Instant;
 

@@ -2,8 +2,8 @@
 //!
 //! Differences from Scalaris: the token is not an Erlang term, and does not name modules or processes.
 
+use crate::api::log::{BadToken, Log};
 use crate::value::{base64_of_bytes, bytes_of_base64};
-use scalaris_api::log::{BadToken, Log};
 
 /// Encodes a log as a token for the client.
 pub fn token_of_log(log: &Log) -> String {
@@ -23,8 +23,8 @@ pub(crate) fn entries_bytes(token: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::log::Entry;
     use proptest::prelude::*;
-    use scalaris_api::log::Entry;
     use store::Value;
 
     fn any_log() -> impl Strategy<Value = Log> {

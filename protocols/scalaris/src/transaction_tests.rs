@@ -1,14 +1,14 @@
 //! Transaction steps, from JSON requests to JSON results.
 
+use crate::api::lists::Equality;
+use crate::api::log::{Entry, Log};
+use crate::api::operation::{Outcome, Request};
+use crate::api::transaction::{
+    EditLimitExceeded, Read, commits, execute, is_commit_misplaced, keys_to_read, refuse,
+};
 use crate::call::{Call, Page, call};
 use crate::json::parse;
 use crate::outcome::outcome_json;
-use scalaris_api::lists::Equality;
-use scalaris_api::log::{Entry, Log};
-use scalaris_api::operation::{Outcome, Request};
-use scalaris_api::transaction::{
-    EditLimitExceeded, Read, commits, execute, is_commit_misplaced, keys_to_read, refuse,
-};
 use std::collections::BTreeMap;
 use store::{Data, Value};
 

@@ -42,7 +42,7 @@ const ALIASES: [(&str, &str); 7] = [
     ("base", "runtime::signals"),
 ];
 /// The names in `SERVER_CRATES` that are modules, each with the crate that contains it.
-const NESTED: [(&str, &str); 1] = [("registrar", "consul")];
+const NESTED: [(&str, &str); 2] = [("registrar", "consul"), ("erlang", "scalaris")];
 
 /// The crates of this program.
 pub fn own_crates() -> impl Iterator<Item = &'static str> {
@@ -245,6 +245,7 @@ mod tests {
             ("kvnode::http=debug", "http_server", true),
             ("kvnode::access=debug", "auth", true),
             ("runtime::peer=debug", "runtime::peer", true),
+            ("kvnode::erlang::epmd=debug", "scalaris::erlang::epmd", true),
             ("registrar=debug", "consul::registrar::checker", true),
             ("registrar=warn,kvnode=debug", "consul::registrar::checker", false),
         ] {

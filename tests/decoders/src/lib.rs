@@ -83,7 +83,7 @@ pub const ALL: [(&str, Decoder); 17] = [
     ("users", users),
     ("dns", dns::fuzz),
     ("consul", |bytes| budgeted(bytes, || consul::fuzz(bytes))),
-    ("erlang", |bytes| budgeted(bytes, || erlang::fuzz(bytes))),
+    ("erlang", |bytes| budgeted(bytes, || scalaris::erlang::fuzz(bytes))),
     ("wal", wal_records),
     ("import", cli::transfer::fuzz),
     ("backup", backup_file),

@@ -1,7 +1,7 @@
 //! A minimal client of Erlang's distribution protocol. It sends what Scalaris' Java client sends with JInterface 1.6.
 
 use crate::Res;
-use erlang::term::{Reader, Term, VERSION, Writer};
+use scalaris::erlang::term::{Reader, Term, VERSION, Writer};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! The Erlang interface, driven with raw frames so that no Erlang installation is needed.
 
 use dht::Core;
-use erlang::term::{COMPRESSED, VERSION, Writer};
 use harness::address::loopback;
 use harness::erlang::{ERLANG_PORT, call, connect};
 use harness::poll::ensure;
@@ -12,6 +11,7 @@ use ring::{NodeId, NodeRef, Time};
 use runtime::event_loop::{self, Clock, LoopSetup};
 use runtime::handle::NodeHandle;
 use runtime::peer::{PeerOptions, Peers};
+use scalaris::erlang::term::{COMPRESSED, VERSION, Writer};
 use service::Api;
 use service::info::ServerInfo;
 use std::collections::{BTreeMap, VecDeque};
@@ -123,14 +123,13 @@ async fn serve_unknown_outcomes() -> std::io::Result<(std::net::SocketAddr, even
         .and_then(|layers| config::Settings::from_layers(&layers));
     let erlang = settings.map_err(std::io::Error::other)?.erlang.ok_or(std::io::ErrorKind::NotFound)?;
     let listener = tokio::net::TcpListener::bind((loopback(2), 0)).await?;
-    let server = erlang::Server::new(listener, "node1@test", loopback(2).into(), None).await?;
+    let server = scalaris::erlang::Server::new(listener, "node1@test", loopback(2).into(), None).await?;
     let (addr, (handle, calls), opened) = (server.addr(), NodeHandle::channel(64), CancellationToken::new());
     opened.cancel();
-    let (listen, _) = server.start(erlang::ServerSetup {
+    let (listen, _) = server.start(scalaris::erlang::ServerSetup {
         api: Api::new(handle, Arc::new(ServerInfo::new(addr, addr))),
         cookie: erlang.cookie().map_err(std::io::Error::other)?,
         user: None,
-        range_reader: |_, _, _| Box::pin(std::future::pending()),
         opened,
         shutdown: CancellationToken::new(),
     });
@@ -168,7 +167,7 @@ pub(crate) fn unknown_outcomes() -> Res<()> {
     expect(single, |t| t.tuple(2).nil().begin_list(2).tuple(1).atom("ok").raw(&timeout).nil())?;
     for keys in [&["a"][..], &["a", "b"]] {
         let entry =
-            scalaris_api::log::Entry { write: Some(store::Value::int(1)), ..Default::default() }.to_bytes();
+            scalaris::api::log::Entry { write: Some(store::Value::int(1)), ..Default::default() }.to_bytes();
         let log =
             term(|t| t.list(keys.len(), keys, |t, key| _ = t.tuple(3).integer(0).string(key).binary(&entry)));
         expect(call(stream, "api_tx", "commit", |out| _ = out.begin_list(1).raw(&log).nil()), |t| {

@@ -3,14 +3,14 @@
 //! Source: Scalaris, `bench:increment/2`, `bench:quorum_read/2`, `bench_json_helper`.
 
 use super::Server;
+use crate::api::operation::{Edit, Operation, Outcome};
+use crate::api::process::ERLANG_VERSION;
 use crate::call::BenchmarkCall;
 use crate::envelope::Error;
 use crate::json::Json;
 use crate::node::Node;
 use core::time::Duration;
 use messages::Request;
-use scalaris_api::operation::{Edit, Operation, Outcome};
-use scalaris_api::process::ERLANG_VERSION;
 use store::{Change, Condition, Key, Value};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;

@@ -1,6 +1,8 @@
 //! Ring and process information: the page `monitor`, and the ring's size.
 
 use super::{Server, ok};
+use crate::api::latencies::LatencySummary;
+use crate::api::process::{ERLANG_VERSION, members_alive};
 use crate::call::MonitorCall;
 use crate::envelope::Error;
 use crate::json::Json;
@@ -8,8 +10,6 @@ use crate::node::{Node, Process};
 use core::time::Duration;
 use messages::Request;
 use messages::api::MemberView;
-use scalaris_api::latencies::LatencySummary;
-use scalaris_api::process::{ERLANG_VERSION, members_alive};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The upper limit for a client's timeout when waiting for the ring's size.

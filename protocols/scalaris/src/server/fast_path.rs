@@ -3,6 +3,7 @@
 //! Invariant: it is byte-for-byte identical to that of [`Server::answer_calls`].
 
 use super::Server;
+use crate::api::executor::{read_outcome, write_outcome};
 use crate::envelope::{self, Error, RpcResponses};
 use crate::error::unrepresentable_error;
 use crate::fast_path::FastPathCall;
@@ -10,7 +11,6 @@ use crate::node::Node;
 use crate::outcome::outcome_json;
 use core::time::Duration;
 use messages::Reply;
-use scalaris_api::executor::{read_outcome, write_outcome};
 
 impl<N: Node> Server<N> {
     /// Returns the JSON response for the core's `reply`, and records `took` as the latency.

@@ -2,6 +2,9 @@
 
 use super::response_budget::ResponseBudget;
 use super::{Server, as_outcome};
+use crate::api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
+use crate::api::log::Log;
+use crate::api::operation::{Edit, Operation, Outcome, Request};
 use crate::envelope::Error;
 use crate::error::unrepresentable_error;
 use crate::json::Json;
@@ -9,9 +12,6 @@ use crate::node::Node;
 use crate::outcome::outcome_json;
 use crate::token::token_of_log;
 use core::time::Duration;
-use scalaris_api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
-use scalaris_api::log::Log;
-use scalaris_api::operation::{Edit, Operation, Outcome, Request};
 use store::Value;
 use tokio::time::Instant;
 

@@ -5,6 +5,7 @@
 
 use super::Server;
 use super::response_budget::{ResponseBudget, reserve_results};
+use crate::api::process::{ReplicaEntry, ReplicaListing};
 use crate::call::Page;
 use crate::envelope::Error;
 use crate::error::{refused, unrepresentable_error};
@@ -16,7 +17,6 @@ use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
 use ring::Position;
-use scalaris_api::process::{ReplicaEntry, ReplicaListing};
 use tokio::time::timeout;
 
 /// How long the other processes may take: [`LOCAL_TIMEOUT`], and the handshakes and the call over a distant link.

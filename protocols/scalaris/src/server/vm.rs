@@ -1,13 +1,13 @@
 //! The page `vm`: the nodes of this process, and the other processes of the ring.
 
 use super::{Server, ok};
+use crate::api::process::{ERLANG_VERSION, other_processes, resident_bytes};
 use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
 use crate::error::refused;
 use crate::json::Json;
 use crate::node::{Node, Process};
 use messages::api::NodeStatus;
-use scalaris_api::process::{ERLANG_VERSION, other_processes, resident_bytes};
 use std::net::SocketAddr;
 use std::sync::Arc;
 

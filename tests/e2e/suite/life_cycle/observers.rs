@@ -5,7 +5,6 @@
 use super::writers::{COUNTER, LOG_KEY};
 use super::{TIMEOUT, text};
 use client::Client;
-use erlang::term::Term;
 use harness::Res;
 use harness::daemon::output;
 use harness::direct::Direct;
@@ -16,6 +15,7 @@ use harness::process::CLIENT_PORT;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use scalaris::erlang::term::Term;
 use serde_json::Value;
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;

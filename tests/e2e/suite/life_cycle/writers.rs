@@ -9,13 +9,13 @@
 use super::observers::COOKIE;
 use super::{TIMEOUT, text};
 use client::{Answer, Client, Data, Edit, Lease, Operation, Value};
-use erlang::term::Writer;
 use harness::Res;
 use harness::erlang::{ERLANG_PORT, call, connect};
 use harness::faults::Ring;
 use harness::poll::{ensure, until};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use scalaris::erlang::term::Writer;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

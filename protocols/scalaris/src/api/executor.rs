@@ -1,0 +1,286 @@
+//! Executes Scalaris' operations against the core, with one caller's permissions.
+//!
+//! Invariant: "not applied" and "outcome unknown" never share a result. The first is [`Outcome::Abort`] or an error whose
+//! code says so; the second is [`Outcome::Timeout`] or an error whose code says that.
+
+mod commit;
+mod steps;
+
+use crate::api::lists::{self, Equality};
+use crate::api::operation::{Edit, Operation, Outcome};
+use crate::api::transaction;
+use core::time::Duration;
+use errors::{Diagnostic, TOO_MANY_OPERATIONS};
+use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
+use runtime::handle::NodeHandle;
+use runtime::offload;
+use service::error::{closed, failure, refusal, unexpected};
+use service::info::ServerInfo;
+use store::{Change, ChangeOutcome, ChangeRefusal, Condition, Key, Value};
+
+/// The maximum number of concurrent operations in `req_list_commit_each`.
+pub const CONCURRENT_OPERATIONS_MAX: usize = 50;
+/// The maximum number of attempts of an edit that is evaluated here, if its key changes concurrently.
+const EDIT_ATTEMPTS_MAX: usize = 8;
+/// The default timeout of a delete.
+pub const DELETE_TIMEOUT_MS: u64 = 2000;
+/// The minimum timeout of a delete. Scalaris counts whole seconds, and treats 0 as the next tick.
+const DELETE_WAIT_MIN: Duration = Duration::from_secs(1);
+
+/// Executes operations for one caller.
+#[derive(Clone, Copy, Debug)]
+pub struct Executor<'a> {
+    handle: &'a NodeHandle,
+    info: &'a ServerInfo,
+    equality: Equality,
+}
+
+/// The result of a delete. It is one consensus decision, so it holds for all replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeleteOutcome {
+    /// The key was deleted.
+    Deleted,
+    /// The key does not exist.
+    NotFound,
+    /// A transaction has locked the key.
+    Locked,
+    /// The key may or may not be deleted.
+    Timeout,
+}
+
+/// The result of a write.
+enum WriteResult {
+    Done,
+    Refused { refusal: ChangeRefusal, version: u64, value: Option<Value> },
+    Failed(Failure),
+}
+
+impl<'a> Executor<'a> {
+    /// An executor with the permissions of `handle`, which compares values by `equality`.
+    pub fn new(handle: &'a NodeHandle, info: &'a ServerInfo, equality: Equality) -> Executor<'a> {
+        Executor { handle, info, equality }
+    }
+
+    /// Executes one auto-commit operation.
+    pub async fn operation(&self, key: &str, operation: &Operation) -> Result<Outcome, ApiError> {
+        let part = match operation {
+            Operation::Read => None,
+            Operation::ReadPart(part) => Some(*part),
+            Operation::Edit(edit) => {
+                return match transaction::change(edit) {
+                    Ok(change) => self.edit(key, edit, change).await,
+                    Err(outcome) => Ok(outcome),
+                };
+            }
+        };
+        let reply = self.request_core(Request::Get { key: Key::new(key.as_bytes()) }).await?;
+        let outcome = read_outcome(key, reply)?;
+        let (Some(part), Outcome::Value(list)) = (part, &outcome) else { return Ok(outcome) };
+        offload::charge(list.as_bytes().len()).await;
+        Ok(lists::read_part(list, part))
+    }
+
+    /// Executes auto-commit operations concurrently.
+    pub async fn run_concurrently(&self, some: &[(String, Operation)]) -> Vec<Result<Outcome, ApiError>> {
+        let mut waiting: Vec<_> = some.iter().map(|(k, o)| Box::pin(self.operation(k, o))).collect();
+        let mut outcomes: Vec<Option<Result<Outcome, ApiError>>> = some.iter().map(|_| None).collect();
+        core::future::poll_fn(|context| {
+            for (future, slot) in waiting.iter_mut().zip(&mut outcomes).filter(|(_, slot)| slot.is_none()) {
+                if let core::task::Poll::Ready(outcome) = future.as_mut().poll(context) {
+                    *slot = Some(outcome);
+                }
+            }
+            let is_done = outcomes.iter().all(Option::is_some);
+            if is_done { core::task::Poll::Ready(()) } else { core::task::Poll::Pending }
+        })
+        .await;
+        outcomes.into_iter().flatten().collect()
+    }
+
+    /// Deletes a key.
+    pub async fn delete(&self, key: &str, timeout: Duration) -> Result<DeleteOutcome, ApiError> {
+        let submitted = self.change(key, Change::Delete { condition: Condition::Always });
+        let Ok(changed) = tokio::time::timeout(timeout.max(DELETE_WAIT_MIN), submitted).await else {
+            return Ok(DeleteOutcome::Timeout);
+        };
+        match changed? {
+            WriteResult::Done => Ok(DeleteOutcome::Deleted),
+            WriteResult::Refused { refusal: ChangeRefusal::NotFound, .. } => Ok(DeleteOutcome::NotFound),
+            // The only other reason to refuse a delete is a transaction's lock.
+            WriteResult::Refused { .. } => Ok(DeleteOutcome::Locked),
+            WriteResult::Failed(f) => change_failed(f, key).map(|_| DeleteOutcome::Timeout),
+        }
+    }
+
+    /// Refuses a request list with more than the maximum number of operations.
+    pub fn check_length(&self, n: usize) -> Result<(), ApiError> {
+        check_length(n, self.info.batch_operations_max).map_err(ApiError::from)
+    }
+
+    /// Lets the key's leader evaluate the edit. Where the store's semantics differ from Scalaris', the edit is evaluated here
+    /// instead, and its result is written unless the key has changed.
+    async fn edit(&self, key: &str, edit: &Edit, first: Change) -> Result<Outcome, ApiError> {
+        let is_evaluated_here = self.equality.needs_stored_list(&first);
+        for _ in 0..EDIT_ATTEMPTS_MAX {
+            let (present, version) = if is_evaluated_here {
+                match self.get(key).await? {
+                    Ok(state) => state,
+                    // Nothing has been written.
+                    Err(_) => break,
+                }
+            } else {
+                match self.change(key, first.clone()).await? {
+                    WriteResult::Done => return Ok(Outcome::Ok),
+                    WriteResult::Failed(f) => return change_failed(f, key),
+                    WriteResult::Refused { refusal, version, value } => {
+                        if !value.as_ref().is_some_and(|stored| self.may_apply(edit, &refusal, stored)) {
+                            return refused_outcome(key, edit, refusal, version, value);
+                        }
+                        (value, version)
+                    }
+                }
+            };
+            offload::charge(present.as_ref().map_or(0, transaction::text_bytes)).await;
+            let limit = self.info.value_bytes_max;
+            let value =
+                match transaction::evaluate(edit, first.clone(), present.as_ref(), limit, self.equality) {
+                    ChangeOutcome::Write(Some(value)) => value,
+                    ChangeOutcome::Write(None) | ChangeOutcome::Unchanged => return Ok(Outcome::Ok),
+                    ChangeOutcome::Refused(refusal) => {
+                        return refused_outcome(key, edit, refusal, version, present);
+                    }
+                };
+            let condition = if present.is_some() { Condition::Version(version) } else { Condition::Absent };
+            match self.change(key, Change::Put { value, condition }).await? {
+                WriteResult::Done => return Ok(Outcome::Ok),
+                WriteResult::Failed(f) => return change_failed(f, key),
+                WriteResult::Refused {
+                    refusal: ChangeRefusal::VersionDiffers | ChangeRefusal::NotFound | ChangeRefusal::Exists,
+                    ..
+                } => {}
+                WriteResult::Refused { refusal, version, value } => {
+                    return refused_outcome(key, edit, refusal, version, value);
+                }
+            }
+        }
+        Ok(Outcome::Abort(vec![key.to_owned()]))
+    }
+
+    /// Whether an edit that the store refused may apply to the `stored` value with Scalaris' semantics.
+    fn may_apply(&self, edit: &Edit, refusal: &ChangeRefusal, stored: &Value) -> bool {
+        let is_text =
+            transaction::is_text_edited(edit, stored) && !matches!(refusal, ChangeRefusal::TooLarge { .. });
+        is_text || *refusal == ChangeRefusal::ValueDiffers && self.equality == Equality::Erlang
+    }
+
+    /// Reads the value and version of a key, or returns the outcome to report instead.
+    async fn get(&self, key: &str) -> Result<Result<(Option<Value>, u64), Outcome>, ApiError> {
+        let reply = self.request_core(Request::Get { key: Key::new(key.as_bytes()) }).await?;
+        read_result(key, reply)
+    }
+
+    /// Submits one write, without retries.
+    async fn change(&self, key: &str, change: Change) -> Result<WriteResult, ApiError> {
+        let reply = self.request_core(Request::Change { key: Key::new(key.as_bytes()), change }).await?;
+        if let Reply::Changed { .. } = reply {
+            return Ok(WriteResult::Done);
+        }
+        if let Reply::Refused { refusal, version, value } = reply {
+            return Ok(WriteResult::Refused { refusal, version, value });
+        }
+        if let Reply::Failed(f) = reply { Ok(WriteResult::Failed(f)) } else { Err(unexpected(&reply)) }
+    }
+
+    async fn request_core(&self, request: Request) -> Result<Reply, ApiError> {
+        self.handle.request(request).await.map_err(closed)
+    }
+}
+
+/// Refuses a request list of `n` operations if that is more than `limit`.
+pub fn check_length(n: usize, limit: usize) -> Result<(), Diagnostic> {
+    if n <= limit {
+        return Ok(());
+    }
+    Err(Diagnostic::new(
+        TOO_MANY_OPERATIONS,
+        "the request list is too long; nothing was applied",
+        format!("it has {n} operations, the limit is {limit}"),
+        "send it in several steps",
+    ))
+}
+
+/// Converts the core's reply to a read into an outcome.
+pub fn read_outcome(key: &str, reply: Reply) -> Result<Outcome, ApiError> {
+    Ok(match read_result(key, reply)? {
+        Ok((value, _)) => value.map_or(Outcome::NotFound, Outcome::Value),
+        Err(outcome) => outcome,
+    })
+}
+
+/// Converts the core's reply to an unconditional write into an outcome.
+pub fn write_outcome(key: &str, reply: Reply) -> Result<Outcome, ApiError> {
+    if let Reply::Changed { .. } = reply {
+        Ok(Outcome::Ok)
+    } else if let Reply::Refused { refusal: ChangeRefusal::Locked, .. } = reply {
+        Ok(Outcome::Abort(vec![key.to_owned()]))
+    } else if let Reply::Failed(failure) = reply {
+        change_failed(failure, key)
+    } else {
+        Err(explain(key, &reply))
+    }
+}
+
+/// Converts a failed or unexpected reply for `key` into an error.
+pub fn explain(key: &str, reply: &Reply) -> ApiError {
+    if let Reply::Failed(f) = reply {
+        return failure(f, key);
+    }
+    if let Reply::Refused { refusal: r, version, value } = reply {
+        return refusal(r, key, *version, value.as_ref());
+    }
+    unexpected(reply)
+}
+
+fn refused_outcome(
+    key: &str,
+    edit: &Edit,
+    refusal: ChangeRefusal,
+    version: u64,
+    value: Option<Value>,
+) -> Result<Outcome, ApiError> {
+    if matches!(refusal, ChangeRefusal::TooLarge { .. }) {
+        return Err(explain(key, &Reply::Refused { refusal, version, value }));
+    }
+    Ok(transaction::refused(edit, &refusal, value, key))
+}
+
+fn read_result(key: &str, reply: Reply) -> Result<Result<(Option<Value>, u64), Outcome>, ApiError> {
+    if let Reply::Value { value, version } = reply {
+        return Ok(Ok((value, version)));
+    }
+    // Transactions have held the key's lock for too long.
+    if matches!(reply, Reply::Refused { refusal: ChangeRefusal::Locked, .. }) {
+        return Ok(Err(Outcome::Timeout));
+    }
+    if let Reply::Failed(f) = reply { read_failed(f, key).map(Err) } else { Err(unexpected(&reply)) }
+}
+
+/// Maps a failed write to `timeout` if it may have been applied, or to `abort` if a retry may succeed.
+fn change_failed(f: Failure, key: &str) -> Result<Outcome, ApiError> {
+    if matches!(f, Failure::Unknown { .. }) {
+        return Ok(Outcome::Timeout);
+    }
+    if matches!(f, Failure::Unavailable { .. } | Failure::Busy) {
+        return Ok(Outcome::Abort(vec![key.to_owned()]));
+    }
+    Err(explain(key, &Reply::Failed(f)))
+}
+
+/// Maps a failed read, which is always safe to retry.
+fn read_failed(f: Failure, key: &str) -> Result<Outcome, ApiError> {
+    if matches!(f, Failure::Unknown { .. } | Failure::Unavailable { .. } | Failure::Busy) {
+        return Ok(Outcome::Timeout);
+    }
+    Err(explain(key, &Reply::Failed(f)))
+}

@@ -1,0 +1,77 @@
+//! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
+
+use super::{Executor, WriteResult, change_failed};
+use crate::api::log::{Entry, Log};
+use crate::api::operation::Outcome;
+use messages::api::{TxOutcome, TxRequest};
+use messages::tx::{TxLog, TxLogEntry};
+use messages::{Reply, Request};
+use proto::error::ApiError;
+use service::error::unexpected;
+use std::collections::BTreeMap;
+use store::{Change, Condition, Key, ObservedState};
+
+impl Executor<'_> {
+    /// Commits a log. A single-key transaction becomes a plain write, conditional on the version read.
+    pub(super) async fn commit(&self, log: Log) -> Result<Outcome, ApiError> {
+        let failed = log.failed_keys();
+        if !failed.is_empty() {
+            return Ok(Outcome::Abort(failed));
+        }
+        let mut entries = log.entries;
+        if entries.len() > 1 {
+            return self.commit_many(entries).await;
+        }
+        match entries.pop_first() {
+            Some((key, entry)) => self.commit_one(key, entry).await,
+            None => Ok(Outcome::Ok),
+        }
+    }
+
+    /// Several keys: the core locks, validates and decides.
+    async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<Outcome, ApiError> {
+        let keys: Vec<String> = entries.keys().cloned().collect();
+        let entry = |(key, e): (String, Entry)| {
+            let seen = ObservedState::of(e.version, e.exists);
+            (Key::new(key.as_bytes()), TxLogEntry { seen, value: None, write: e.write.map(Some) })
+        };
+        let log = TxLog { entries: entries.into_iter().map(entry).collect(), ..TxLog::default() };
+        let transact = TxRequest { log, commit: true, ..TxRequest::default() };
+        let reply = self.request_core(Request::Transact(Box::new(transact))).await?;
+        let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
+        if let Reply::Transacted(done) = reply {
+            return match done.outcome {
+                TxOutcome::Committed(_) => Ok(Outcome::Ok),
+                TxOutcome::Conflict(keys) => Ok(Outcome::Abort(keys.iter().map(text).collect())),
+                TxOutcome::Failed(key) => Ok(Outcome::Abort(vec![text(&key)])),
+                TxOutcome::Open => Err(unexpected(&Reply::Transacted(done))),
+            };
+        }
+        let Reply::Failed(f) = reply else { return Err(unexpected(&reply)) };
+        let first = keys.first().map_or("", String::as_str);
+        let outcome = change_failed(f, first)?;
+        Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys) } else { outcome })
+    }
+
+    async fn commit_one(&self, key: String, entry: Entry) -> Result<Outcome, ApiError> {
+        let Some(value) = entry.write else { return self.validate(key, &entry).await };
+        let condition = if entry.exists { Condition::Version(entry.version) } else { Condition::Absent };
+        let change = Change::Put { value, condition };
+        match self.change(&key, change).await? {
+            WriteResult::Done => Ok(Outcome::Ok),
+            WriteResult::Refused { .. } => Ok(Outcome::Abort(vec![key])),
+            WriteResult::Failed(f) => change_failed(f, &key),
+        }
+    }
+
+    /// Checks that a key that was only read is unchanged.
+    async fn validate(&self, key: String, entry: &Entry) -> Result<Outcome, ApiError> {
+        Ok(match self.get(&key).await? {
+            Ok((value, version)) => {
+                let is_same = value.is_some() == entry.exists && (!entry.exists || version == entry.version);
+                if is_same { Outcome::Ok } else { Outcome::Abort(vec![key]) }
+            }
+            Err(_) => Outcome::Abort(vec![key]),
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if asked.
+
+use super::{Executor, read_failed, read_result};
+use crate::api::log::Log;
+use crate::api::operation::{Operation, Outcome, Request};
+use crate::api::transaction::{self, EditLimitExceeded, Read};
+use errors::{Diagnostic, TOO_MANY_OPERATIONS};
+use messages::api::TxRequest;
+use messages::tx::Step;
+use messages::{Reply, Request as CoreRequest};
+use proto::error::ApiError;
+use runtime::offload;
+use service::error::{closed, unexpected};
+use service::limits::VALUES_BYTES_MAX;
+use std::collections::BTreeMap;
+use store::{Data, Key, Value};
+
+impl Executor<'_> {
+    /// Executes `requests` on `log`, and returns their results as `render` converts them. After a commit the log is empty.
+    ///
+    /// The operations' results are rendered before the commit, so that a failure to render them applies nothing.
+    pub async fn req_list<T, E: From<ApiError>>(
+        &self,
+        log: &mut Log,
+        requests: &[Request],
+        render: impl Fn(&Outcome) -> Result<T, E>,
+    ) -> Result<Vec<T>, E> {
+        self.check_length(requests.len())?;
+        let (outcomes, commits) = if transaction::is_commit_misplaced(requests) {
+            (transaction::refuse(log, requests), false)
+        } else if let Some((key, operation)) = transaction::single(log, requests) {
+            (single_committed(key, operation, self.operation(key, operation).await?), false)
+        } else {
+            (self.apply(log, requests).await?, transaction::commits(requests))
+        };
+        // The same large value may have been read a thousand times.
+        let bytes = outcomes.iter().map(Outcome::value_bytes).sum::<usize>();
+        if bytes > VALUES_BYTES_MAX {
+            return Err(response_too_large().into());
+        }
+        offload::charge(bytes).await;
+        let mut results = outcomes.iter().map(&render).collect::<Result<Vec<T>, E>>()?;
+        if commits {
+            let outcome = self.commit(core::mem::take(log)).await?;
+            results.push(render(&outcome)?);
+        }
+        Ok(results)
+    }
+
+    async fn apply(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
+        let reads = self.reads(log, requests).await?;
+        offload::charge(transaction::text_list_bytes(requests, &reads)).await;
+        // Each operation may decode any value that was sent or read.
+        offload::charge_repeated(requests.len()).await;
+        transaction::execute(log, requests, reads, self.info.value_bytes_max, self.equality)
+            .map_err(edit_limit_error)
+    }
+
+    /// Reads the keys that a step needs, concurrently.
+    async fn reads(&self, log: &Log, requests: &[Request]) -> Result<BTreeMap<String, Read>, ApiError> {
+        let value_keys = transaction::keys_needing_values(requests);
+        let (mut waiting, mut bytes) = (Vec::new(), 0);
+        for key in transaction::keys_to_read(log, requests) {
+            let core_request = CoreRequest::Get { key: Key::new(key.as_bytes()) };
+            waiting.push((key, self.handle.submit(core_request).await.map_err(closed)?));
+        }
+        let (mut reads, mut absent) = (BTreeMap::new(), Vec::new());
+        for (key, pending) in waiting {
+            let reply = pending.answer().await.map_err(closed)?;
+            let read = match read_result(&key, reply)? {
+                Ok((None, _)) => {
+                    absent.push(key);
+                    continue;
+                }
+                // For a key that is only overwritten, existence matters but the value does not.
+                Ok((Some(_), version)) if !value_keys.contains(key.as_str()) => {
+                    Read::State { value: Some(Value::encode(&Data::Null)), version }
+                }
+                Ok((value, version)) => {
+                    bytes += value.as_ref().map_or(0, |v| v.as_bytes().len());
+                    if bytes > VALUES_BYTES_MAX {
+                        return Err(response_too_large());
+                    }
+                    Read::State { value, version }
+                }
+                Err(_) => Read::Timeout,
+            };
+            reads.insert(key, read);
+        }
+        if !absent.is_empty() {
+            reads.extend(self.absent(absent).await?);
+        }
+        Ok(reads)
+    }
+
+    /// Reads missing keys transactionally, to get the index up to which they are known to be absent. The commit
+    /// validates against that index.
+    async fn absent(&self, keys: Vec<String>) -> Result<BTreeMap<String, Read>, ApiError> {
+        let steps = keys.iter().map(|k| Step { key: Key::new(k.as_bytes()), change: None }).collect();
+        let reply = self
+            .request_core(CoreRequest::Transact(Box::new(TxRequest { steps, ..TxRequest::default() })))
+            .await?;
+        let mut entries = if let Reply::Transacted(done) = reply {
+            done.log.entries
+        } else if let Reply::Failed(f) = reply {
+            read_failed(f, keys.first().map_or("", String::as_str))?;
+            BTreeMap::new()
+        } else {
+            return Err(unexpected(&reply));
+        };
+        let mut read = |key: &String| match entries.remove(&Key::new(key.as_bytes())) {
+            Some(e) => Read::State { value: e.value.flatten(), version: e.seen.number() },
+            // Another transaction has held the key's lock for too long.
+            None => Read::Timeout,
+        };
+        let all: Vec<Read> = keys.iter().map(&mut read).collect();
+        Ok(keys.into_iter().zip(all).collect())
+    }
+}
+
+fn response_too_large() -> ApiError {
+    let message = "the values of the request list are too long; nothing was applied";
+    let cause = format!("the values that it reads total more than {} MiB", VALUES_BYTES_MAX >> 20);
+    Diagnostic::new(TOO_MANY_OPERATIONS, message, cause, "ask for fewer keys at once").into()
+}
+
+fn edit_limit_error(e: EditLimitExceeded) -> ApiError {
+    let message = "the request list edits long lists too often; nothing was applied";
+    let fix = "add and remove all items of a list in one operation";
+    Diagnostic::new(TOO_MANY_OPERATIONS, message, e.to_string(), fix).into()
+}
+
+/// The outcomes of a transaction that was one operation and its commit.
+fn single_committed(key: &str, operation: &Operation, outcome: Outcome) -> Vec<Outcome> {
+    match outcome {
+        Outcome::Ok | Outcome::Value(_) | Outcome::Part { .. } => vec![outcome, Outcome::Ok],
+        Outcome::NotFound if *operation == Operation::Read => vec![outcome, Outcome::Ok],
+        // Buffering the write always succeeds; it is the commit that failed.
+        Outcome::Timeout | Outcome::Abort(_) if matches!(operation, Operation::Edit(_)) => {
+            vec![Outcome::Ok, outcome]
+        }
+        Outcome::NotFound
+        | Outcome::EmptyList
+        | Outcome::NotAList
+        | Outcome::NotANumber
+        | Outcome::KeyChanged(_)
+        | Outcome::Timeout
+        | Outcome::Abort(_) => vec![outcome, Outcome::Abort(vec![key.to_owned()])],
+    }
+}

@@ -1,0 +1,139 @@
+//! The functions that inspect or manage the process and its ring.
+
+use super::{natural, text};
+use crate::api::executor::check_length;
+use crate::erlang::error::malformed;
+use crate::erlang::term::Term;
+use crate::erlang::value::Decoder;
+use auth::Permission;
+use proto::error::ApiError;
+use ring::Position;
+use store::Value;
+
+/// A call that names no keys.
+#[derive(Debug)]
+pub(crate) enum AdminCall {
+    ReplicationFactor,
+    Version,
+    ProcessInfo,
+    NodeCount,
+    NodeNames,
+    AddNodes(usize),
+    /// Killing nodes also stops them gracefully, as over JSON-RPC.
+    StopNodes(NodeSelection),
+    OtherProcesses(usize),
+    /// Stops the process gracefully. With `needs_partner`, only if another process can take its data.
+    ShutDown {
+        needs_partner: bool,
+    },
+    Kill,
+    NodeInfo,
+    ServiceInfo,
+    Performance,
+    RingSize,
+    CheckRing,
+    RangeRead {
+        from: Position,
+        to: Position,
+    },
+    /// `lists:sum`, with which the Java client tests a connection.
+    Sum(Vec<Value>),
+}
+
+/// Nodes of this process.
+#[derive(Debug)]
+pub(crate) enum NodeSelection {
+    Name(String),
+    Names(Vec<String>),
+    Count(usize),
+}
+
+impl AdminCall {
+    /// What the caller must be permitted to do.
+    pub(crate) fn permission(&self) -> Option<Permission<'static>> {
+        Some(match self {
+            AdminCall::Sum(_) => return None,
+            AdminCall::RangeRead { .. } => Permission::Read(&[]),
+            AdminCall::AddNodes(_) => Permission::Administer("add nodes"),
+            AdminCall::StopNodes(_) => Permission::Administer("stop nodes"),
+            AdminCall::ShutDown { .. } | AdminCall::Kill => Permission::Administer("stop the process"),
+            AdminCall::ReplicationFactor
+            | AdminCall::Version
+            | AdminCall::ProcessInfo
+            | AdminCall::NodeCount
+            | AdminCall::NodeNames
+            | AdminCall::OtherProcesses(_)
+            | AdminCall::NodeInfo
+            | AdminCall::ServiceInfo
+            | AdminCall::Performance
+            | AdminCall::RingSize
+            | AdminCall::CheckRing => Permission::Monitor,
+        })
+    }
+}
+
+/// `None` if the function is not served. A list argument has at most `length_max` elements.
+pub(super) fn parse(
+    module: &str,
+    function: &str,
+    arguments: &[Term<'_>],
+    length_max: usize,
+) -> Result<Option<AdminCall>, ApiError> {
+    let count = |term: &Term<'_>| natural(*term, "the number", usize::MAX);
+    let position = |term: &Term<'_>| natural(*term, "a position", Position::MAX);
+    Ok(Some(match (module, function, arguments) {
+        ("api_rt", "get_replication_factor", []) => AdminCall::ReplicationFactor,
+        ("api_vm", "get_version", []) => AdminCall::Version,
+        ("api_vm", "get_info", []) => AdminCall::ProcessInfo,
+        ("api_vm", "number_of_nodes", []) => AdminCall::NodeCount,
+        ("api_vm", "get_nodes", []) => AdminCall::NodeNames,
+        ("api_vm", "add_nodes", [n]) => AdminCall::AddNodes(count(n)?),
+        ("api_vm", "shutdown_node" | "kill_node", [name]) => {
+            AdminCall::StopNodes(NodeSelection::Name(node_name(*name)?))
+        }
+        ("api_vm", "shutdown_nodes" | "kill_nodes", [n]) => {
+            AdminCall::StopNodes(NodeSelection::Count(count(n)?))
+        }
+        ("api_vm", "shutdown_nodes_by_name" | "kill_nodes_by_name", [names]) => {
+            AdminCall::StopNodes(NodeSelection::Names(each(*names, length_max, node_name)?))
+        }
+        ("api_vm", "get_other_vms", [max]) => AdminCall::OtherProcesses(count(max)?),
+        ("api_vm", "shutdown_vm", []) => AdminCall::ShutDown { needs_partner: true },
+        ("api_vm", "kill_vm", []) => AdminCall::Kill,
+        ("api_monitor", "get_node_info", []) => AdminCall::NodeInfo,
+        ("api_monitor", "get_service_info", []) => AdminCall::ServiceInfo,
+        ("api_monitor", "get_node_performance" | "get_service_performance", []) => AdminCall::Performance,
+        ("api_ring", "get_ring_size", [_]) | ("admin", "number_of_nodes", []) => AdminCall::RingSize,
+        ("admin", "check_ring" | "check_ring_deep", []) => AdminCall::CheckRing,
+        ("api_dht_raw", "range_read", [from, to]) => {
+            AdminCall::RangeRead { from: position(from)?, to: position(to)? }
+        }
+        ("scalaris", "process", [words]) if is_stop(*words) => AdminCall::ShutDown { needs_partner: false },
+        ("lists", "sum", [numbers]) => {
+            let mut decoder = Decoder::new(0);
+            AdminCall::Sum(each(*numbers, length_max, |number| decoder.value(number))?)
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// `scalarisctl stop` passes its command as a list of one word.
+fn is_stop(words: Term<'_>) -> bool {
+    let word = words.list().and_then(|words| words.exactly()).map_or(words, |[word]| word);
+    text(word, "a command").is_ok_and(|word| word == "stop")
+}
+
+/// Names are strings. An atom is the form in which Scalaris names its nodes, so it is merely not found.
+fn node_name(name: Term<'_>) -> Result<String, ApiError> {
+    name.atom().map_or_else(|| text(name, "a node name"), |atom| Ok(atom.into_owned()))
+}
+
+fn each<T>(
+    list: Term<'_>,
+    length_max: usize,
+    parse: impl FnMut(Term<'_>) -> Result<T, ApiError>,
+) -> Result<Vec<T>, ApiError> {
+    let elements = list.list().ok_or_else(|| malformed("the argument must be a list"))?;
+    check_length(elements.len(), length_max)?;
+    elements.map(parse).collect()
+}

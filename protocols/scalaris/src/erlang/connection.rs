@@ -1,0 +1,142 @@
+//! Reads an authenticated client's frames and starts their calls, on the connection's thread.
+//!
+//! Invariants:
+//! 1. A call that has started is answered before the connection closes, so a client that resends after a graceful close does
+//!    not repeat it.
+//! 2. A frame that is too large for the limit or the memory budget is skipped and answered with an error.
+//! 3. The calls in flight and the unsent responses are bounded. Beyond that, the client is not read.
+
+mod dispatch;
+mod outbox;
+
+use crate::erlang::envelope::{Envelope, LENGTH_BYTES};
+use crate::erlang::error::too_large;
+use crate::erlang::handshake::LocalNode;
+use crate::erlang::state::ServerState;
+use crate::erlang::term::Reader;
+use bytes::{Buf, BytesMut};
+use core::time::Duration;
+use outbox::Outbox;
+use proto::error::ApiError;
+use runtime::buffer::rewind;
+use runtime::event_loop::{AdmissionTicket, CoreHandle};
+use runtime::memory_budget::ConnectionQuota;
+use runtime::offload::INLINE_PARSE_BYTES_MAX;
+use runtime::task::poll_when_woken;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, copy, sink};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedReadHalf;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
+
+/// Buffer space for one read.
+const READ_BYTES: usize = 2 << 10;
+/// A large frame holds its memory while it arrives, so it must arrive within this time: that of 64 MiB at 2 Mbit/s.
+const LARGE_FRAME_TIME_MAX: Duration = Duration::from_secs(300);
+/// How long a closing connection's input is discarded. Closing with unread input could destroy the last responses.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// The sending side of a connection, and what its calls share. It closes when the reader and all calls have dropped it.
+struct Connection {
+    server: Arc<ServerState>,
+    core: CoreHandle,
+    node: LocalNode,
+    quota: ConnectionQuota,
+    outbox: Rc<Outbox>,
+}
+
+/// The receiving side of a connection.
+struct Frames {
+    socket: OwnedReadHalf,
+    buffer: BytesMut,
+}
+
+/// Serves a client until it disconnects or the node drains. `slot` is released once all responses are sent.
+pub(crate) async fn serve(
+    stream: TcpStream,
+    node: LocalNode,
+    server: Arc<ServerState>,
+    core: CoreHandle,
+    slot: OwnedSemaphorePermit,
+) -> io::Result<()> {
+    let (socket, sending) = stream.into_split();
+    let info = server.api.info_shared();
+    let outbox = Outbox::new(sending, slot, info.drain.guard());
+    let connection =
+        Rc::new(Connection { server, core, node, quota: ConnectionQuota::new(&info.memory_budget), outbox });
+    let mut frames = Frames { socket, buffer: BytesMut::with_capacity(READ_BYTES) };
+    let ending = info.shutdown.run_until_cancelled(info.drain.expired(Instant::now()));
+    // A frame that is dropped here has not started, so its client may send it to another node.
+    tokio::select! {
+        biased;
+        _ = poll_when_woken(ending) => {}
+        ended = frames.read_all(connection) => return ended,
+    }
+    timeout(LINGER, copy(&mut frames.socket, &mut sink())).await?.map(drop)
+}
+
+impl Frames {
+    async fn read_all(&mut self, connection: Rc<Connection>) -> io::Result<()> {
+        loop {
+            self.fill(LENGTH_BYTES).await?;
+            let length = Reader(&self.buffer).number(LENGTH_BYTES).unwrap_or(0);
+            self.buffer.advance(LENGTH_BYTES);
+            connection.outbox.wait_for_capacity().await;
+            if length == 0 {
+                // Erlang ticks when it is idle, and Java only echoes ticks. Echoing suits both.
+                connection.outbox.send(vec![0; LENGTH_BYTES].into());
+                continue;
+            }
+            self.fill(length.min(INLINE_PARSE_BYTES_MAX)).await?;
+            connection.core.wait_for_admission(&mut AdmissionTicket::default()).await;
+            if length <= INLINE_PARSE_BYTES_MAX {
+                connection.dispatch_small(&self.buffer[..length]);
+                self.buffer.advance(length);
+            } else {
+                Box::pin(timeout(LARGE_FRAME_TIME_MAX, self.read_large(length, &connection))).await??;
+            }
+        }
+    }
+
+    /// Reads until the buffer holds `bytes`.
+    async fn fill(&mut self, bytes: usize) -> io::Result<()> {
+        while self.buffer.len() < bytes {
+            rewind(&mut self.buffer);
+            self.buffer.reserve((bytes - self.buffer.len()).max(READ_BYTES / 2));
+            if self.socket.read_buf(&mut self.buffer).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads or skips a frame whose start is in the buffer.
+    async fn read_large(&mut self, length: usize, connection: &Rc<Connection>) -> io::Result<()> {
+        let start = self.buffer.split_to(length.min(self.buffer.len()));
+        let envelope = Envelope::parse(&start, &connection.node).unwrap_or_default();
+        let (reservation, bytes_max) =
+            (connection.quota.new_reservation(), connection.server.frame_bytes_max);
+        let admitted = if length > bytes_max {
+            Err(too_large("it has", length, bytes_max))
+        } else {
+            reservation.grow(length).map_err(ApiError::from)
+        };
+        let is_kept = admitted.is_ok() && envelope.call.is_some();
+        let mut frame = Vec::with_capacity(if is_kept { length } else { 0 });
+        let mut rest = (&mut self.socket).take(u64::try_from(length - start.len()).unwrap_or(u64::MAX));
+        if is_kept {
+            frame.extend_from_slice(&start);
+            while rest.limit() > 0 && rest.read_buf(&mut frame).await? > 0 {}
+        } else {
+            copy(&mut rest, &mut sink()).await?;
+        }
+        if rest.limit() > 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        connection.dispatch_large(envelope, admitted.map(|()| frame), reservation);
+        Ok(())
+    }
+}

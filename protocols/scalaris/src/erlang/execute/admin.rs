@@ -1,0 +1,183 @@
+//! Information about the process and its ring, and stopping the process.
+
+use super::Execution;
+use super::results::{ResultFormat, reserve_value};
+use crate::api::latencies::LatencySummary;
+use crate::api::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes};
+use crate::erlang::call::{AdminCall, Encoding};
+use crate::erlang::error::malformed;
+use crate::erlang::nodes::{node_status, virtual_nodes};
+use crate::erlang::term::Writer;
+use crate::erlang::value::write_value;
+use messages::Request;
+use messages::api::{MemberView, NodeStatus, Phase};
+use proto::error::ApiError;
+use ring::Position;
+use runtime::offload;
+use service::error::closed;
+use std::net::IpAddr;
+use store::{Change, ChangeOutcome, Record, Value};
+
+impl Execution<'_> {
+    pub(super) async fn admin(&self, call: AdminCall, out: &mut Writer) -> Result<(), ApiError> {
+        if let Some(permission) = call.permission() {
+            self.api.handle().caller().authorize(permission)?;
+        }
+        offload::leave_event_loop().await;
+        let (api, nodes) = (&self.api, &self.server.nodes);
+        match call {
+            AdminCall::ReplicationFactor => _ = out.integer(node_status(api).await?.replication_factor),
+            AdminCall::Version => _ = out.string(&self.version()),
+            AdminCall::ProcessInfo => self.process_info(out),
+            AdminCall::NodeCount => _ = out.integer(nodes.names(api).await?.len()),
+            AdminCall::NodeNames => _ = out.strings(&nodes.names(api).await?),
+            AdminCall::AddNodes(count) => {
+                let (added, failed) = virtual_nodes(api)?.add(count).await;
+                out.tuple(2)
+                    .strings(&added)
+                    .list(failed.len(), &failed, |out, why| _ = out.tagged("error").string(why));
+            }
+            AdminCall::StopNodes(selection) => nodes.stop(api, selection, out).await?,
+            AdminCall::OtherProcesses(max) => self.other_processes(max, out).await?,
+            AdminCall::ShutDown { needs_partner } => {
+                let process = virtual_nodes(api)?;
+                if needs_partner && other_processes(&self.members().await?, api.info().client_addr).is_empty()
+                {
+                    out.atom("no_partner_found");
+                    return Ok(());
+                }
+                process.shut_down();
+                out.atom("ok");
+            }
+            AdminCall::Kill => {
+                virtual_nodes(api)?.kill();
+                out.atom("ok");
+            }
+            AdminCall::NodeInfo => {
+                let count = nodes.names(api).await?.len();
+                self.write_versions(out.begin_list(3));
+                out.tagged("dht_nodes").integer(count).nil();
+            }
+            AdminCall::ServiceInfo => {
+                let members = self.members().await?;
+                let load: u64 = members.iter().map(|member| member.info.keys).sum();
+                out.begin_list(2)
+                    .tagged("total_load")
+                    .integer(load)
+                    .tagged("nodes")
+                    .integer(members.len())
+                    .nil();
+            }
+            AdminCall::Performance => write_latencies(out, &self.server.latencies()),
+            AdminCall::RingSize => _ = out.integer(node_status(api).await?.members_alive),
+            AdminCall::CheckRing => write_ring_check(out, &*node_status(api).await?),
+            AdminCall::RangeRead { from, to } => self.range_read(from, to, out).await?,
+            AdminCall::Sum(numbers) => write_value(out, &sum(numbers)?, self.non_finite),
+        }
+        Ok(())
+    }
+
+    async fn members(&self) -> Result<Vec<MemberView>, ApiError> {
+        members_alive(self.api.handle().request(Request::Members).await.map_err(closed)?)
+    }
+
+    fn version(&self) -> String {
+        format!("kvnode {}", self.api.info().version)
+    }
+
+    /// Appends two elements of a list.
+    fn write_versions(&self, out: &mut Writer) {
+        out.tagged("scalaris_version")
+            .string(&self.version())
+            .tagged("erlang_version")
+            .string(ERLANG_VERSION);
+    }
+
+    fn process_info(&self, out: &mut Writer) {
+        let info = self.api.info();
+        // The Java client reads these as `int`, and throws on larger numbers.
+        let capped = |number: u128| i32::try_from(number).unwrap_or(i32::MAX);
+        self.write_versions(out.begin_list(8));
+        out.tagged("mem_total").integer(capped(resident_bytes().into()));
+        out.tagged("uptime").integer(capped(info.started.elapsed().as_millis()));
+        out.tagged("erlang_node").atom(self.node_name);
+        write_ip(out.tagged("ip"), info.overlay_addr.ip());
+        out.tagged("port")
+            .integer(info.overlay_addr.port())
+            .tagged("yaws_port")
+            .integer(info.client_addr.port())
+            .nil();
+    }
+
+    /// The member table has no Erlang node names, so each peer is reported with this node's name and its own IP address.
+    async fn other_processes(&self, max: usize, out: &mut Writer) -> Result<(), ApiError> {
+        let mut others = other_processes(&self.members().await?, self.api.info().client_addr);
+        others.truncate(max);
+        out.list(others.len(), others, |out, other| {
+            let ip = other.client_addr.ip();
+            write_ip(out.tuple(4).atom(&format!("{}@{ip}", self.server.names.alive())), ip);
+            out.integer(other.overlay_addr.port()).integer(other.client_addr.port());
+        });
+        Ok(())
+    }
+
+    async fn range_read(&self, from: Position, to: Position, out: &mut Writer) -> Result<(), ApiError> {
+        let listing = crate::endpoint::range_read(&self.api, from, to).await?;
+        offload::charge(listing.entries.iter().map(|entry| entry.value.as_bytes().len()).sum()).await;
+        listing.entries.iter().try_for_each(|entry| reserve_value(&entry.value))?;
+        let format = ResultFormat { encoding: Encoding::Packed, non_finite: self.non_finite };
+        out.tagged(if listing.is_complete { "ok" } else { "timeout" });
+        out.list(listing.entries.len(), &listing.entries, |out, entry| {
+            format.write_value(out.tuple(5).integer(entry.position), &entry.value);
+            // A scan does not report locks.
+            out.atom("false").integer(0).integer(entry.version);
+        });
+        Ok(())
+    }
+}
+
+fn write_ip(out: &mut Writer, ip: IpAddr) {
+    match ip {
+        IpAddr::V4(ip) => ip.octets().into_iter().fold(out.tuple(4), |out, part| out.integer(part)),
+        IpAddr::V6(ip) => ip.segments().into_iter().fold(out.tuple(8), |out, part| out.integer(part)),
+    };
+}
+
+/// The newest bucket comes first, because the Java client takes the first as the current one.
+fn write_latencies(out: &mut Writer, buckets: &[LatencySummary]) {
+    let series = |out: &mut Writer, of: fn(&LatencySummary) -> f64| {
+        out.list(buckets.len(), buckets.iter().rev(), |out, bucket| {
+            _ = out.tuple(2).integer(bucket.start_s * 1000).float(of(bucket))
+        });
+    };
+    series(out.begin_list(2).tagged("latency_avg"), |bucket| bucket.mean_ms);
+    series(out.tagged("latency_stddev"), |bucket| bucket.deviation_ms);
+    out.nil();
+}
+
+fn write_ring_check(out: &mut Writer, status: &NodeStatus) {
+    let problem = if status.phase != Phase::Member {
+        "this node is not a member of a ring"
+    } else if status.partitions_without_quorum > 0 {
+        "some partitions have no quorum"
+    } else if status.members_suspected > 0 || status.partitions_awaited > 0 {
+        "the ring's membership is changing"
+    } else if !status.is_fully_replicated && status.members_alive >= usize::from(status.replication_factor) {
+        "some partitions lack a replica"
+    } else {
+        out.atom("ok");
+        return;
+    };
+    out.tagged("error").string(problem);
+}
+
+fn sum(numbers: Vec<Value>) -> Result<Value, ApiError> {
+    numbers.into_iter().try_fold(Value::int(0), |sum, by| {
+        match (Change::AddOnNumber { by }).apply(&Record { version: 0, value: Some(sum.clone()) }, usize::MAX)
+        {
+            ChangeOutcome::Write(Some(next)) => Ok(next),
+            ChangeOutcome::Write(None) | ChangeOutcome::Unchanged => Ok(sum),
+            ChangeOutcome::Refused(_) => Err(malformed("the elements must be numbers of at most 64 KiB")),
+        }
+    })
+}
