@@ -24,6 +24,8 @@ mod frame;
 mod header;
 mod layout;
 mod maintenance;
+#[cfg(feature = "memory-disk")]
+pub mod memory_disk;
 mod names;
 mod relocate;
 mod scan;

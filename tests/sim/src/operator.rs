@@ -21,11 +21,11 @@ use crate::settings::Settings;
 use crate::settings::plan::{DurableFault, Plan, UpgradeFrom};
 use crate::volume::{Exit, VolumeId};
 use core::time::Duration;
-use memory_disk::MemoryDisk;
 use messages::api::RemoveOutcome;
 use messages::{Reply, Request, RequestId};
 use ring::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use storage::memory_disk::MemoryDisk;
 use upgrade::Upgrade;
 
 const HOSTS_MAX: u16 = 60;

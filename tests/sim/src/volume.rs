@@ -9,12 +9,12 @@ mod lazy;
 use core::time::Duration;
 use dht::{Replay, RestoreError};
 use lazy::Lazy;
-use memory_disk::{Loss, MemoryDisk};
 use messages::storage::{WalSpace, WriteBatch};
 use ring::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{DataDir, Wal};
 
 /// The path of the data directory on every volume.

@@ -2,9 +2,9 @@
 
 use crate::samples::{BATCHES, NODE, log_record};
 use crate::support::{CRASHES, Node, SEGMENT_BYTES, crash, disk_with, open, replay, segment, stored};
-use memory_disk::{Loss, MemoryDisk};
 use messages::storage::WriteBatch;
 use std::convert::Infallible;
+use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{Error, Location};
 
 fn operations_of_a_run() -> u64 {

@@ -2,10 +2,10 @@
 
 use crate::samples::{BATCHES, chunk_record, log_record};
 use crate::support::{Node, PATH, SEGMENT_BYTES, disk_with, image, open, replay, scan, segment, stored};
-use memory_disk::MemoryDisk;
 use messages::storage::{WalRecord, WriteBatch};
 use ring::{NodeId, PartitionId};
 use std::path::Path;
+use storage::memory_disk::MemoryDisk;
 use storage::{Damage, DamageKind, Error, Location};
 
 #[derive(Debug, PartialEq)]

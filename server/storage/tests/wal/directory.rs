@@ -2,10 +2,10 @@
 
 use crate::samples::{BATCHES, NODE};
 use crate::support::{CRASHES, PATH, SEGMENT_BYTES, crash, disk_with, image, open, replay, segment, stored};
-use memory_disk::{Loss, MemoryDisk};
 use ring::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{DataDir, Error};
 
 const OLD_BATCHES: usize = 4;

@@ -2,7 +2,7 @@
 
 use crate::samples::BATCHES;
 use crate::support::{CRASHES, Node, SEGMENT_BYTES, crash, disk_with, open, replay, stored};
-use memory_disk::Loss;
+use storage::memory_disk::Loss;
 use storage::{Error, Wal};
 
 #[test]

@@ -6,6 +6,7 @@ mod damage;
 mod directory;
 mod full_disks;
 mod golden;
+mod memory_disk;
 mod os_disk;
 mod samples;
 mod support;

@@ -1,11 +1,11 @@
 //! Drives a data directory as a node would.
 
 use crate::samples::{BATCHES, NODE};
-use memory_disk::{Loss, MemoryDisk};
 use messages::storage::WriteBatch;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{Damage, DataDir, Error, Found, Replayed, Wal};
 
 pub(crate) const PATH: &str = "/var/kvnode";

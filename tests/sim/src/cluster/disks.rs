@@ -10,10 +10,10 @@ use crate::process::{Input, ProcessKind};
 use crate::resources::ReplayWork;
 use crate::volume::{Exit, InFlight, Volume, VolumeId};
 use core::time::Duration;
-use memory_disk::{Loss, MemoryDisk};
 use messages::storage::{WalRecord, WriteBatch};
 use ring::{NodeId, NodeKind, NodeRef};
 use std::net::SocketAddr;
+use storage::memory_disk::{Loss, MemoryDisk};
 
 /// How long a batch for which the disk has no space waits before it is retried.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);

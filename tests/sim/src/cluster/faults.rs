@@ -6,10 +6,10 @@ use crate::machine::Machine;
 use crate::process::{Input, ProcessKind};
 use crate::volume::Exit;
 use core::time::Duration;
-use memory_disk::Loss;
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use storage::memory_disk::Loss;
 
 /// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

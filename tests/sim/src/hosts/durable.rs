@@ -9,13 +9,13 @@ use crate::network::address;
 use crate::process::{ProcessKind, Release};
 use crate::volume::{DATA_DIR, Exit, Volume, VolumeId};
 use dht::{Config, Replay};
-use memory_disk::{Loss, MemoryDisk};
 use messages::api::{NodeStatus, RemoveOutcome, UpgradeReport};
 use messages::{Event, Reply, Request};
 use ring::NodeId;
 use std::path::Path;
 use std::sync::Arc;
 use storage::DataDir;
+use storage::memory_disk::{Loss, MemoryDisk};
 
 /// Production timeouts, with sizes so small that checkpoints and segment deletion happen all the time.
 pub fn durable_config() -> Config {

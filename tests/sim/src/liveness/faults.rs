@@ -14,10 +14,10 @@ use crate::rng::SimRng;
 use crate::settings::Settings;
 use crate::volume::VolumeId;
 use core::time::Duration;
-use memory_disk::Loss;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use storage::memory_disk::Loss;
 
 /// After this many crashes, a doubling restart delay exceeds the longest uptime in a crash loop by far.
 const CRASHES_AS_LEADER_MAX: u32 = 8;

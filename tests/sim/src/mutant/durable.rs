@@ -2,7 +2,6 @@
 
 use super::{MutantNode, Rule};
 use crate::volume::DATA_DIR;
-use memory_disk::MemoryDisk;
 use messages::Message;
 use messages::storage::{WalRecord, WriteBatch};
 use paxos::{PaxosBody, PaxosMessage};
@@ -10,6 +9,7 @@ use ring::NodeRef;
 use std::path::Path;
 use std::sync::Arc;
 use storage::DataDir;
+use storage::memory_disk::MemoryDisk;
 
 /// The state of a node that treats its batches as synced as soon as it issues them.
 #[derive(Debug, Default)]

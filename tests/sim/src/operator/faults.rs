@@ -8,10 +8,10 @@ use crate::network::address;
 use crate::process::ProcessKind;
 use crate::volume::VolumeId;
 use core::time::Duration;
-use memory_disk::Loss;
 use messages::Request;
 use ring::NodeId;
 use std::collections::BTreeSet;
+use storage::memory_disk::Loss;
 
 /// How many nodes a run may have beyond its initial ones.
 const JOINS_MAX: usize = 4;

@@ -16,11 +16,11 @@ use crate::operator::Operator;
 use crate::rng::{RngStream, SimRng};
 use crate::workload::key_per_partition;
 use core::time::Duration;
-use memory_disk::Loss;
 use messages::{Reply, Request, RequestId};
 use ring::members::MemberState;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use storage::memory_disk::Loss;
 use store::{Change, Condition, Key, LeaseId, Value};
 
 /// The clients act this often per failover time.

@@ -18,10 +18,10 @@ use crate::resources::memory_bytes;
 use crate::rng::{RngStream, SimRng};
 use crate::workload::key_per_partition;
 use core::time::Duration;
-use memory_disk::Loss;
 use messages::{Reply, Request};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeSet;
+use storage::memory_disk::Loss;
 use store::{Change, Condition, Key};
 
 /// The bursts of a run. One of them fills the memory instead.

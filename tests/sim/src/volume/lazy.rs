@@ -1,11 +1,11 @@
 //! A disk that can skip writes and syncs, which mutates the storage code without changing it.
 
-use memory_disk::MemoryDisk;
 use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use storage::memory_disk::MemoryDisk;
 use storage::{Access, Disk, DiskFile, DiskLock};
 
 /// A disk, or one of its files, that skips writes and syncs of files while `is_lazy` is set.

@@ -5,10 +5,10 @@ use crate::support::{
     write_and_stop, write_keys,
 };
 use dht::Config;
-use memory_disk::Loss;
 use messages::{Reply, Request};
 use sim::Machine;
 use sim::hosts::Hosts;
+use storage::memory_disk::Loss;
 use store::{CollectionEdit, Key};
 
 fn cut_power_at_each_acknowledgement<M: Machine>(h: Hosts<M>, count: u16) {

@@ -5,10 +5,10 @@ use crate::support::{
     write_and_stop, write_keys,
 };
 use dht::Config;
-use memory_disk::Loss;
 use messages::Reply;
 use sim::Machine;
 use sim::hosts::{Hosts, get};
+use storage::memory_disk::Loss;
 
 fn learn_a_decided_entry_then_restart<M: Machine>(h: Hosts<M>) {
     let mut h = ring(h, 3);

@@ -4,6 +4,7 @@ mod volume;
 
 pub use volume::Loss;
 
+use crate::{Access, Disk, DiskFile, DiskLock, SECTOR_BYTES};
 use parking_lot::{Mutex, MutexGuard};
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
@@ -14,7 +15,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
-use storage::{Access, Disk, DiskFile, DiskLock, SECTOR_BYTES};
 use volume::{FileData, Inode, Volume, survival};
 
 /// A deterministic disk in memory. A clone is another handle on the same disk.

@@ -3,13 +3,13 @@
 //! It promises no more than POSIX does. Unsynced sectors, sizes and directory operations reach the disk in any
 //! subset, and syncing a file does not sync its name. Only a sector and a rename are atomic.
 
+use crate::SECTOR_BYTES;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
-use storage::SECTOR_BYTES;
 
 /// What a power cut loses of the changes that are not synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

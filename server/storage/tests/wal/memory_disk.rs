@@ -1,8 +1,8 @@
 //! The simulated disk really injects its faults. Without them, the other tests would prove little.
 
-use memory_disk::{Loss, MemoryDisk};
 use std::collections::BTreeSet;
 use std::path::Path;
+use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{Access, Disk, DiskFile};
 
 /// A durable file of two sectors of ones, overwritten with twos that are not synced.
