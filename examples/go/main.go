@@ -1,4 +1,4 @@
-// Examples of kvnode's native API. docs/guide/languages.md says how to generate the package kvnode/v1 and build them.
+// Examples of kvnode's native API. docs/guide/clients.md says how to generate the package kvnode/v1 and build them.
 package main
 
 import (

@@ -1,6 +1,6 @@
 """What the examples share: failover between nodes, and the details of errors.
 
-docs/guide/languages.md says how to generate the package kvnode.v1 and run them.
+docs/guide/clients.md says how to generate the package kvnode.v1 and run them.
 """
 
 import time

@@ -9,7 +9,7 @@
 //! 2. An unknown outcome is never reported as `abort`.
 //! 3. No term is evaluated, and no function outside `call`'s list runs.
 //!
-//! Source: ERTS User's Guide, "Distribution Protocol" and "External Term Format". Differences from Scalaris are in `docs/reference/erlang.md`.
+//! Source: ERTS User's Guide, "Distribution Protocol" and "External Term Format". Differences from Scalaris are in `docs/reference/scalaris.md`.
 
 mod accept;
 mod call;

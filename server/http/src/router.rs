@@ -92,7 +92,7 @@ impl Router {
                 errors::NOT_GRPC,
                 format!("{} accepts only gRPC calls; nothing was applied", request.uri().path()),
                 "the request's content type is not application/grpc",
-                "use a gRPC client; with 'curl', use the JSON API at /kvnode/v1/ (see docs/guide/http.md)",
+                "use a gRPC client; with 'curl', use the JSON API at /kvnode/v1/ (see docs/guide/clients.md)",
             ));
         }
         if !route.needs_auth {

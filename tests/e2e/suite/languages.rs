@@ -1,4 +1,4 @@
-//! The examples of `docs/guide/languages.md`, against a ring that loses the node that they use.
+//! The examples of `docs/guide/clients.md`, against a ring that loses the node that they use.
 
 use harness::binary::{kvnode, scratch, workspace};
 use harness::daemon::{Daemon, output};

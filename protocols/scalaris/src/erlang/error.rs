@@ -37,7 +37,7 @@ pub(crate) fn write_reason(out: &mut Writer, error: &ApiError) {
 
 /// An argument that does not have the required form.
 pub(crate) fn malformed(cause: impl Into<String>) -> ApiError {
-    let fix = "pass the arguments that docs/reference/erlang.md lists for the function";
+    let fix = "pass the arguments that docs/reference/scalaris.md lists for the function";
     Diagnostic::new(REQUEST_MALFORMED, "the call is not valid; nothing was applied", cause, fix).into()
 }
 

@@ -1,4 +1,4 @@
-//! Conversion between terms and stored values. `docs/reference/erlang.md` has the table.
+//! Conversion between terms and stored values. `docs/reference/scalaris.md` has the table.
 //!
 //! Invariants:
 //! 1. A term that is stored and read again equals the original, except that the members of a `{struct, _}` are sorted and their
