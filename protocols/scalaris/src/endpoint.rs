@@ -15,7 +15,7 @@ use auth::{Caller, Permission};
 use bytes::Bytes;
 use core::time::Duration;
 use errors::Diagnostic;
-use futures_util::future::{BoxFuture, FutureExt, LocalBoxFuture};
+use futures_util::future::{FutureExt, LocalBoxFuture};
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};

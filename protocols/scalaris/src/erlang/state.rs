@@ -1,7 +1,6 @@
 //! The state that all connections share.
 
 use crate::api::latencies::{Latencies, LatencySummary};
-use crate::api::process::ReplicaListing;
 use crate::erlang::call::CallLimits;
 use crate::erlang::name::NodeNames;
 use crate::erlang::nodes::ProcessNodes;
@@ -9,8 +8,6 @@ use auth::Caller;
 use config::erlang::Cookie;
 use core::time::Duration;
 use errors::Diagnostic;
-use futures_util::future::BoxFuture;
-use ring::Position;
 use service::Api;
 use std::sync::Arc;
 use telemetry::moment::Moment;
