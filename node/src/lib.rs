@@ -4,9 +4,9 @@ mod listen;
 mod notify;
 pub mod run;
 pub mod run_error;
-pub mod seeds;
+mod seeds;
 pub mod serve;
-pub mod settings;
+pub mod setup;
 mod welcome;
 
 use http_server::protocol::Constructor;

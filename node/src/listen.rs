@@ -4,10 +4,9 @@
 //! waits for a configured address, and revises an automatic one until it first serves.
 
 use crate::run_error::RunError;
-use crate::seeds::{HostPort, resolve};
-use crate::settings::{Listen, RunSettings};
+use crate::seeds::resolve;
 use config::erlang::ErlangSettings;
-use config::{AutoAddress, CLIENT_PORT};
+use config::{AutoAddress, Host, Listen, Settings};
 use core::pin::pin;
 use core::time::Duration;
 use runtime::listener;
@@ -43,7 +42,7 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     /// Binds all ports. Until the join timeout, it waits for an address that this machine does not have yet.
-    pub(crate) async fn open(settings: &RunSettings) -> Result<Sockets, RunError> {
+    pub(crate) async fn open(settings: &Settings) -> Result<Sockets, RunError> {
         let began = Instant::now();
         let has_time = || settings.join_timeout.is_none_or(|limit| began.elapsed() < limit);
         loop {
@@ -62,16 +61,16 @@ impl Sockets {
         }
     }
 
-    async fn bind_all(settings: &RunSettings) -> Result<Sockets, RunError> {
+    async fn bind_all(settings: &Settings) -> Result<Sockets, RunError> {
         let (at, selected_by) = match (settings.listen, settings.advertise) {
             // A separate address is advertised, so the bind address may be a wildcard.
-            (Listen::At(at), Some(_)) => (at, None),
+            (Listen::Addr(at), Some(_)) => (at, None),
             _ => overlay_address(settings.listen, &settings.join, settings.join_timeout).await?,
         };
         let overlay = bind(at, "overlay", "--listen (LISTEN_ADDRESS)").await?;
         let bound = local_addr(&overlay)?;
         let addr = advertised(bound, settings.advertise);
-        let clients_at = settings.http_listen.unwrap_or(SocketAddr::new(bound.ip(), CLIENT_PORT));
+        let clients_at = settings.client_addr(bound);
         let clients = bind(clients_at, "client", "--http-listen (KVNODE_HTTP_LISTEN)").await?;
         let clients_bound = local_addr(&clients)?;
         // A wildcard client listener is advertised at the overlay's IP address.
@@ -88,7 +87,7 @@ impl Sockets {
             None => None,
         };
         let erlang = match &settings.erlang {
-            Some((erlang, _)) => {
+            Some(erlang) => {
                 let ip = erlang.listen.ip();
                 let is_same_host = ip.is_unspecified() || ip == clients_bound.ip();
                 Some(bind_erlang(erlang, if is_same_host { client_addr.ip() } else { ip }).await?)
@@ -145,14 +144,14 @@ fn local_addr(listener: &TcpListener) -> Result<SocketAddr, RunError> {
 /// The overlay address to bind and advertise, and the join address that has selected it.
 async fn overlay_address(
     listen: Listen,
-    join: &[HostPort],
+    join: &[Host],
     join_timeout: Option<Duration>,
 ) -> Result<(SocketAddr, Option<SocketAddr>), RunError> {
     match listen {
-        Listen::At(addr) if addr.ip().is_unspecified() || addr.ip().is_multicast() => {
+        Listen::Addr(addr) if addr.ip().is_unspecified() || addr.ip().is_multicast() => {
             Err(RunError::NotAdvertisable { addr })
         }
-        Listen::At(addr) => Ok((addr, None)),
+        Listen::Addr(addr) => Ok((addr, None)),
         Listen::Auto { port } if join.is_empty() => Ok((log_picked(AutoAddress::without_seed(), port), None)),
         Listen::Auto { port } => {
             let began = Instant::now();
@@ -168,7 +167,7 @@ async fn overlay_address(
                     if seeds.is_empty() {
                         return Err(RunError::Unresolved { waited, reasons });
                     }
-                    let hosts = join.iter().map(HostPort::to_string).collect();
+                    let hosts = join.iter().map(Host::to_string).collect();
                     return Err(RunError::JoinTimeout { waited, hosts, reasons });
                 }
                 warn!(reasons = reasons.join("; "), "no overlay address found yet; retrying");

@@ -16,11 +16,11 @@ mod stop;
 
 use crate::listen::{Sockets, better_address};
 use crate::run_error::RunError;
-use crate::seeds::{HostPort, StartMode, StartRequest, start_and_resolve};
-use crate::settings::RunSettings;
+use crate::seeds::{StartMode, StartRequest, start_and_resolve};
+use crate::setup::Setup;
 use crate::{PROTOCOLS, welcome};
 use config::log_filter::STARTUP_TARGET;
-use config::reachable;
+use config::{Host, Settings, reachable};
 use core::time::Duration;
 use futures_util::FutureExt;
 use http_server::ClientServer;
@@ -62,15 +62,15 @@ pub enum RunOutcome {
     /// Exit with this code immediately, without waiting for remaining tasks.
     Exit(u8),
     /// The node starts over, in another ring or with another id. Stop all tasks and restart with these settings.
-    Restart(Box<RunSettings>),
+    Restart(Box<Setup>),
 }
 
 /// Runs a node until a signal stops it or it has to start over.
-pub async fn run(settings: RunSettings) -> Result<RunOutcome, RunError> {
+pub async fn run(setup: Setup) -> Result<RunOutcome, RunError> {
     let mut signals = StopSignals::new().map_err(|e| RunError::Internal { cause: e.to_string() })?;
-    let is_durable = settings.data_dir.is_some();
+    let is_durable = setup.settings.data_dir.is_some();
     let prepared = tokio::select! {
-        prepared = NodeProcess::start(settings) => prepared?,
+        prepared = NodeProcess::start(setup) => prepared?,
         signal = signals.next() => {
             info!(?signal, "stopped while starting");
             // Loading can take minutes, and a service manager must not take a stop during it for a failure.
@@ -82,7 +82,7 @@ pub async fn run(settings: RunSettings) -> Result<RunOutcome, RunError> {
 
 /// A started node, with its tasks and event stream.
 struct NodeProcess {
-    settings: RunSettings,
+    setup: Setup,
     mode: StartMode,
     node: NodeRef,
     client_addr: SocketAddr,
@@ -120,43 +120,45 @@ struct NodeProcess {
 }
 
 /// Logs the banner, and a warning if a client port is exposed without authentication.
-fn announce(settings: &RunSettings, mode: StartMode, node: NodeRef, sockets: &Sockets) {
-    let clients = settings.access.exposure(sockets.clients_bound);
-    banner(settings, mode, node, sockets.client_addr, &clients.sentence);
-    erlang_port::announce(settings, sockets.erlang.as_ref());
+fn announce(setup: &Setup, mode: StartMode, node: NodeRef, sockets: &Sockets) {
+    let clients = setup.access.exposure(sockets.clients_bound);
+    banner(&setup.settings, mode, node, sockets.client_addr, &clients.sentence);
+    erlang_port::announce(setup, sockets.erlang.as_ref());
     let etcd =
-        sockets.etcd.iter().filter_map(|(l, _)| l.local_addr().ok()).map(|at| settings.access.exposure(at));
+        sockets.etcd.iter().filter_map(|(l, _)| l.local_addr().ok()).map(|at| setup.access.exposure(at));
     if let Some(exposed) = [clients].into_iter().chain(etcd).find(|e| e.is_warning) {
         warn!("{}", exposed.sentence);
     }
 }
 
 impl NodeProcess {
-    async fn start(mut settings: RunSettings) -> Result<NodeProcess, RunError> {
-        configure_peers(&mut settings)?;
+    async fn start(mut setup: Setup) -> Result<NodeProcess, RunError> {
+        let settings = &mut setup.settings;
+        setup.peers.secure = settings.security.clone().map(NodeTls::load).transpose()?;
         let dir = settings.data_dir.as_deref().map(load::lock).transpose()?;
-        let sockets = Sockets::open(&settings).await?;
-        extend_probation(&mut settings, sockets.addr);
+        let sockets = Sockets::open(settings).await?;
+        extend_probation(settings, sockets.addr);
         let Loaded { core, node, clock, is_restored, wal, disk, repair } =
-            load::load(dir.clone(), &settings, &sockets).await?;
+            load::load(dir.clone(), &setup, &sockets).await?;
         if let Some(repair) = &repair {
-            (settings.join, settings.create) = (repair.join_hosts(&settings.join), false);
+            (setup.settings.join, setup.settings.create) = (repair.join_hosts(&setup.settings.join), false);
         }
-        let start = start_request(&settings, &sockets, is_restored, repair.is_some());
+        let settings = &setup.settings;
+        let start = start_request(settings, &sockets, is_restored, repair.is_some());
         if let Some(repair) = &repair {
             repair.announce(start.has_peers().await)?;
         }
-        announce(&settings, start.mode, node, &sockets);
+        announce(&setup, start.mode, node, &sockets);
 
         let (handle, calls) = NodeHandle::channel(CALLS_WAITING_MAX);
         let (events_in, events) = mpsc::channel(EVENTS_WAITING_MAX);
-        let peers = Peers::new(node, settings.peers.clone());
-        let tracer = settings.traces.as_ref().map(|t| tracer(t, node, clock, &peers)).transpose()?;
+        let peers = Peers::new(node, setup.peers.clone());
+        let tracer = tracer(settings, node, clock, &peers)?;
         let shutdown = CancellationToken::new();
         let (joined, joined_seen) = watch::channel(false);
         let dns_failures = Arc::new(Mutex::new(Vec::new()));
-        let virtual_nodes = virtual_nodes(&settings, node, sockets.client_addr);
-        let mut info = server_info(&settings, &sockets, &peers);
+        let virtual_nodes = virtual_nodes(&setup, node, sockets.client_addr);
+        let mut info = server_info(&setup, &sockets, &peers);
         (info.virtual_nodes, info.disk) = (Some(Arc::clone(&virtual_nodes)), disk);
         let mut repairing = JoinSet::new();
         if let Some(repair) = repair {
@@ -181,7 +183,7 @@ impl NodeProcess {
         let api = server.api().clone();
         let http = server.listen_on(client_listener).map_err(internal)?;
         let ports = erlang_port::ClientPorts { opened: &opened, shutdown: &shutdown, tasks: &mut clients };
-        let listeners = erlang_port::listen_beside(http, erlang, &settings, api.clone(), ports);
+        let listeners = erlang_port::listen_beside(http, erlang, &setup, api.clone(), ports);
         let (wal, wal_threads) = wal.unzip();
         let running = event_loop::start(LoopSetup {
             core: Box::new(core),
@@ -206,7 +208,7 @@ impl NodeProcess {
         let superseded = JoinSet::from_iter([copies::superseded(peers.watch_duplicates(), handle.clone())]);
         tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));
         Ok(NodeProcess {
-            settings,
+            setup,
             mode,
             node,
             client_addr,
@@ -236,7 +238,7 @@ impl NodeProcess {
 
     async fn supervise(mut self, mut signals: StopSignals) -> Result<RunOutcome, RunError> {
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
-        let join_timeout = self.settings.join_timeout.filter(|_| self.mode != StartMode::JoinOnly);
+        let join_timeout = self.setup.settings.join_timeout.filter(|_| self.mode != StartMode::JoinOnly);
         let mut join_deadline = Instant::now() + join_timeout.unwrap_or_default();
         loop {
             if let Some(restart) = self.restart.take() {
@@ -267,7 +269,7 @@ impl NodeProcess {
                     self.leave_before_restart().await;
                     self.restart = Some(Restart { join_at: None, directory: Disposal::SetAside });
                 }
-                Some(Ok(at)) = self.superseded.join_next() => return Err(copies::id_in_use(self.node.id, at, &self.settings)),
+                Some(Ok(at)) = self.superseded.join_next() => return Err(copies::id_in_use(self.node.id, at, &self.setup.settings)),
                 Some(better) = self.readdressed.join_next() => {
                     if let Some(address) = better.map_err(RunError::internal)? {
                         self.move_to(address).await;
@@ -281,7 +283,7 @@ impl NodeProcess {
     }
 
     fn publish_join_obstacle(&self) {
-        let hosts = &self.settings.join;
+        let hosts = &self.setup.settings.join;
         let silent = || {
             let fix = "start those nodes, or correct --join";
             (!hosts.is_empty()).then(|| format!("no ring has answered at {} yet ({fix})", host_names(hosts)))
@@ -291,7 +293,7 @@ impl NodeProcess {
 
     fn join_timeout(&self, waited: Duration) -> RunError {
         let mut reasons: Vec<String> = self.dns_failures.lock().clone();
-        if !reasons.is_empty() && reasons.len() >= self.settings.join.len() {
+        if !reasons.is_empty() && reasons.len() >= self.setup.settings.join.len() {
             return RunError::Unresolved { waited, reasons };
         }
         let problems = self.peers.problems();
@@ -300,7 +302,7 @@ impl NodeProcess {
         if reasons.is_empty() {
             reasons.push("no node responded".to_owned());
         }
-        let hosts = self.settings.join.iter().map(HostPort::to_string).collect();
+        let hosts = self.setup.settings.join.iter().map(Host::to_string).collect();
         RunError::JoinTimeout { waited, hosts, reasons }
     }
 }
@@ -311,27 +313,15 @@ async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
     threads.ended().await.map_or_else(|| RunError::internal("the WAL's threads ended"), RunError::from)
 }
 
-/// Gives the peer transport its certificates, and limits that fit the memory.
-fn configure_peers(settings: &mut RunSettings) -> Result<(), RunError> {
-    settings.peers.secure = settings.security.clone().map(NodeTls::load).transpose()?;
-    settings.peers = settings.peers.clone().for_memory_limit(settings.core.memory_bytes_max);
-    Ok(())
-}
-
 /// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they are.
-fn extend_probation(settings: &mut RunSettings, own: SocketAddr) {
+fn extend_probation(settings: &mut Settings, own: SocketAddr) {
     if settings.data_dir.is_none() && !settings.create && !settings.join.is_empty() && !own.ip().is_loopback()
     {
         settings.core.probation = settings.core.probation.max(DISTANT_PROBATION);
     }
 }
 
-fn start_request(
-    settings: &RunSettings,
-    sockets: &Sockets,
-    is_restored: bool,
-    is_repair: bool,
-) -> StartRequest {
+fn start_request(settings: &Settings, sockets: &Sockets, is_restored: bool, is_repair: bool) -> StartRequest {
     let mode = if is_repair {
         StartMode::JoinOnly
     } else if is_restored {
@@ -341,55 +331,51 @@ fn start_request(
     } else {
         StartMode::Join
     };
-    let (hosts, replication_factor) = (settings.join.clone(), settings.replication_factor);
+    let (hosts, replication_factor) = (settings.join.clone(), settings.required_replication_factor());
     StartRequest { hosts, mode, replication_factor, own: (sockets.bound, sockets.addr) }
 }
 
-fn virtual_nodes(settings: &RunSettings, first: NodeRef, client: SocketAddr) -> Arc<VirtualNodes> {
+fn virtual_nodes(setup: &Setup, first: NodeRef, client: SocketAddr) -> Arc<VirtualNodes> {
     VirtualNodes::new(VirtualNodeSpec {
-        kind: if settings.data_dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
+        kind: if setup.settings.data_dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
         overlay: first.addr,
         client,
-        core: dht::Config { process: Some(first.id), ..settings.core.clone() },
-        peers: settings.peers.clone(),
+        core: dht::Config { process: Some(first.id), ..setup.settings.core.clone() },
+        peers: setup.peers.clone(),
     })
 }
 
-fn server_info(settings: &RunSettings, sockets: &Sockets, peers: &Arc<Peers>) -> ServerInfo {
+fn server_info(setup: &Setup, sockets: &Sockets, peers: &Arc<Peers>) -> ServerInfo {
     ServerInfo {
-        jsonrpc_bytes_max: settings.jsonrpc_bytes_max,
-        key_bytes_max: settings.core.key_bytes_max,
-        value_bytes_max: settings.core.value_bytes_max,
+        settings: setup.settings.clone(),
+        key_bytes_max: setup.settings.core.key_bytes_max,
+        value_bytes_max: setup.settings.core.value_bytes_max,
         traffic: Arc::clone(peers.traffic()),
         memory_budget: Arc::clone(peers.memory_budget()),
         peers: Some(Arc::clone(peers)),
-        is_tracing: settings.traces.is_some(),
-        settings: settings.effective.clone(),
-        setting_findings: erlang_port::finding(settings, sockets.erlang.as_ref()).into_iter().collect(),
-        log: settings.log.clone(),
-        allows_bench: settings.allows_bench,
-        connections_max: settings.connections_max,
-        memory_bytes_max: settings.core.memory_bytes_max,
-        access: Arc::clone(&settings.access),
+        setting_findings: erlang_port::finding(setup, sockets.erlang.as_ref()).into_iter().collect(),
+        log: setup.log.clone(),
+        access: Arc::clone(&setup.access),
         client_bound: sockets.clients_bound,
-        etcd_collection: settings.etcd_collection.clone(),
-        etcd_limits: settings.etcd_limits,
-        consul_collection: settings.consul_collection.clone(),
-        datacenter: settings.discovery.datacenter.clone(),
-        trusted_proxies: settings.discovery.trusted_proxies.clone(),
         ..ServerInfo::new(sockets.addr, sockets.client_addr)
     }
 }
 
-fn tracer(traces: &TraceSettings, node: NodeRef, clock: Clock, peers: &Peers) -> Result<Tracer, RunError> {
+fn tracer(
+    settings: &Settings,
+    node: NodeRef,
+    clock: Clock,
+    peers: &Peers,
+) -> Result<Option<Tracer>, RunError> {
+    let Some(endpoint) = settings.otlp_endpoint.clone() else { return Ok(None) };
+    let traces = TraceSettings { endpoint, per_million: settings.trace_per_million };
     let traffic = Arc::clone(peers.traffic());
-    Tracer::start(traces, node, clock.now(), random()?, traffic).map_err(|cause| RunError::Internal { cause })
+    Tracer::start(&traces, node, clock.now(), random()?, traffic).map(Some).map_err(RunError::internal)
 }
 
-fn banner(settings: &RunSettings, mode: StartMode, node: NodeRef, client: SocketAddr, access: &str) {
+fn banner(settings: &Settings, mode: StartMode, node: NodeRef, client: SocketAddr, access: &str) {
     let own = node.addr;
-    let is_own =
-        |h: &HostPort| h.port == own.port() && h.host.parse::<IpAddr>().is_ok_and(|ip| ip == own.ip());
+    let is_own = |h: &Host| h.port == own.port() && h.host.parse::<IpAddr>().is_ok_and(|ip| ip == own.ip());
     let role = match settings.join.as_slice() {
         _ if mode == StartMode::Restored => "returns to its ring".to_owned(),
         hosts if mode == StartMode::Create || mode == StartMode::Join && hosts.iter().any(is_own) => {
@@ -407,8 +393,8 @@ fn banner(settings: &RunSettings, mode: StartMode, node: NodeRef, client: Socket
     info!(target: STARTUP_TARGET, version, node = %node.id, overlay = %own, clients, data, role, access, "kvnode starts");
 }
 
-fn host_names(hosts: &[HostPort]) -> String {
-    hosts.iter().map(HostPort::to_string).collect::<Vec<_>>().join(", ")
+fn host_names(hosts: &[Host]) -> String {
+    hosts.iter().map(Host::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn random() -> Result<u64, RunError> {

@@ -1,7 +1,6 @@
 //! Seed hosts (`--join`): resolved at start-up, and again periodically.
 
-use core::fmt;
-use core::str::FromStr;
+use config::Host;
 use core::time::Duration;
 use futures_util::future::join_all;
 use messages::{Reply, Request};
@@ -15,9 +14,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-/// The default overlay port.
-pub const OVERLAY_PORT: u16 = 14195;
-
 const RESOLVE_INTERVAL_JOINING: Duration = Duration::from_secs(1);
 const RESOLVE_INTERVAL_JOINED: Duration = Duration::from_secs(30);
 /// How often a member checks that all seed hosts are still members. A seed that restarts at another address
@@ -28,60 +24,8 @@ const FAST_RESOLVE_PERIOD: Duration = Duration::from_secs(600);
 const RESOLVE_INTERVAL_LOST: Duration = Duration::from_secs(1);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A host by name or address, and an overlay port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostPort {
-    /// The name or address.
-    pub host: String,
-    /// The port.
-    pub port: u16,
-}
-
-/// A string that is not a valid host with an optional port.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not HOST or HOST:PORT (an IPv6 address with a port is [ADDR]:PORT)")]
-pub struct HostPortError(String);
-
-impl FromStr for HostPort {
-    type Err = HostPortError;
-    fn from_str(text: &str) -> Result<HostPort, HostPortError> {
-        let text = text.trim();
-        if let Ok(addr) = text.parse::<SocketAddr>() {
-            return Ok(addr.into());
-        }
-        let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
-        if let Ok(ip) = bare.parse::<IpAddr>() {
-            return Ok(HostPort { host: ip.to_string(), port: OVERLAY_PORT });
-        }
-        let bad = || HostPortError(text.to_owned());
-        let (host, port) = match text.split_once(':') {
-            None => (text, OVERLAY_PORT),
-            Some((host, port)) => (host, port.parse().map_err(|_| bad())?),
-        };
-        let is_name =
-            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-        if is_name && port > 0 { Ok(HostPort { host: host.to_owned(), port }) } else { Err(bad()) }
-    }
-}
-
-impl From<SocketAddr> for HostPort {
-    fn from(addr: SocketAddr) -> HostPort {
-        HostPort { host: addr.ip().to_string(), port: addr.port() }
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
-    }
-}
-
 /// Resolves `hosts`. Returns the addresses, and an error message for each host that failed.
-pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
+pub(crate) async fn resolve(hosts: &[Host]) -> (Vec<SocketAddr>, Vec<String>) {
     let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
     // Concurrently: the name of a node that is down may take the whole timeout.
     let lookups = hosts.iter().map(|h| timeout(RESOLVE_TIMEOUT, net::resolve(&h.host, h.port)));
@@ -101,7 +45,7 @@ pub async fn resolve(hosts: &[HostPort]) -> (Vec<SocketAddr>, Vec<String>) {
 
 /// How a node gets into a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartMode {
+pub(crate) enum StartMode {
     /// It creates a ring, unless an existing one admits or reclaims it during its probation.
     Create,
     /// It joins a ring, and may create one only if it is among the seeds.
@@ -114,15 +58,15 @@ pub enum StartMode {
 
 /// The parameters with which the core is started once a host resolves.
 #[derive(Clone, Debug)]
-pub struct StartRequest {
+pub(crate) struct StartRequest {
     /// The seed hosts.
-    pub hosts: Vec<HostPort>,
+    pub(crate) hosts: Vec<Host>,
     /// Whether the node may create a ring.
-    pub mode: StartMode,
+    pub(crate) mode: StartMode,
     /// The replication factor that the ring must have, if it was set explicitly.
-    pub replication_factor: Option<u8>,
+    pub(crate) replication_factor: Option<u8>,
     /// This node's bound and advertised address. A seed equal to the first is replaced by the second.
-    pub own: (SocketAddr, SocketAddr),
+    pub(crate) own: (SocketAddr, SocketAddr),
 }
 
 impl StartRequest {
@@ -156,7 +100,7 @@ fn is_bound(addr: SocketAddr, bound: SocketAddr) -> bool {
 }
 
 /// Starts the core as soon as a host resolves, and keeps its seed addresses up to date.
-pub async fn start_and_resolve(
+pub(crate) async fn start_and_resolve(
     start: StartRequest,
     handle: NodeHandle,
     joined: watch::Receiver<bool>,
@@ -258,19 +202,5 @@ mod tests {
         assert!(is_bound(at("127.0.0.9:14195"), at("0.0.0.0:14195")));
         assert!(!is_bound(at("127.0.0.9:1"), at("0.0.0.0:14195")));
         assert!(!is_bound(at("192.0.2.1:14195"), at("0.0.0.0:14195")), "of another machine");
-    }
-
-    #[test]
-    fn hosts_are_names_or_addresses_with_an_optional_port() {
-        let displayed = |t: &str| t.parse::<HostPort>().map(|h| h.to_string());
-        assert_eq!(displayed("10.2.1.3"), Ok("10.2.1.3:14195".to_owned()));
-        assert_eq!(displayed("10.2.1.3:99"), Ok("10.2.1.3:99".to_owned()));
-        assert_eq!(displayed("node-1.example:99"), Ok("node-1.example:99".to_owned()));
-        assert_eq!(displayed("::1"), Ok("[::1]:14195".to_owned()));
-        assert_eq!(displayed("[::1]"), Ok("[::1]:14195".to_owned()));
-        assert_eq!(displayed("[::1]:99"), Ok("[::1]:99".to_owned()));
-        for bad in ["", ":99", "a b", "host:port", "host:0", "http://host", "1:2:3:zz"] {
-            assert!(displayed(bad).is_err(), "{bad}");
-        }
     }
 }

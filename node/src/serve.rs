@@ -2,19 +2,13 @@
 
 use crate::run::{self, RunOutcome};
 use crate::run_error::RunError;
-use crate::seeds::HostPort;
-use crate::settings::{Listen, RunSettings};
-use auth::AccessControl;
-use config::erlang::ErlangSettings;
-use config::{EffectiveSetting, Host, Listen as ListenSetting, Settings};
+use crate::setup::Setup;
+use config::Settings;
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
 use runtime::offload::THREAD_KEEP_ALIVE;
-use runtime::peer::PeerOptions;
 use rustix::process::{Resource, getrlimit};
-use std::sync::Arc;
 use telemetry::logging::{self, LogFormat};
-use telemetry::traces::TraceSettings;
 use tracing_appender::non_blocking::WorkerGuard;
 
 /// How long a node's tasks may take to stop before it is restarted.
@@ -74,7 +68,7 @@ fn raise_and_check_limits(io_threads: u64) -> Result<(), Diagnostic> {
 
 /// Runs the server until it is told to stop. Does not return after a clean end: the process exits at once,
 /// without waiting for tasks that are left.
-pub fn serve(settings: Settings, effective: Vec<EffectiveSetting>) -> Result<(), Diagnostic> {
+pub fn serve(settings: Settings, _: Vec<config::EffectiveSetting>) -> Result<(), Diagnostic> {
     raise_and_check_limits(u64::try_from(settings.io_threads).unwrap_or(0))?;
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {
         Diagnostic::new(
@@ -84,19 +78,19 @@ pub fn serve(settings: Settings, effective: Vec<EffectiveSetting>) -> Result<(),
             "set --log to a level, such as info",
         )
     })?;
-    let mut settings = RunSettings { effective, log, ..process_settings(settings)? };
+    let mut setup = Setup { log, ..Setup::new(settings)? };
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
-        let ended = runtime.block_on(run::run(settings));
+        let ended = runtime.block_on(run::run(setup));
         match ended {
             // Release all of the old node's ports, connections and memory.
             Ok(RunOutcome::Restart(restart)) => {
                 runtime.shutdown_timeout(RESTART_TIMEOUT);
-                settings = *restart;
+                setup = *restart;
             }
             Ok(RunOutcome::Exit(code)) => {
                 runtime.block_on(flush_log(written));
@@ -110,51 +104,6 @@ pub fn serve(settings: Settings, effective: Vec<EffectiveSetting>) -> Result<(),
             }
         }
     }
-}
-
-fn process_settings(s: Settings) -> Result<RunSettings, Diagnostic> {
-    let core = s.core_config();
-    let access = Arc::new(AccessControl::new(&s.http_names, s.users.as_deref())?);
-    let checked = |erlang: ErlangSettings| {
-        access.caller_named(erlang.user.as_deref())?;
-        erlang.cookie().map(|cookie| (erlang, cookie))
-    };
-    let erlang = s.erlang.map(checked).transpose()?;
-    Ok(RunSettings {
-        listen: match s.listen {
-            ListenSetting::Addr(a) => Listen::At(a),
-            ListenSetting::Auto { port } => Listen::Auto { port },
-        },
-        join: s.join.into_iter().map(|Host { host, port }| HostPort { host, port }).collect(),
-        peers: PeerOptions {
-            ring_name: s.ring_name,
-            operation_deadline: core.operation_deadline,
-            ..PeerOptions::default()
-        },
-        data_dir: s.data_dir,
-        http_listen: s.http_listen,
-        advertise: s.advertise,
-        http_advertise: s.http_advertise,
-        dns_listen: s.dns_listen,
-        discovery: s.discovery,
-        access,
-        erlang,
-        etcd_listen: s.etcd_listen,
-        etcd_limits: s.etcd_limits,
-        etcd_collection: s.etcd_collection,
-        consul_collection: s.consul_collection,
-        create: s.create,
-        replication_factor: s.replication_factor_is_given.then_some(s.replication_factor),
-        core,
-        connections_max: s.connections_max,
-        io_threads: s.io_threads,
-        jsonrpc_bytes_max: s.jsonrpc_bytes_max,
-        join_timeout: s.join_timeout,
-        security: s.security,
-        traces: s.otlp_endpoint.map(|endpoint| TraceSettings { endpoint, per_million: s.trace_per_million }),
-        allows_bench: s.allows_bench,
-        ..RunSettings::default()
-    })
 }
 
 fn report(e: &RunError) -> Diagnostic {

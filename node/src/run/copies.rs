@@ -8,7 +8,8 @@
 use crate::listen::Sockets;
 use crate::run_error::RunError;
 use crate::seeds::{StartMode, StartRequest};
-use crate::settings::RunSettings;
+use crate::setup::Setup;
+use config::Settings;
 use core::time::Duration;
 use dht::Replay;
 use errors::text::shell_path;
@@ -34,7 +35,7 @@ const DUPLICATE_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 pub(super) async fn needs_new_id(
     id: NodeId,
     replay: &Replay,
-    settings: &RunSettings,
+    Setup { settings, peers, .. }: &Setup,
     sockets: &Sockets,
 ) -> Result<bool, RunError> {
     let Some(node) = replay.node() else { return Ok(false) };
@@ -52,7 +53,7 @@ pub(super) async fn needs_new_id(
         info!(former = %id, "the data directory has only an empty ring of its own: joining as a new node");
         return Ok(true);
     }
-    let peers = Peers::new(NodeRef { id, addr: sockets.addr }, settings.peers.clone());
+    let peers = Peers::new(NodeRef { id, addr: sockets.addr }, peers.clone());
     match find_duplicate(&sockets.overlay, &peers, &others).await {
         None => Ok(false),
         Some(duplicate) if has_data => Err(id_in_use(id, duplicate.addr, settings)),
@@ -92,7 +93,7 @@ pub(super) async fn superseded(
 }
 
 /// The error of a node that stops for its duplicate at `addr`.
-pub(super) fn id_in_use(id: NodeId, addr: SocketAddr, settings: &RunSettings) -> RunError {
+pub(super) fn id_in_use(id: NodeId, addr: SocketAddr, settings: &Settings) -> RunError {
     let dir = settings.data_dir.as_ref().map_or("the data directory".into(), |dir| dir.to_string_lossy());
     let cause =
         format!("the node at {addr} is also {id}, so {dir} is a copy of its directory, or the original");

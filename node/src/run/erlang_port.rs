@@ -1,6 +1,6 @@
 //! Wires the Erlang interface into the node.
 
-use crate::settings::RunSettings;
+use crate::setup::Setup;
 use config::log_filter::STARTUP_TARGET;
 use runtime::event_loop::ClientListener;
 use service::Api;
@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// A finding for `status` if the public cookie is all that protects a port which other machines can reach.
-pub(super) fn finding(settings: &RunSettings, server: Option<&scalaris::erlang::Server>) -> Option<String> {
-    let ((_, cookie), addr) = (settings.erlang.as_ref()?, server?.addr());
+pub(super) fn finding(setup: &Setup, server: Option<&scalaris::erlang::Server>) -> Option<String> {
+    let (cookie, addr) = (setup.cookie.as_ref()?, server?.addr());
     (cookie.is_default() && !addr.ip().is_loopback()).then(|| {
         format!(
             "the Erlang port {addr} accepts Scalaris' default cookie, which is public: anyone who can reach it has full access; \
@@ -20,11 +20,11 @@ pub(super) fn finding(settings: &RunSettings, server: Option<&scalaris::erlang::
 }
 
 /// Logs the name to dial, and any finding.
-pub(super) fn announce(settings: &RunSettings, server: Option<&scalaris::erlang::Server>) {
+pub(super) fn announce(setup: &Setup, server: Option<&scalaris::erlang::Server>) {
     if let Some(server) = server {
         info!(target: STARTUP_TARGET, name = %server.name(), address = %server.addr(), "serving Scalaris' Java and Erlang clients");
     }
-    if let Some(finding) = finding(settings, server) {
+    if let Some(finding) = finding(setup, server) {
         warn!("{finding}");
     }
 }
@@ -42,11 +42,14 @@ pub(super) struct ClientPorts<'a> {
 pub(super) fn listen_beside(
     http: ClientListener,
     server: Option<scalaris::erlang::Server>,
-    settings: &RunSettings,
+    setup: &Setup,
     api: Api,
     ports: ClientPorts<'_>,
 ) -> ClientListener {
-    let (Some(server), Some((configured, cookie))) = (server, &settings.erlang) else { return http };
+    let (Some(server), Some(configured), Some(cookie)) = (server, &setup.settings.erlang, &setup.cookie)
+    else {
+        return http;
+    };
     let (listen, ended) = server.start(scalaris::erlang::ServerSetup {
         api,
         cookie: cookie.clone(),

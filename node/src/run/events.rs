@@ -54,7 +54,9 @@ impl NodeProcess {
                 info!(member = %node, "member is permanently gone: another process now has its address")
             }
             Event::Replaced { by } => return Err(RunError::Replaced { by }),
-            Event::Retired => return Err(load::removed(self.node.id, self.settings.data_dir.as_deref())),
+            Event::Retired => {
+                return Err(load::removed(self.node.id, self.setup.settings.data_dir.as_deref()));
+            }
             Event::MemberRetired(id) => {
                 info!(member = %id, "member is retired for good: it has left or was removed")
             }
@@ -106,8 +108,6 @@ impl NodeProcess {
     fn on_joined(&mut self, ring: RingId, is_creator: bool) {
         self.denied = None;
         self.joined.send_replace(true);
-        let (hosts, leave_timeout) = (self.settings.join.len(), self.settings.leave_timeout);
-        tracing::debug!(hosts, ?leave_timeout, "number of join hosts and leave timeout");
         notify::send_state(&notify::ready(self.client_addr_here));
         if self.mode == StartMode::JoinOnly {
             return info!(ring = %ring, "joined the ring as a gateway");
@@ -119,11 +119,11 @@ impl NodeProcess {
         welcome::serving(&welcome::WelcomeInfo {
             overlay: self.node.addr,
             clients: client,
-            replication_factor: self.settings.core.replication_factor,
-            joined: (!is_creator).then(|| host_names(&self.settings.join)),
+            replication_factor: self.setup.settings.core.replication_factor,
+            joined: (!is_creator).then(|| host_names(&self.setup.settings.join)),
             is_restored: self.mode == StartMode::Restored,
-            data_dir: self.settings.data_dir.clone(),
-            ca_file: self.settings.security.as_ref().and_then(|s| s.files.ca.clone()),
+            data_dir: self.setup.settings.data_dir.clone(),
+            ca_file: self.setup.settings.security.as_ref().and_then(|s| s.files.ca.clone()),
         });
     }
 
@@ -184,7 +184,7 @@ impl NodeProcess {
             JoinRefusal::ReplicationFactor { ring } => Err(RunError::ReplicationFactor {
                 by,
                 ring,
-                ours: self.settings.replication_factor.unwrap_or(self.settings.core.replication_factor),
+                ours: self.setup.settings.core.replication_factor,
             }),
         }
     }

@@ -7,7 +7,7 @@ use super::{copies, random};
 use crate::listen::Sockets;
 use crate::notify;
 use crate::run_error::RunError;
-use crate::settings::RunSettings;
+use crate::setup::Setup;
 use core::time::Duration;
 use dht::{Config, DhtNode, Replay, RestoreError};
 use errors::text::shell_path;
@@ -64,14 +64,10 @@ pub(super) fn lock(path: &Path) -> Result<DataDir, RunError> {
 }
 
 /// Creates the core, and answers probes on the client port for as long as that takes.
-pub(super) async fn load(
-    dir: Option<DataDir>,
-    settings: &RunSettings,
-    sockets: &Sockets,
-) -> Result<Loaded, RunError> {
+pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets) -> Result<Loaded, RunError> {
     let (percent, progress) = watch::channel(0);
     let loader = Loader {
-        config: settings.core.clone(),
+        config: setup.settings.core.clone(),
         addr: sockets.addr,
         client_addr: sockets.client_addr,
         percent,
@@ -80,7 +76,7 @@ pub(super) async fn load(
     let path = dir.path().to_owned();
     let pages = async {
         sleep(QUIET_TIME).await;
-        http_server::loading::serve(&sockets.clients, settings.peers.secure.clone(), progress.clone()).await
+        http_server::loading::serve(&sockets.clients, setup.peers.secure.clone(), progress.clone()).await
     };
     let log = async {
         loop {
@@ -94,7 +90,7 @@ pub(super) async fn load(
         let read = spawn_blocking(move || (loader.read(&dir), loader, dir));
         let (stored, loader, dir) = read.await.map_err(RunError::internal)?;
         let needs_new_id = match &stored.log {
-            Ok(Some((id, _))) => copies::needs_new_id(*id, &stored.replay, settings, sockets).await?,
+            Ok(Some((id, _))) => copies::needs_new_id(*id, &stored.replay, setup, sockets).await?,
             Ok(None) | Err(_) => false,
         };
         let open = spawn_blocking(move || {

@@ -9,7 +9,7 @@
 //! 2. Nothing is deleted, and the gateway creates no ring.
 
 use crate::run_error::RunError;
-use crate::seeds::HostPort;
+use config::Host;
 use core::time::Duration;
 use errors::text::shell_path;
 use errors::{DATA_OUTDATED, Diagnostic};
@@ -92,8 +92,8 @@ impl Repair {
     }
 
     /// The configured join addresses, and those of the stored members.
-    pub(super) fn join_hosts(&self, configured: &[HostPort]) -> Vec<HostPort> {
-        let stored = self.members.iter().copied().map(HostPort::from).filter(|h| !configured.contains(h));
+    pub(super) fn join_hosts(&self, configured: &[Host]) -> Vec<Host> {
+        let stored = self.members.iter().copied().map(Host::from).filter(|h| !configured.contains(h));
         configured.iter().cloned().chain(stored).collect()
     }
 

@@ -6,7 +6,6 @@
 use super::{NodeProcess, RunOutcome, wal_failure};
 use crate::notify;
 use crate::run_error::RunError;
-use crate::settings::RunSettings;
 use core::future::pending;
 use core::time::Duration;
 use messages::{Reply, Request};
@@ -27,6 +26,8 @@ const LINGER: Duration = Duration::from_millis(250);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// How long the last messages to peers may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the handover may take.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
 /// Within this after the first signal the process ends.
 const STOP_TIMEOUT: Duration = Duration::from_millis(9600);
 /// Client calls in flight get at least this long, even after [`STOP_TIMEOUT`].
@@ -82,10 +83,12 @@ impl NodeProcess {
                 }
             }
         }
-        let join = restart.join_at.map_or_else(|| self.settings.join.clone(), |at| vec![at.into()]);
-        let mut settings = RunSettings { join, create: false, ..self.settings };
-        settings.core.waits_for_seeds = true;
-        Ok(RunOutcome::Restart(Box::new(settings)))
+        let settings = &mut self.setup.settings;
+        if let Some(at) = restart.join_at {
+            settings.join = vec![at.into()];
+        }
+        (settings.create, settings.core.waits_for_seeds) = (false, true);
+        Ok(RunOutcome::Restart(Box::new(self.setup)))
     }
 
     /// Starts over, so that `--listen auto` selects `address`. Only a durable node keeps its id.
@@ -104,7 +107,7 @@ impl NodeProcess {
             tokio::join!(self.handle.request(Request::Leave), self.virtual_nodes.leave_all())
         };
         // They are gateways or have only just joined, so a timeout loses nothing.
-        let _ = timeout(self.settings.leave_timeout, leaving).await;
+        let _ = timeout(LEAVE_TIMEOUT, leaving).await;
     }
 
     /// Whether this node is the ring's last member, as far as it knows.
@@ -135,7 +138,6 @@ impl NodeProcess {
         let began = Instant::now();
         let (handle, clients) = (self.handle.clone(), self.drain.clone());
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
-        let leave_timeout = self.settings.leave_timeout;
         let (was_joined, is_durable) = (*self.joined.borrow(), self.node.id.is_durable());
         let (is_last, round_trip) =
             tokio::join!(async { self.dir.is_none() && self.is_last().await }, self.round_trip());
@@ -153,9 +155,9 @@ impl NodeProcess {
             }
         };
         let leaving = async {
-            let first = timeout(leave_timeout, hand_over);
+            let first = timeout(LEAVE_TIMEOUT, hand_over);
             // The timeout also covers a virtual node that a client has just added and that is slow to join.
-            let others = timeout(leave_timeout, virtual_nodes.leave_all());
+            let others = timeout(LEAVE_TIMEOUT, virtual_nodes.leave_all());
             tokio::join!(first, others).0
         };
         tokio::pin!(leaving);
@@ -194,7 +196,7 @@ impl NodeProcess {
     }
 
     fn log_end(&self, left: Result<Result<Reply, HandleError>, Elapsed>, was_joined: bool, is_last: bool) {
-        let waited_s = self.settings.leave_timeout.as_secs();
+        let waited_s = LEAVE_TIMEOUT.as_secs();
         let dir = self.dir.as_ref().map(|dir| tracing::field::display(dir.path().display()));
         match left {
             _ if !was_joined => info!("stopped before joining a ring"),

@@ -25,7 +25,8 @@ pub(crate) async fn describe(api: &Api, agent: &str) -> Result<Json, Error> {
     let (info, revision) = (api.info(), format!("kvnode-{}", api.info().version));
     Ok(json!({
         "Config": {
-            "Datacenter": info.datacenter, "PrimaryDatacenter": info.datacenter, "NodeName": agent,
+            "Datacenter": info.settings.discovery.datacenter,
+            "PrimaryDatacenter": info.settings.discovery.datacenter, "NodeName": agent,
             "NodeID": status.node.id.to_string(), "Revision": revision, "Server": true, "Version": CONSUL_VERSION,
         },
         "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
@@ -59,7 +60,7 @@ fn member(api: &Api, client_addr: SocketAddr, peer_addr: SocketAddr, state: Memb
     let build = format!("{CONSUL_VERSION}:kvnode");
     json!({
         "Name": client_addr, "Addr": peer_addr.ip(), "Port": peer_addr.port(), "Status": serf_status,
-        "Tags": { "dc": api.info().datacenter, "role": "consul", "build": build, "vsn": "2", "segment": "" },
+        "Tags": { "dc": api.info().settings.discovery.datacenter, "role": "consul", "build": build, "vsn": "2", "segment": "" },
     })
 }
 

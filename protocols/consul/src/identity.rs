@@ -30,7 +30,8 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) fn of(head: &Parts, caller: &Caller, info: &ServerInfo) -> Result<Agent, Diagnostic> {
         let peer = head.extensions.get::<ClientAddress>();
-        let address = peer.and_then(|peer| origin(peer.0, &head.headers, &info.trusted_proxies));
+        let address =
+            peer.and_then(|peer| origin(peer.0, &head.headers, &info.settings.discovery.trusted_proxies));
         // Every machine has the same loopback address. Such a caller is on the machine of this node.
         let own = info.overlay_addr.ip();
         let address = address.map(|ip| if ip.is_loopback() && !own.is_loopback() { own } else { ip });

@@ -31,7 +31,7 @@ pub(crate) struct Keyspace<'a> {
 
 impl<'a> Keyspace<'a> {
     pub(crate) fn new(api: &'a Api, caller: &'a Caller) -> Keyspace<'a> {
-        Keyspace { api, caller, name: Key::new(api.info().consul_collection.as_bytes()) }
+        Keyspace { api, caller, name: Key::new(api.info().settings.consul_collection.as_bytes()) }
     }
 
     pub(crate) fn authorize_read(&self, scope: Scope<'_>) -> Result<(), Diagnostic> {

@@ -87,7 +87,8 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     }
     let params = Params::parse(head.uri.query().unwrap_or_default())?;
     let caller = authenticate(api, head, &params)?;
-    let (keyspace, datacenter) = (Keyspace::new(api, &caller), api.info().datacenter.as_str());
+    let (keyspace, datacenter) =
+        (Keyspace::new(api, &caller), api.info().settings.discovery.datacenter.as_str());
     if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
         && !matches!(
             endpoint,
@@ -142,7 +143,7 @@ async fn answer_from_catalog(
     let (view, index) = read::read(api, caller, selection, params).await?;
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
     offload::charge(view.size_bytes(selection.service())).await;
-    let mut response = catalog::render(selection, &view, &api.info().datacenter, params)?;
+    let mut response = catalog::render(selection, &view, &api.info().settings.discovery.datacenter, params)?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
     response::add_catalog_headers(&mut response, view.age, params);
     Ok(response)

@@ -33,7 +33,7 @@ pub(crate) async fn answer(
     let body = body::read(body, BODY_BYTES_MAX).await?;
     // A change of a node takes time in proportion to its instances.
     offload::leave_event_loop().await;
-    let (node, change) = decode(route, agent, params, &body, &api.info().datacenter)?;
+    let (node, change) = decode(route, agent, params, &body, &api.info().settings.discovery.datacenter)?;
     crate::registrar::commit::apply(api, caller, &node, &change).await.map_err(|error| match error {
         RegistrarError::UnknownService(id) => {
             let status = if matches!(route, Route::Maintenance(_)) {

@@ -139,7 +139,7 @@ impl Bench {
         shutdown: &CancellationToken,
         body: &Json,
     ) -> Result<JsonResponse, JsonResponse> {
-        if !api.info().allows_bench {
+        if !api.info().settings.allows_bench {
             let fix = "start the node with --allow-bench (KVNODE_ALLOW_BENCH=true)";
             return Err(refused(errors::BENCH_OFF, "dashboard benchmarks are disabled on this node", fix));
         }

@@ -87,7 +87,7 @@ async fn all(api: &Api, chosen: &Key, body: &Json) -> Answer {
     let collections: Vec<Json> =
         readable.clone().take(COLLECTIONS_MAX).take_while(|c| budget.admit(&c.name)).map(one).collect();
     let is_whole = listed.is_complete && readable.count() == collections.len();
-    let etcd = Some(&api.info().etcd_collection).filter(|name| may_read(&Key::new(name.as_bytes())));
+    let etcd = Some(&api.info().settings.etcd_collection).filter(|name| may_read(&Key::new(name.as_bytes())));
     let mut fallback = Fallback::new(api, body);
     if lacks_quorum(api).await {
         fallback.record(None);

@@ -268,9 +268,9 @@ impl Dashboard {
                 let after = query.and_then(|q| q.strip_prefix("after=")).and_then(|n| n.parse().ok());
                 (200, json!({ "lines": self.api.info().log.json(after.unwrap_or(0)) }))
             }
-            "bench" => self.bench.json(self.api.info().allows_bench),
+            "bench" => self.bench.json(self.api.info().settings.allows_bench),
             "settings" => {
-                let all = self.api.info().settings.iter();
+                let all = self.api.info().settings.effective.iter();
                 let all: Vec<Json> = all
                     .map(|s| json!({ "name": s.name, "value": s.value, "origin": s.origin, "help": s.help }))
                     .collect();

@@ -104,7 +104,7 @@ struct EtcdCall<'a> {
 
 impl EtcdCall<'_> {
     fn serve(self, method: EtcdKvMethod, message: Bytes) {
-        let bytes_max = self.endpoint.node.api.info().etcd_limits.request_bytes_max;
+        let bytes_max = self.endpoint.node.api.info().settings.etcd_limits.request_bytes_max;
         match method {
             EtcdKvMethod::Range => self.range(message),
             EtcdKvMethod::Put => self.change(message, |r| kv::put(r, bytes_max)),

@@ -94,7 +94,7 @@ impl EtcdNode {
             api: api.clone(),
             monitors: Arc::new(Monitors::new(node.clone())),
             node,
-            default_collection: Key::new(api.info().etcd_collection.as_bytes()),
+            default_collection: Key::new(api.info().settings.etcd_collection.as_bytes()),
             identity: Arc::default(),
         }
     }
@@ -138,12 +138,12 @@ struct Etcd {
 impl Etcd {
     /// The largest put or transaction.
     fn request_bytes_max(&self) -> usize {
-        self.api.info().etcd_limits.request_bytes_max
+        self.api.info().settings.etcd_limits.request_bytes_max
     }
 
     /// The largest request message.
     fn message_bytes_max(&self) -> usize {
-        self.api.info().etcd_limits.message_bytes_max()
+        self.api.info().settings.etcd_limits.message_bytes_max()
     }
 
     fn collections(&self) -> &Collections {

@@ -232,7 +232,7 @@ impl WatchStreamTask {
         let client = Arc::clone(&self.client);
         let outbox = &client.outbox;
         let info = client.etcd.api.info();
-        let (mut reloads, interval) = (info.access.reloads(), info.etcd_limits.progress_interval);
+        let (mut reloads, interval) = (info.access.reloads(), info.settings.etcd_limits.progress_interval);
         let mut idle = interval_at(Instant::now() + interval, interval);
         idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut is_receiving, mut reading): (_, Option<HistoryRead>) = (true, None);

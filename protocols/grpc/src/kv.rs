@@ -62,17 +62,17 @@ impl GrpcApi {
 
     fn check_value_size(&self, value: Value) -> Result<Value, ApiError> {
         let size = value.as_bytes().len();
-        if size > self.info().value_bytes_max {
-            return Err(value_too_long(size, self.info().value_bytes_max).into());
+        if size > self.info().settings.core.value_bytes_max {
+            return Err(value_too_long(size, self.info().settings.core.value_bytes_max).into());
         }
         Ok(value)
     }
 
     fn check_key(&self, key: &str) -> Result<Key, ApiError> {
-        if key.len() > self.info().key_bytes_max {
+        if key.len() > self.info().settings.core.key_bytes_max {
             let f = messages::Failure::KeyTooLong {
                 size_bytes: key.len(),
-                limit_bytes: self.info().key_bytes_max,
+                limit_bytes: self.info().settings.core.key_bytes_max,
             };
             return Err(failure(&f, key));
         }

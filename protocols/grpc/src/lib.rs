@@ -40,6 +40,6 @@ impl Deref for GrpcApi {
 impl GrpcApi {
     /// The client's trace span, if the call has one and tracing is enabled.
     fn parent<T>(&self, call: &tonic::Request<T>) -> Option<TraceParent> {
-        self.info().is_tracing.then(|| parent_from_metadata(call.metadata())).flatten()
+        self.info().is_tracing().then(|| parent_from_metadata(call.metadata())).flatten()
     }
 }

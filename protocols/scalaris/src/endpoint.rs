@@ -9,7 +9,7 @@ use crate::call::{Call, Page, VmCall};
 use crate::envelope::Error;
 use crate::error::ApplicationError;
 use crate::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
-use crate::node::{Node, Process, ScalarisSettings};
+use crate::node::{Node, Process};
 use crate::server::Server;
 use auth::{Caller, Permission};
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use futures_util::future::{FutureExt, LocalBoxFuture};
 use http::header::{AUTHORIZATION, CONNECTION, HOST};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use http_server::BODY_TIME_MAX;
 use http_server::body::{ClientBody, drain_request};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -32,7 +31,6 @@ use runtime::{offload, request_budget};
 use service::Api;
 use service::error::closed;
 use service::info::ServerInfo;
-use service::limits::VALUES_BYTES_MAX;
 use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -76,17 +74,7 @@ struct ScalarisNode {
 impl JsonRpc {
     /// The endpoints of the node behind `api`.
     pub(crate) fn new(api: &Api) -> JsonRpc {
-        let info = api.info_shared();
-        let settings = ScalarisSettings {
-            version: info.version,
-            overlay_addr: info.overlay_addr,
-            client_addr: info.client_addr,
-            started: info.started,
-            values_bytes_max: VALUES_BYTES_MAX,
-            body_bytes_max: info.jsonrpc_bytes_max,
-            body_time_max: BODY_TIME_MAX,
-        };
-        JsonRpc(Server::new(ScalarisNode { handle: api.handle().clone(), info }, settings))
+        JsonRpc(Server::new(ScalarisNode { handle: api.handle().clone(), info: api.info_shared() }))
     }
 
     pub(crate) fn info(&self) -> &ServerInfo {
@@ -209,6 +197,10 @@ impl From<ApiError> for Error {
 
 impl Node for ScalarisNode {
     type Process = VirtualNodes;
+
+    fn info(&self) -> &ServerInfo {
+        &self.info
+    }
 
     async fn submit(
         &self,

@@ -282,7 +282,7 @@ impl JsonRpcConnection<'_> {
             let Status::Complete(head_bytes) = request.parse(buffer).ok()? else {
                 return (buffer.len() < HEAD_BYTES_MAX).then_some(Status::Partial);
             };
-            let most = BODY_BYTES_MAX.min(self.endpoint.info().jsonrpc_bytes_max);
+            let most = BODY_BYTES_MAX.min(self.endpoint.info().settings.jsonrpc_bytes_max);
             let head = RequestHead::of(&request)
                 .filter(|head| head.body_bytes <= most && head_bytes <= HEAD_BYTES_MAX)?;
             buffer[..head_bytes].clone_into(known_bytes);

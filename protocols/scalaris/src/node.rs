@@ -3,35 +3,18 @@
 use crate::api::executor::Executor;
 use crate::call::{Call, Page};
 use crate::envelope::Error;
-use core::time::Duration;
 use messages::{Reply, Request};
+use service::info::ServerInfo;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::time::Instant;
-
-/// Settings that are fixed for the lifetime of the process.
-#[derive(Clone, Debug)]
-pub struct ScalarisSettings {
-    /// The program's version.
-    pub version: &'static str,
-    /// The address for peer traffic.
-    pub overlay_addr: SocketAddr,
-    /// The address for client traffic.
-    pub client_addr: SocketAddr,
-    /// When the process started.
-    pub started: Instant,
-    /// The maximum total size of the values in one response.
-    pub values_bytes_max: usize,
-    /// The maximum size of a request body.
-    pub body_bytes_max: usize,
-    /// The timeout for receiving a request body.
-    pub body_time_max: Duration,
-}
 
 /// A handle to a node that acts on behalf of one caller.
 pub trait Node: Clone + Send + Sync + 'static {
     /// The process that it runs in.
     type Process: Process;
+
+    /// The settings and shared state of the process.
+    fn info(&self) -> &ServerInfo;
 
     /// Submits a request to the core. The reply is awaited separately, so that many requests can be in flight.
     fn submit(

@@ -26,7 +26,7 @@ use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
 use crate::error::refused;
 use crate::json::Json;
-use crate::node::{Node, ScalarisSettings};
+use crate::node::Node;
 use core::time::Duration;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
@@ -45,20 +45,14 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct Server<N> {
     node: N,
-    shared: Arc<Shared>,
-}
-
-/// State shared by all callers.
-#[derive(Debug)]
-struct Shared {
-    settings: ScalarisSettings,
-    latencies: Latencies,
+    /// Shared by all callers.
+    latencies: Arc<Latencies>,
 }
 
 impl<N: Node> Server<N> {
     /// Creates a server for `node`.
-    pub fn new(node: N, settings: ScalarisSettings) -> Server<N> {
-        Server { node, shared: Arc::new(Shared { settings, latencies: Latencies::default() }) }
+    pub fn new(node: N) -> Server<N> {
+        Server { node, latencies: Arc::default() }
     }
 
     /// The node that executes the calls.
@@ -68,11 +62,7 @@ impl<N: Node> Server<N> {
 
     /// Returns the same server for another caller, on whose behalf `node` acts.
     pub fn with(&self, node: N) -> Server<N> {
-        Server { node, shared: Arc::clone(&self.shared) }
-    }
-
-    fn settings(&self) -> &ScalarisSettings {
-        &self.shared.settings
+        Server { node, latencies: Arc::clone(&self.latencies) }
     }
 
     /// Executes the calls of a body sequentially.

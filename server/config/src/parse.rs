@@ -28,6 +28,12 @@ pub struct Host {
     pub port: u16,
 }
 
+impl From<SocketAddr> for Host {
+    fn from(addr: SocketAddr) -> Host {
+        Host { host: addr.ip().to_string(), port: addr.port() }
+    }
+}
+
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {

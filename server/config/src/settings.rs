@@ -2,6 +2,7 @@
 
 use super::{CLIENT_PORT, DNS_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
 use crate::discovery::DiscoverySettings;
+use crate::effective::{EffectiveSetting, effective_settings};
 use crate::erlang::ErlangSettings;
 use crate::etcd::{self, EtcdLimits, EtcdListen};
 use crate::log_filter::{LogSettings, filter};
@@ -10,14 +11,14 @@ use crate::validation::VALUE_BYTES_CEILING;
 use crate::validation::{checked, invalid};
 use errors::Diagnostic;
 use errors::text::trimmed;
-use ring::Zone;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use tls::Files;
 
-/// The server's complete configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The server's complete configuration. The node and the client protocols read their settings from it directly.
+#[derive(Clone, Debug)]
 pub struct Settings {
     /// The peer address to bind.
     pub listen: Listen,
@@ -53,38 +54,18 @@ pub struct Settings {
     pub erlang: Option<ErlangSettings>,
     /// Whether the node may bootstrap a ring although it has join addresses.
     pub create: bool,
-    /// The replication factor of a ring that this node bootstraps.
-    pub replication_factor: u8,
     /// Whether the replication factor was set explicitly, so that a ring with another one is a conflict.
     pub replication_factor_is_given: bool,
     /// The memory limit for data.
     pub max_memory_bytes: u64,
-    /// The node's failure domain.
-    pub zone: Option<Zone>,
-    /// The zone whose nodes should lead.
-    pub leader_zone: Option<Zone>,
-    /// The maximum key size.
-    pub key_bytes_max: usize,
-    /// The maximum value size.
-    pub value_bytes_max: usize,
+    /// The core's limits and timeouts.
+    pub core: dht::Config,
     /// The maximum size of a JSON-RPC request body.
     pub jsonrpc_bytes_max: usize,
-    /// The server-side timeout for each operation.
-    pub operation_deadline: Duration,
     /// The maximum number of client connections.
     pub connections_max: usize,
     /// The number of threads that serve client connections. With 0, the event loop's thread serves them.
     pub io_threads: usize,
-    /// The maximum number of client operations in flight.
-    pub requests_max: usize,
-    /// The interval between failure detector pings.
-    pub ping_interval: Duration,
-    /// How long a node may be unresponsive before it is suspected.
-    pub suspect_after: Duration,
-    /// How long a node may be unresponsive before it is declared dead.
-    pub dead_after: Duration,
-    /// How long a durable node may be down before it is replaced.
-    pub replace_after: Duration,
     /// The node exits if it has not joined a ring within this time. `None` retries forever.
     pub join_timeout: Option<Duration>,
     /// The trace collector's URL. `None` disables tracing.
@@ -97,6 +78,8 @@ pub struct Settings {
     pub security: Option<TlsSettings>,
     /// The log filter, and warnings about these settings.
     pub log: LogSettings,
+    /// Every setting as text, with its origin, for display.
+    pub effective: Vec<EffectiveSetting>,
 }
 
 impl Settings {
@@ -105,25 +88,15 @@ impl Settings {
         Settings::with_memory_limit(layers, memory::allowed_bytes())
     }
 
+    /// The settings that these flags give without an environment or a file. Names have no leading dashes.
+    pub fn from_flags(flags: &[(&'static str, &str)]) -> Result<Settings, Diagnostic> {
+        let flags = flags.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        Settings::from_layers(&Layers::resolve(&flags, &BTreeMap::new(), None)?)
+    }
+
     /// Like [`Settings::from_layers`], with an explicit process memory limit.
     pub fn with_memory_limit(layers: &Layers, allowed_bytes: u64) -> Result<Settings, Diagnostic> {
-        let time = |name: &str| checked(layers, name, parse::duration);
         let path = |name: &str| Some(layers.get(name).0).filter(|p| !p.is_empty()).map(PathBuf::from);
-        let bytes = |name: &str| {
-            let n = checked(layers, name, |t| parse::size(t, None))?;
-            usize::try_from(n)
-                .ok()
-                .filter(|n| *n > 0)
-                .ok_or_else(|| invalid(layers, name, "out of range".into()))
-        };
-        let count = |t: &str| {
-            let n = t.parse::<usize>().ok().filter(|n| (1..=1_000_000).contains(n));
-            n.ok_or_else(|| format!("\"{t}\" is not a number from 1 to 1000000"))
-        };
-        let factor = |t: &str| {
-            let r = t.parse::<u8>().ok().filter(|r| ring::Space::new(*r).is_some());
-            r.ok_or_else(|| format!("\"{t}\" is not one of 1, 3, 4, 5, 7"))
-        };
         let all = |t: &str, port| {
             // YAML lists arrive separated by spaces or newlines, which no host name contains.
             let names =
@@ -147,7 +120,7 @@ impl Settings {
                 IpAddr::V4(_) | IpAddr::V6(_) => Ok(Some(a)),
             }),
         };
-        let join_timeout = time("join-timeout")?;
+        let join_timeout = checked(layers, "join-timeout", parse::duration)?;
         let max_memory_bytes =
             checked(layers, "max-memory", |t| match parse::size(t, Some(allowed_bytes))? {
                 bytes @ ..=100 => {
@@ -182,36 +155,28 @@ impl Settings {
             consul_collection: checked(layers, "consul-collection", collection)?,
             erlang: ErlangSettings::from_layers(layers, security(layers)?.is_some())?,
             create: checked(layers, "create", parse::boolean)?,
-            replication_factor: checked(layers, "replication-factor", factor)?,
             replication_factor_is_given: *layers.get("replication-factor").1 != Origin::Default,
             max_memory_bytes,
-            zone: checked(layers, "zone", parse::zone)?,
-            leader_zone: checked(layers, "leader-zone", parse::zone)?,
-            key_bytes_max: bytes("key-bytes-max")?,
-            value_bytes_max: bytes("value-bytes-max")?,
-            jsonrpc_bytes_max: bytes("jsonrpc-bytes-max")?,
-            operation_deadline: time("operation-deadline")?,
+            core: core_config(layers, max_memory_bytes)?,
+            jsonrpc_bytes_max: checked(layers, "jsonrpc-bytes-max", bytes)?,
             connections_max: checked(layers, "connections-max", count)?,
             io_threads: checked(layers, "io-threads", crate::io_threads::parse)?,
-            requests_max: checked(layers, "requests-max", count)?,
-            ping_interval: time("ping-interval")?,
-            suspect_after: time("suspect-after")?,
-            dead_after: time("dead-after")?,
-            replace_after: time("replace-after")?,
             join_timeout: (!join_timeout.is_zero()).then_some(join_timeout),
             otlp_endpoint: checked(layers, "otlp-endpoint", parse::collector)?,
             trace_per_million: checked(layers, "trace-ratio", parse::per_million)?,
             allows_bench: checked(layers, "allow-bench", parse::boolean)?,
             security: security(layers)?,
             log: LogSettings { filter: checked(layers, "log", log)?, warnings },
+            effective: effective_settings(layers),
         };
         s.check(layers)?;
         Ok(s)
     }
 
     fn check(&self, layers: &Layers) -> Result<(), Diagnostic> {
-        let ping = ("ping-interval", self.ping_interval);
-        let (suspect, dead) = (("suspect-after", self.suspect_after), ("dead-after", self.dead_after));
+        let ping = ("ping-interval", self.core.ping_interval);
+        let (suspect, dead) =
+            (("suspect-after", self.core.suspect_after), ("dead-after", self.core.dead_after));
         if let Some((name, _)) = [ping, suspect, dead].into_iter().find(|(_, time)| time.is_zero()) {
             return Err(invalid(layers, name, "it must be above 0".into()));
         }
@@ -221,7 +186,7 @@ impl Settings {
                 return Err(invalid(layers, lesser, cause));
             }
         }
-        if self.value_bytes_max > VALUE_BYTES_CEILING {
+        if self.core.value_bytes_max > VALUE_BYTES_CEILING {
             let cause = format!(
                 "a record must fit in one peer message, so the maximum is {VALUE_BYTES_CEILING} bytes"
             );
@@ -257,7 +222,7 @@ impl Settings {
                 return Err(invalid(layers, "listen", cause));
             }
         }
-        if self.operation_deadline.is_zero() {
+        if self.core.operation_deadline.is_zero() {
             return Err(invalid(layers, "operation-deadline", "it must be above 0".into()));
         }
         Ok(())
@@ -265,32 +230,52 @@ impl Settings {
 
     /// The replication factor that the ring must have, if it was set explicitly.
     pub fn required_replication_factor(&self) -> Option<u8> {
-        self.replication_factor_is_given.then_some(self.replication_factor)
+        self.replication_factor_is_given.then_some(self.core.replication_factor)
     }
+}
 
-    /// The core's configuration. Options without a setting keep their defaults.
-    pub fn core_config(&self) -> dht::Config {
-        let core = dht::Config::default();
-        let memory_bytes_max = usize::try_from(self.max_memory_bytes).unwrap_or(usize::MAX);
-        dht::Config {
-            replication_factor: self.replication_factor,
-            key_bytes_max: self.key_bytes_max,
-            value_bytes_max: self.value_bytes_max,
-            memory_bytes_max,
-            zone: self.zone.clone(),
-            leader_zone: self.leader_zone.clone(),
-            log_bytes_max: core.log_bytes_max.min(memory_bytes_max / 4),
-            operation_deadline: self.operation_deadline,
-            operations_max: self.requests_max,
-            ping_interval: self.ping_interval,
-            suspect_after: self.suspect_after,
-            dead_after: self.dead_after,
-            replace_after: self.replace_after,
-            waits_for_seeds: !self.create,
-            reports_transactions: true,
-            ..core
-        }
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings::from_flags(&[]).expect("the defaults are valid")
     }
+}
+
+/// The core's configuration. Options without a setting keep their defaults.
+fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Diagnostic> {
+    let time = |name: &str| checked(layers, name, parse::duration);
+    let factor = |t: &str| {
+        let r = t.parse::<u8>().ok().filter(|r| ring::Space::new(*r).is_some());
+        r.ok_or_else(|| format!("\"{t}\" is not one of 1, 3, 4, 5, 7"))
+    };
+    let defaults = dht::Config::default();
+    let memory_bytes_max = usize::try_from(max_memory_bytes).unwrap_or(usize::MAX);
+    Ok(dht::Config {
+        replication_factor: checked(layers, "replication-factor", factor)?,
+        zone: checked(layers, "zone", parse::zone)?,
+        leader_zone: checked(layers, "leader-zone", parse::zone)?,
+        key_bytes_max: checked(layers, "key-bytes-max", bytes)?,
+        value_bytes_max: checked(layers, "value-bytes-max", bytes)?,
+        memory_bytes_max,
+        log_bytes_max: defaults.log_bytes_max.min(memory_bytes_max / 4),
+        operation_deadline: time("operation-deadline")?,
+        operations_max: checked(layers, "requests-max", count)?,
+        ping_interval: time("ping-interval")?,
+        suspect_after: time("suspect-after")?,
+        dead_after: time("dead-after")?,
+        replace_after: time("replace-after")?,
+        waits_for_seeds: !checked(layers, "create", parse::boolean)?,
+        reports_transactions: true,
+        ..defaults
+    })
+}
+
+fn bytes(text: &str) -> Result<usize, String> {
+    usize::try_from(parse::size(text, None)?).ok().filter(|n| *n > 0).ok_or_else(|| "out of range".into())
+}
+
+fn count(text: &str) -> Result<usize, String> {
+    let n = text.parse::<usize>().ok().filter(|n| (1..=1_000_000).contains(n));
+    n.ok_or_else(|| format!("\"{text}\" is not a number from 1 to 1000000"))
 }
 
 /// The TLS file paths, given a function that looks up a setting by name.
@@ -334,17 +319,12 @@ fn link_local_error(ip: Ipv6Addr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
-
-    fn with(flags: &[(&'static str, &str)]) -> Result<Settings, Diagnostic> {
-        let flags = flags.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
-        Settings::from_layers(&Layers::resolve(&flags, &BTreeMap::new(), None).expect("known flags"))
-    }
+    use ring::Zone;
 
     #[test]
     fn the_defaults_are_those_of_the_core() {
-        let s = with(&[]).expect("valid");
-        let (ours, core) = (s.core_config(), dht::Config::default());
+        let s = Settings::from_flags(&[]).expect("valid");
+        let (ours, core) = (&s.core, dht::Config::default());
         assert_eq!(ours.operation_deadline, core.operation_deadline);
         assert_eq!(ours.suspect_after, core.suspect_after);
         assert_eq!(ours.dead_after, core.dead_after);
@@ -353,7 +333,7 @@ mod tests {
         assert_eq!((ours.key_bytes_max, ours.value_bytes_max), (core.key_bytes_max, core.value_bytes_max));
         assert_eq!(ours.operations_max, core.operations_max);
         assert_eq!(s.required_replication_factor(), None);
-        assert!(s.max_memory_bytes > 0);
+        assert!(ours.memory_bytes_max > 0);
     }
 
     #[test]
@@ -372,25 +352,26 @@ mod tests {
             (&[(dead, "600ms")], [250, 500, 600]),
             (&[(suspect, "800ms")], [250, 800, 900]),
         ] {
-            let s = with(given).expect("valid");
-            let actual_ms = [s.ping_interval, s.suspect_after, s.dead_after].map(|d| d.as_millis());
+            let s = Settings::from_flags(given).expect("valid");
+            let actual_ms =
+                [s.core.ping_interval, s.core.suspect_after, s.core.dead_after].map(|d| d.as_millis());
             assert_eq!(actual_ms, expected_ms, "{given:?}");
         }
         for given in
             [[(ping, "1s"), (suspect, "1s")], [(suspect, "2s"), (dead, "1s")], [(ping, "2s"), (dead, "1s")]]
         {
-            let refused = with(&given).expect_err("they contradict each other");
+            let refused = Settings::from_flags(&given).expect_err("they contradict each other");
             assert!(given.iter().all(|(name, _)| refused.cause.contains(name)), "{refused}");
         }
         for name in [ping, suspect, dead] {
-            let refused = with(&[(name, "0")]).expect_err("zero");
+            let refused = Settings::from_flags(&[(name, "0")]).expect_err("zero");
             assert!(refused.message.contains(name), "{refused}");
         }
     }
 
     #[test]
     fn max_memory_above_the_process_limit_produces_a_warning() {
-        let warnings_of = |size| with(&[("max-memory", size)]).expect("valid").log.warnings;
+        let warnings_of = |size| Settings::from_flags(&[("max-memory", size)]).expect("valid").log.warnings;
         assert_eq!(warnings_of("1MiB"), Vec::<String>::new());
         let odd = warnings_of("1000TiB");
         assert!(odd.len() == 1 && odd[0].contains("1000TiB (from flag)"), "{odd:?}");
@@ -398,7 +379,7 @@ mod tests {
 
     #[test]
     fn the_leader_zone_reaches_the_core() {
-        let core = with(&[("zone", "west"), ("leader-zone", "east")]).expect("valid").core_config();
+        let core = Settings::from_flags(&[("zone", "west"), ("leader-zone", "east")]).expect("valid").core;
         assert_eq!(core.leader_zone, Zone::try_from("east".to_owned()).ok());
     }
 
@@ -435,28 +416,31 @@ mod tests {
             ("advertise", "0.0.0.0"),
             ("http-advertise", "kv.example"),
         ] {
-            let bad = with(&[(name, value)]).expect_err("refused");
+            let bad = Settings::from_flags(&[(name, value)]).expect_err("refused");
             assert!(bad.message.contains(name) && bad.fix.contains("--"), "{bad}");
         }
         for (given, missing) in [("tls", "ca-file"), ("ca-file", "cert-file"), ("cert-file", "ca-file")] {
-            let bad = with(&[(given, "required")]).expect_err("incomplete TLS settings");
+            let bad = Settings::from_flags(&[(given, "required")]).expect_err("incomplete TLS settings");
             assert!(bad.message.contains(missing), "{bad}");
         }
-        let hosts =
-            with(&[("join", "\"10.2.1.3\", \"10.2.1.4\""), ("listen", "10.2.1.3")]).expect("valid").join;
+        let hosts = Settings::from_flags(&[("join", "\"10.2.1.3\", \"10.2.1.4\""), ("listen", "10.2.1.3")])
+            .expect("valid")
+            .join;
         assert_eq!(hosts.iter().map(|h| h.host.as_str()).collect::<Vec<_>>(), ["10.2.1.3", "10.2.1.4"]);
-        let lines =
-            with(&[("join", "10.2.1.3\n10.2.1.4 node5"), ("listen", "10.2.1.3")]).expect("valid").join;
+        let lines = Settings::from_flags(&[("join", "10.2.1.3\n10.2.1.4 node5"), ("listen", "10.2.1.3")])
+            .expect("valid")
+            .join;
         assert_eq!(
             lines.iter().map(|h| h.host.as_str()).collect::<Vec<_>>(),
             ["10.2.1.3", "10.2.1.4", "node5"]
         );
-        let unreachable = with(&[("join", "10.2.1.3")]).expect_err("peers cannot reach 127.0.0.1");
+        let unreachable =
+            Settings::from_flags(&[("join", "10.2.1.3")]).expect_err("peers cannot reach 127.0.0.1");
         assert!(unreachable.message.contains("listen"), "{unreachable}");
         for reached in
             [[("join", "10.2.1.3"), ("listen", "auto")], [("join", "127.0.0.9"), ("create", "true")]]
         {
-            assert!(with(&reached).is_ok());
+            assert!(Settings::from_flags(&reached).is_ok());
         }
     }
 }

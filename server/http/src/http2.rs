@@ -253,7 +253,7 @@ impl Http2Connection {
 
     fn serve_unary(&self, protocol: usize, Call { request, respond, slot }: Call, message: Bytes) {
         let api = &self.clients.api;
-        let parent = if api.info().is_tracing { parent_from_headers(request.headers()) } else { None };
+        let parent = if api.info().is_tracing() { parent_from_headers(request.headers()) } else { None };
         self.router.protocols[protocol].serve_unary(UnaryCall {
             core: &self.core,
             request: &request,

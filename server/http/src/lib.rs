@@ -114,8 +114,8 @@ impl ClientServer {
         });
         let readiness = Readiness::new(handle.clone(), Arc::clone(&info));
         task::spawn(readiness.clone().run(shutdown.clone()));
-        info.memory_budget.set(info.memory_bytes_max, client_reserve_bytes(&info));
-        let limits = ConnectionLimits::new(info.connections_max);
+        info.memory_budget.set(info.settings.core.memory_bytes_max, client_reserve_bytes(&info));
+        let limits = ConnectionLimits::new(info.settings.connections_max);
         let admission = ConnectionAdmission::new(limits.served, limits.refused);
         task::spawn(Arc::clone(&info.access).watch_users_file(shutdown.clone()));
         let api = Api::new(handle, info);
@@ -389,7 +389,8 @@ async fn refuse_unless_used(stream: &mut ClientStream) -> Option<()> {
 /// up to a third, so that any value it could accept can be read.
 fn client_reserve_bytes(info: &ServerInfo) -> usize {
     let longest = info.message_bytes_max();
-    longest.min(info.memory_bytes_max / 3).max((info.memory_bytes_max / 4).min(3 * longest))
+    let memory_bytes = info.settings.core.memory_bytes_max;
+    longest.min(memory_bytes / 3).max((memory_bytes / 4).min(3 * longest))
 }
 
 /// Makes the kernel drop new SYN packets. Closing a listener resets the connections in its backlog, and a

@@ -4,9 +4,7 @@ use crate::drain::Drain;
 use crate::error::phase_text;
 use crate::virtual_nodes::VirtualNodes;
 use auth::AccessControl;
-use config::EffectiveSetting;
-use config::discovery::Networks;
-use config::etcd::EtcdLimits;
+use config::Settings;
 use messages::api::Phase;
 use runtime::memory_budget::MemoryBudget;
 use runtime::node_tls::NodeTls;
@@ -37,18 +35,14 @@ pub struct ServerInfo {
     pub client_bound: SocketAddr,
     /// When the process started.
     pub started: Instant,
+    /// The settings with which the node has started.
+    pub settings: Settings,
     /// Keys longer than this are refused.
     pub key_bytes_max: usize,
     /// Values longer than this are refused.
     pub value_bytes_max: usize,
     /// The most operations in one batch or transaction call.
     pub batch_operations_max: usize,
-    /// The memory limit for data, requests and responses.
-    pub memory_bytes_max: usize,
-    /// The most open client connections. Calls on further connections get an error.
-    pub connections_max: usize,
-    /// The largest JSON-RPC request body.
-    pub jsonrpc_bytes_max: usize,
     /// The nodes that the process runs besides its first, or `None` if it cannot run any.
     pub virtual_nodes: Option<Arc<VirtualNodes>>,
     /// The interval between the quorum reads of the readiness probe.
@@ -71,26 +65,10 @@ pub struct ServerInfo {
     pub journal: Journal,
     /// Metric samples of the last hour.
     pub history: MetricsHistory,
-    /// Whether tracing is enabled, in which case clients' trace contexts are extracted.
-    pub is_tracing: bool,
-    /// The effective settings, for display.
-    pub settings: Vec<EffectiveSetting>,
     /// What `status` reports about unsafe settings.
     pub setting_findings: Vec<String>,
     /// The most recent log lines.
     pub log: LogTail,
-    /// Whether the dashboard may start benchmarks.
-    pub allows_bench: bool,
-    /// The collection that the etcd API serves unless the listener or the user is bound to another.
-    pub etcd_collection: String,
-    /// The limits of the etcd API.
-    pub etcd_limits: EtcdLimits,
-    /// The collection of Consul's keys and sessions.
-    pub consul_collection: String,
-    /// The ring's name in Consul's API and in DNS names.
-    pub datacenter: String,
-    /// The load balancers in front of Consul's API.
-    pub trusted_proxies: Networks,
     /// Authentication and authorization.
     pub access: Arc<AccessControl>,
     /// Ends watches and other long-lived calls: the process is about to exit, or the node has left its ring.
@@ -100,7 +78,7 @@ pub struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// The program's version and the default limits; started now.
+    /// The program's version and the default settings; started now.
     pub fn new(overlay_addr: SocketAddr, client_addr: SocketAddr) -> ServerInfo {
         let core = dht::Config::default();
         ServerInfo {
@@ -109,12 +87,10 @@ impl ServerInfo {
             client_addr,
             client_bound: client_addr,
             started: Instant::now(),
+            settings: Settings::default(),
             key_bytes_max: core.key_bytes_max,
             value_bytes_max: core.value_bytes_max,
             batch_operations_max: 1000,
-            memory_bytes_max: core.memory_bytes_max,
-            connections_max: 10_000,
-            jsonrpc_bytes_max: 1 << 20,
             virtual_nodes: None,
             probe_interval: Duration::from_secs(1),
             traffic: Arc::default(),
@@ -126,16 +102,8 @@ impl ServerInfo {
             join_obstacle: watch::Sender::default(),
             journal: Journal::default(),
             history: MetricsHistory::default(),
-            is_tracing: false,
-            settings: Vec::new(),
             setting_findings: Vec::new(),
             log: LogTail::default(),
-            allows_bench: false,
-            etcd_collection: "etcd".to_owned(),
-            etcd_limits: EtcdLimits::default(),
-            consul_collection: "consul".to_owned(),
-            datacenter: config::discovery::DATACENTER.to_owned(),
-            trusted_proxies: Networks::default(),
             access: Arc::default(),
             shutdown: CancellationToken::new(),
             drain: Drain::default(),
@@ -150,6 +118,11 @@ impl ServerInfo {
             }
             _ => format!("the node is {}", phase_text(phase)),
         }
+    }
+
+    /// Whether tracing is enabled, in which case clients' trace contexts are extracted.
+    pub fn is_tracing(&self) -> bool {
+        self.settings.otlp_endpoint.is_some()
     }
 
     /// The number of messages queued for peers.
@@ -173,6 +146,6 @@ impl ServerInfo {
 
     /// The largest gRPC request: the largest key and value, plus some overhead.
     pub fn message_bytes_max(&self) -> usize {
-        self.key_bytes_max + self.value_bytes_max + (64 << 10)
+        self.settings.core.key_bytes_max + self.settings.core.value_bytes_max + (64 << 10)
     }
 }

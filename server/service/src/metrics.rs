@@ -44,7 +44,7 @@ impl Api {
 
     /// Whether the partition with the collection of etcd's API has a quorum.
     async fn has_etcd_quorum(&self, status: &NodeStatus, members: &[MemberView]) -> bool {
-        let key = Key::new(self.info.etcd_collection.as_bytes());
+        let key = Key::new(self.info.settings.etcd_collection.as_bytes());
         let Ok(Reply::Located(location)) = self.handle.request(Request::Locate { key }).await else {
             return false;
         };

@@ -32,7 +32,7 @@ pub(crate) async fn apply(
         let mut plan = Plan::new(&registry);
         Planner { plan: &mut plan, caller, node }.add(change)?;
         if let Some(bytes) = plan.record_sizes().max() {
-            check_space(&registry, api.info().memory_bytes_max, node, change, bytes)?;
+            check_space(&registry, api.info().settings.core.memory_bytes_max, node, change, bytes)?;
         }
         if plan.commit(api.collections()).await? {
             return Ok(());

@@ -142,7 +142,7 @@ impl<'a> Executor<'a> {
                 }
             };
             offload::charge(present.as_ref().map_or(0, transaction::text_bytes)).await;
-            let limit = self.info.value_bytes_max;
+            let limit = self.info.settings.core.value_bytes_max;
             let value =
                 match transaction::evaluate(edit, first.clone(), present.as_ref(), limit, self.equality) {
                     ChangeOutcome::Write(Some(value)) => value,

@@ -100,10 +100,10 @@ impl Server {
     /// for the calls in flight. Must be called in the runtime for expensive work.
     pub fn start(self, setup: ServerSetup) -> (ClientListener, impl Future<Output = ()> + Send + use<>) {
         let ServerSetup { api, cookie, user, opened, shutdown } = setup;
-        let slot_count = connections_max(api.info().connections_max);
+        let slot_count = connections_max(api.info().settings.connections_max);
         let slots = Arc::new(Semaphore::new(usize::try_from(slot_count).unwrap_or(1)));
         let state = Arc::new(ServerState {
-            frame_bytes_max: FRAME_VALUES * api.info().value_bytes_max + FRAME_OVERHEAD_BYTES,
+            frame_bytes_max: FRAME_VALUES * api.info().settings.core.value_bytes_max + FRAME_OVERHEAD_BYTES,
             api,
             runtime: Handle::current(),
             names: self.names,

@@ -112,7 +112,7 @@ impl<N: Node> Server<N> {
         let throughput = count / wall_s;
         let list = |j: Json| Json::Array(vec![j]);
         let aborts = || Json::integer(m.aborts);
-        let overlay = self.settings().overlay_addr;
+        let overlay = self.node.info().overlay_addr;
         Json::object([
             (
                 "servers",

@@ -20,7 +20,7 @@ const RING_SIZE_PAUSE: Duration = Duration::from_millis(100);
 impl<N: Node> Server<N> {
     /// The value reported as `scalaris_version`.
     pub(super) fn version(&self) -> Json {
-        Json::String(format!("kvnode {}", self.settings().version))
+        Json::String(format!("kvnode {}", self.node.info().version))
     }
 
     /// The members that are alive.
@@ -49,7 +49,7 @@ impl<N: Node> Server<N> {
             }
             // Both report only this node's measurements.
             MonitorCall::NodePerformance | MonitorCall::ServicePerformance => {
-                Ok(ok(latencies_json(&self.shared.latencies.summaries(self.node.seconds()))))
+                Ok(ok(latencies_json(&self.latencies.summaries(self.node.seconds()))))
             }
         }
     }

@@ -19,7 +19,7 @@ impl<N: Node> Server<N> {
         let outcome = if call.is_read { read_outcome(&key, reply) } else { write_outcome(&key, reply) };
         let result = outcome
             .map_err(Error::from)
-            .inspect(|_| self.shared.latencies.record(self.node.seconds(), took))
+            .inspect(|_| self.latencies.record(self.node.seconds(), took))
             .and_then(|o| outcome_json(&o).map_err(unrepresentable_error));
         envelope::body_of(&RpcResponses::One(Some(envelope::answer(call.id, result))))
     }

@@ -12,6 +12,7 @@ use crate::node::Node;
 use crate::outcome::outcome_json;
 use crate::token::token_of_log;
 use core::time::Duration;
+use service::limits::VALUES_BYTES_MAX;
 use store::Value;
 use tokio::time::Instant;
 
@@ -41,7 +42,7 @@ impl<N: Node> Server<N> {
                 let outcome = as_outcome(outcome, key);
                 bytes += outcome.value_bytes();
                 // The other operations were applied, so only this result reports that it cannot be returned.
-                results.push(if bytes > self.settings().values_bytes_max {
+                results.push(if bytes > VALUES_BYTES_MAX {
                     omitted_result()
                 } else {
                     let render = || Ok(outcome_json(&outcome).unwrap_or_else(|_| omitted_result()));
@@ -83,7 +84,7 @@ impl<N: Node> Server<N> {
 
     /// Records the latency of an operation.
     pub(super) fn record_latency(&self, began: Instant) {
-        self.shared.latencies.record(self.node.seconds(), began.elapsed());
+        self.latencies.record(self.node.seconds(), began.elapsed());
     }
 }
 

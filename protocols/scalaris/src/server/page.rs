@@ -9,6 +9,7 @@ use crate::node::Node;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Version, header};
 use http_body_util::{BodyExt, LengthLimitError};
+use http_server::BODY_TIME_MAX;
 use http_server::body::read_to_end;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -73,7 +74,7 @@ impl<N: Node> Server<N> {
         B::Data: Send,
         B::Error: Into<Box<dyn core::error::Error + Send + Sync>>,
     {
-        let limit = self.settings().body_bytes_max;
+        let limit = self.node.info().settings.jsonrpc_bytes_max;
         // As in Scalaris, a chunked body is rejected. An oversized body is rejected without reading it.
         let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
         let announced = body.size_hint().lower();
@@ -81,7 +82,7 @@ impl<N: Node> Server<N> {
         if is_chunked || announced > u64::try_from(limit).unwrap_or(u64::MAX) {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
-        match read_to_end(body, limit, self.settings().body_time_max).await {
+        match read_to_end(body, limit, BODY_TIME_MAX).await {
             Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body).await),
             Ok(Err(e)) if e.is::<LengthLimitError>() => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Ok(Err(_)) => closing(StatusCode::BAD_REQUEST),

@@ -57,7 +57,7 @@ impl<N: Node> Server<N> {
 
     async fn scan_ring(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        let mut queried = vec![self.settings().client_addr];
+        let mut queried = vec![self.node.info().client_addr];
         let mut waiting = Vec::new();
         for m in self.members_alive().await? {
             match m.info.client_addr {

@@ -72,8 +72,8 @@ impl<N: Node> Server<N> {
     }
 
     fn process_info(&self) -> Json {
-        let (overlay, client) = (self.settings().overlay_addr, self.settings().client_addr);
-        let uptime = self.settings().started.elapsed().as_millis();
+        let (overlay, client) = (self.node.info().overlay_addr, self.node.info().client_addr);
+        let uptime = self.node.info().started.elapsed().as_millis();
         Json::object([
             ("scalaris_version", self.version()),
             ("erlang_version", Json::string(ERLANG_VERSION)),
@@ -89,7 +89,7 @@ impl<N: Node> Server<N> {
     async fn other_processes(&self, max: usize) -> Result<Json, Error> {
         let members = self.members_alive().await?;
         let others =
-            other_processes(&members, self.settings().client_addr).into_iter().take(max).map(|other| {
+            other_processes(&members, self.node.info().client_addr).into_iter().take(max).map(|other| {
                 Json::object([
                     ("erlang_node", process_name(other.overlay_addr)),
                     ("ip", Json::String(other.client_addr.ip().to_string())),
@@ -102,7 +102,7 @@ impl<N: Node> Server<N> {
 
     /// How many nodes of other processes could take this one's data.
     async fn others_in_ring(&self) -> Result<usize, Error> {
-        let here = self.settings().client_addr;
+        let here = self.node.info().client_addr;
         let members = self.members_alive().await?;
         Ok(members.iter().filter(|m| m.info.client_addr != Some(here)).count())
     }

@@ -52,7 +52,7 @@ impl Executor<'_> {
         offload::charge(transaction::text_list_bytes(requests, &reads)).await;
         // Each operation may decode any value that was sent or read.
         offload::charge_repeated(requests.len()).await;
-        transaction::execute(log, requests, reads, self.info.value_bytes_max, self.equality)
+        transaction::execute(log, requests, reads, self.info.settings.core.value_bytes_max, self.equality)
             .map_err(edit_limit_error)
     }
 
