@@ -34,7 +34,7 @@ fn the_settings_page_is_current() {
 # Server settings
 
 Each setting is a flag, an environment variable, and a key in the configuration file (the flag's name without the leading dashes).
-[Configuration](configuration.md) says which one takes precedence. [Commands](commands.md) lists the flags of client commands.
+[Configuration](command-line.md#configuration) says which one takes precedence. [Commands](commands.md) lists the flags of client commands.
 
 | flag | variables | default | meaning |
 |---|---|---|---|
