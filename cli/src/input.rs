@@ -21,7 +21,8 @@ const BYTES_MAX_MIN: u64 = 256 << 20;
 fn bytes_max() -> u64 {
     let defaults = Layers::resolve(&BTreeMap::new(), &BTreeMap::new(), None);
     let defaults = defaults.and_then(|layers| Settings::from_layers(&layers));
-    defaults.map_or(0, |settings| settings.max_memory_bytes / 2).max(BYTES_MAX_MIN)
+    let bytes = defaults.map_or(0, |settings| settings.core.memory_bytes_max / 2);
+    u64::try_from(bytes).unwrap_or(u64::MAX).max(BYTES_MAX_MIN)
 }
 
 fn check_size(text: &str) -> Result<(), String> {

@@ -34,7 +34,7 @@ mod value_types;
 use arguments::Cli;
 use clap::CommandFactory;
 use commands::Invocation;
-use config::{EffectiveSetting, Settings, check_client_variables, effective_settings, environment};
+use config::{Settings, check_client_variables, environment};
 use errors::{Diagnostic, Exit};
 use output::{Format, print_error};
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the server until shutdown.
-pub type Serve = fn(Settings, Vec<EffectiveSetting>) -> Result<(), Diagnostic>;
+pub type Serve = fn(Settings) -> Result<(), Diagnostic>;
 
 /// Runs the program, which was built from `commit` if that is known.
 pub fn main(serve: Serve, commit: Option<&str>) -> ExitCode {
@@ -73,7 +73,7 @@ fn run(
     options.fill_from_env(env)?;
     let Some(command) = command else {
         let layers = options.server.layers()?;
-        serve(Settings::from_layers(&layers)?, effective_settings(&layers))?;
+        serve(Settings::from_layers(&layers)?)?;
         return Ok(Exit::Done);
     };
     if let Some(flag) = options.server.first() {
