@@ -36,7 +36,7 @@ pub enum FileError {
     #[error("an entry has {0} bytes, which is more than a block holds")]
     EntryTooLarge(usize),
     /// A quota was to be written in this format, which has none.
-    #[error("the ring got its first quota while it was saved in format {0}")]
+    #[error("the ring's quotas changed while it was saved in format {0}")]
     QuotaUnsupported(u32),
 }
 

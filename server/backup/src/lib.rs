@@ -27,12 +27,14 @@ pub use writer::Writer;
 
 /// The newest format that this release writes and reads.
 pub const FORMAT: u32 = 2;
+/// The format that every release reads. It holds everything but quotas.
+pub const FIRST_FORMAT: u32 = 1;
 /// The first format that can hold quotas.
 const QUOTAS_FORMAT: u32 = 2;
 
-/// The format for a ring at this feature level, which every release that the ring can be rolled back to reads.
+/// The newest format for a ring at this feature level, which every release that the ring can be rolled back to reads.
 pub fn format_for(feature_level: u32) -> u32 {
-    if feature_level < 2 { 1 } else { 2 }
+    if feature_level < 2 { FIRST_FORMAT } else { QUOTAS_FORMAT }
 }
 
 /// The first bytes of a file. A transfer in text mode changes the first or the last.

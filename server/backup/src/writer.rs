@@ -18,7 +18,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a file in a format from [`crate::format_for`].
+    /// Starts a file in a format up to that of [`crate::format_for`].
     pub fn new(header: &Header, format: u32) -> Writer {
         assert!((1..=FORMAT).contains(&format), "format {format} does not exist");
         let mut writer = Writer {

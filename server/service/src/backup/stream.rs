@@ -9,7 +9,7 @@ use super::{backup_error, backup_result, mismatch};
 use crate::Api;
 use crate::error::closed;
 use auth::Caller;
-use backup::{Header, Writer};
+use backup::{FIRST_FORMAT, Header, Writer};
 use bytes::Bytes;
 use core::future::poll_fn;
 use core::task::{Context, Poll, ready};
@@ -29,6 +29,8 @@ use tokio::sync::mpsc;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// A client that reads nothing for this long loses its backup, as it would in the core.
 const STALL_MAX: Duration = Duration::from_secs(60);
+/// A list of the collections is incomplete while a member that counts as live does not reply.
+const LISTINGS_MAX: usize = 3;
 
 /// A chunk, the end of a complete file, or an error.
 type Item = Result<Option<BackupChunk>, ApiError>;
@@ -101,7 +103,12 @@ impl Api {
                 release: self.info.version.to_owned(),
                 collection: collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned()),
             };
-            let writer = Writer::new(&header, backup::format_for(status.durability.feature_level));
+            let mut format = backup::format_for(status.durability.feature_level);
+            // The request does not say which formats the client reads, so it gets the oldest that holds the ring.
+            if collection.is_none() && format > FIRST_FORMAT && !node.may_have_quotas().await {
+                format = FIRST_FORMAT;
+            }
+            let writer = Writer::new(&header, format);
             self.send_file(backup, collection, writer, &Sender { items, entries_estimate }).await
         };
         let sent = tokio::select! {
@@ -114,6 +121,18 @@ impl Api {
             let _ = node.handle.submit(Request::Backup(Box::new(BackupRequest::End { backup }))).await;
         }
         sent
+    }
+
+    /// The listing is not of the backup's instant. If it misses a quota, the writer fails with an error that clients retry.
+    async fn may_have_quotas(&self) -> bool {
+        for _ in 0..LISTINGS_MAX {
+            let Ok(listed) = self.collections.summaries().await else { break };
+            let has_quotas = listed.collections.iter().any(|collection| collection.quota_bytes.is_some());
+            if has_quotas || listed.is_complete {
+                return has_quotas;
+            }
+        }
+        true
     }
 
     async fn send_file(
