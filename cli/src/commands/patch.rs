@@ -1,6 +1,7 @@
 //! `patch`: changes a part of a JSON document.
 
 use crate::client_error::{diagnose, diagnose_new_call};
+use crate::confirm::{confirm, has_terminal};
 use crate::input::{self, read_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, written};
@@ -25,8 +26,8 @@ enum PatchFormat {
 #[derive(Debug, Args)]
 #[command(after_help = "An object is a JSON Merge Patch: its members are set, and null removes one.\n\
     A list is a JSON Patch. Concurrent patches of different fields never conflict.\n\
-    Without --type merge, an object is refused if it looks like an operation of a\n\
-    JSON Patch, or would replace a value that is not an object.\n\n\
+    Without --type merge, an object gets a warning if it looks like an operation of\n\
+    a JSON Patch, or replaces a value that is not an object. A terminal asks first.\n\n\
     Examples:\n  kvnode patch user/7 '{\"city\": \"Oslo\", \"phone\": null}'\n  \
     kvnode patch user/7 '[{\"op\": \"add\", \"path\": \"/tags/-\", \"value\": \"admin\"}]'\n  \
     kvnode patch user/7 --file change.json --if-version 12")]
@@ -45,6 +46,9 @@ pub(crate) struct Patch {
     /// Only if the key has this version
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
+    /// Do not ask on a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 /// An operation of a JSON Patch. The RFC forbids duplicate members, of which a JSON parser would silently keep the last.
@@ -93,25 +97,27 @@ fn is_operation(value: &Value) -> bool {
     OPERATION_NAMES.contains(&op) || has_only_its_members && path.starts_with('/')
 }
 
-/// Refuses to merge into a number, a list or a boolean, which RFC 7396 would replace. The node guards strings and bytes.
+/// Why a merge patch is probably a mistake, if it is. The node itself refuses to replace strings and bytes.
 ///
 /// The patch is not made conditional on this read, because concurrent patches would then conflict.
-async fn check_mergeable(kv: &Client, key: &str) -> Result<(), Diagnostic> {
-    let Some(stored) = kv.get(key).await.map_err(diagnose)? else { return Ok(()) };
+async fn doubt(kv: &Client, key: &str, patch: &Value) -> Result<Option<String>, Diagnostic> {
+    if is_operation(patch) {
+        let doubt = "the patch sets members named \"op\" and \"path\"; a JSON Patch needs [ and ] around its operations";
+        return Ok(Some(doubt.to_owned()));
+    }
+    let stored = match kv.get(key).await {
+        Ok(Some(stored)) => stored,
+        Err(e @ Error::Unavailable(_)) => return Err(diagnose(e)),
+        // A node that refuses the read may still accept the patch.
+        Ok(None) | Err(_) => return Ok(None),
+    };
     let kind = match stored.value.view() {
         View::Int(_) | View::Double(_) => "a number",
         View::List(_) => "a list",
         View::Bool(_) => "a boolean",
-        View::Null | View::Object(_) | View::String(_) | View::Bytes(_) => return Ok(()),
+        View::Null | View::Object(_) | View::String(_) | View::Bytes(_) => return Ok(None),
     };
-    let name = errors::key_text(key);
-    let report = Diagnostic::new(
-        errors::VALUE_WRONG_TYPE,
-        format!("key \"{name}\" was not patched"),
-        format!("it holds {kind}, which a merge patch would replace with an object"),
-        "change a number with 'kvnode incr', and a list with a JSON Patch; to replace the value, add --type merge",
-    );
-    Err(report.with("key", name).with("version", stored.version))
+    Ok(Some(format!("the patch replaces {kind} in key \"{}\" with an object", errors::key_text(key))))
 }
 
 fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagnostic> {
@@ -121,7 +127,7 @@ fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagn
     };
     let value = input::parse_json(text).map_err(invalid)?;
     match (format, value.type_name()) {
-        (None | Some(PatchFormat::Json), "object") if is_operation(&value) => Err(Diagnostic {
+        (Some(PatchFormat::Json), "object") if is_operation(&value) => Err(Diagnostic {
             fix: "put [ and ] around it; to set members named \"op\" and \"path\", use --type merge"
                 .to_owned(),
             ..invalid("it is an operation of a JSON Patch without the brackets of its list".to_owned())
@@ -143,12 +149,26 @@ impl Patch {
         };
         let patch = parse(&text, self.format)?;
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
-        let kv = target.connect().await?;
-        if self.format.is_none() && matches!(patch, DocumentPatch::Merge(_)) {
-            check_mergeable(&kv, &self.key).await?;
+        let mut kv = target.connect().await?;
+        let doubt = match (&patch, self.format) {
+            (DocumentPatch::Merge(value), None) => doubt(&kv, &self.key, value).await?,
+            _ => None,
+        };
+        let warning = doubt.map(|doubt| format!("{doubt}; if a merge is intended, add --type merge"));
+        if let Some(warning) = warning.as_ref().filter(|_| !self.yes && has_terminal()) {
+            confirm(warning)?;
+            // The connection was not served while the question waited.
+            kv = target.connect().await?;
         }
         match kv.patch_if(&self.key, &patch, condition).await {
-            Ok(version) => Ok(written("patched", &self.key, version)),
+            Ok(version) => {
+                let mut output = written("patched", &self.key, version);
+                if let Some(warning) = warning {
+                    output.json["warnings"] = serde_json::json!([warning]);
+                    output.warnings.push(warning);
+                }
+                Ok(output)
+            }
             Err(Error::WrongType(detail)) if detail.code == errors::VALUE_WRONG_TYPE.code => {
                 let fix = "store the document with 'kvnode put KEY --json'; without --json it is only text"
                     .to_owned();
@@ -172,17 +192,18 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_without_brackets_is_refused_and_a_document_with_similar_members_is_not() {
+    fn an_operation_without_brackets_is_recognized_and_a_document_with_similar_members_is_not() {
         for operation in
             [r#"{"op": "remove", "path": "a", "note": 1}"#, r#"{"op": "append", "path": "/a", "value": 1}"#]
         {
-            assert!(parse(operation, None).is_err_and(|e| e.cause.contains("brackets")), "{operation}");
-            assert!(matches!(parse(operation, Some(PatchFormat::Merge)), Ok(DocumentPatch::Merge(_))));
+            let as_json_patch = parse(operation, Some(PatchFormat::Json));
+            assert!(as_json_patch.is_err_and(|e| e.cause.contains("brackets")), "{operation}");
+            assert!(matches!(parse(operation, None), Ok(DocumentPatch::Merge(_))));
         }
         for document in
             [r#"{"op": "add"}"#, r#"{"path": "/tmp"}"#, r#"{"op": "GET", "path": "/", "status": 200}"#]
         {
-            assert!(matches!(parse(document, None), Ok(DocumentPatch::Merge(_))), "{document}");
+            assert!(!is_operation(&input::parse_json(document).unwrap()), "{document}");
         }
     }
 

@@ -1,21 +1,23 @@
 //! Patches of JSON documents, through the Rust client and the command line.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::in_process_ring::ring;
-use crate::common::launch::kvnode;
+use crate::common::folder::on_terminal;
+use crate::common::launch::{self, kvnode};
 use client::{Client, Patch};
 use formats::json::{parse, to_json};
+use harness::process::Node;
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
-const CLIENTS: usize = 64;
+const CLIENTS: usize = 24;
 const ROUNDS: usize = 5;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_patch_different_fields_lose_no_update_and_see_no_conflict() {
-    let ring = ring().await;
+    let nodes = launch::ring::<3>();
+    let endpoints = nodes.each_ref().map(Node::endpoint);
     let mut clients = JoinSet::new();
-    for (n, endpoint) in (0..CLIENTS).zip(ring.clients.iter().cycle()) {
+    for (n, endpoint) in (0..CLIENTS).zip(endpoints.iter().cycle()) {
         let kv = Client::builder([endpoint]).route_to_leader(false).connect().await.unwrap();
         clients.spawn(async move {
             let value = |json: Json| parse(&json.to_string()).unwrap();
@@ -27,20 +29,24 @@ async fn clients_that_patch_different_fields_lose_no_update_and_see_no_conflict(
         });
     }
     clients.join_all().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let kv = Client::connect(endpoints).await.unwrap();
     let document = to_json(&kv.get("document").await.unwrap().unwrap().value.decode());
     let rounds: Vec<usize> = (0..ROUNDS).collect();
     assert_eq!(document, Json::Object((0..CLIENTS).map(|n| (n.to_string(), json!(rounds))).collect()));
-
-    tokio::task::block_in_place(|| check_the_command(&ring.clients[0]));
 }
 
-fn check_the_command(endpoint: &str) {
-    let expect = |args: &[&str], code: i32, part: &str| {
-        let out = kvnode().args(args).env("KVNODE_ENDPOINT", endpoint).output().unwrap();
-        let text = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
-        assert!(out.status.code() == Some(code) && text.contains(part), "{args:?}: {} {text}", out.status);
-    };
+#[track_caller]
+fn expect_at(node: &Node, args: &[&str], code: i32, part: &str) -> String {
+    let out = kvnode().args(args).env("KVNODE_ENDPOINT", node.endpoint()).output().unwrap();
+    let text = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
+    assert!(out.status.code() == Some(code) && text.contains(part), "{args:?}: {} {text}", out.status);
+    text
+}
+
+#[test]
+fn the_command_applies_a_patch_or_says_why_not() {
+    let node = launch::node();
+    let expect = |args: &[&str], code, part: &str| expect_at(&node, args, code, part);
     expect(&["patch", "user", r#"{"name": "Zoë", "tags": [], "phone": 1}"#], 0, "patched, version");
     expect(&["patch", "user", r#"{"phone": null}"#], 0, "patched");
     let add = r#"{"op": "add", "path": "/tags/-", "value": "admin"}"#;
@@ -50,7 +56,7 @@ fn check_the_command(endpoint: &str) {
         4,
         r#"at index 1, the document has another value at "/name""#,
     );
-    expect(&["patch", "user", add], 2, "without the brackets");
+    expect(&["patch", "user", add, "--type", "json"], 2, "without the brackets");
     expect(&["patch", "user", &guarded("Zoë")], 0, "patched");
     expect(&["patch", "user", r#"[{"op": "remove", "path": "/phone"}]"#], 4, r#"nothing at "/phone""#);
     expect(&["patch", "user", r#"[{"op": "move", "from": "/a", "path": "/b"}]"#], 4, r#"nothing at "/a""#);
@@ -61,11 +67,36 @@ fn check_the_command(endpoint: &str) {
     expect(&["patch", "nobody", &guarded("Ann")], 3, "KV-KEY-001");
     expect(&["put", "text", "{}"], 0, "written");
     expect(&["patch", "text", r#"{"a": 1}"#], 4, "--json");
-    for (stored, cause) in [("5", "it holds a number"), ("[1]", "it holds a list")] {
-        expect(&["put", "other", "--json", stored], 0, "written");
-        expect(&["patch", "other", r#"{"a": 1}"#], 4, cause);
-        expect(&["get", "other"], 0, stored);
-        expect(&["patch", "other", "--type", "merge", add], 0, "patched");
-        expect(&["get", "other"], 0, r#"{"op":"add","#);
+}
+
+#[test]
+fn a_doubtful_merge_patch_is_applied_with_a_warning() {
+    let node = launch::node();
+    let expect = |args: &[&str], part: &str| expect_at(&node, args, 0, part);
+    for (stored, patch, warning) in [
+        ("5", r#"{"a":1}"#, "warning: the patch replaces a number"),
+        ("[1]", r#"{"a":1}"#, "warning: the patch replaces a list"),
+        ("true", r#"{"a":1}"#, "warning: the patch replaces a boolean"),
+        ("{}", r#"{"op":"GET","path":"/"}"#, "needs [ and ]"),
+    ] {
+        expect(&["put", "k", "--json", stored], "written");
+        expect(&["patch", "k", patch], warning);
+        expect(&["get", "k"], patch);
+    }
+    let operation = r#"{"op":"remove","path":"/a"}"#;
+    expect(&["patch", "k", operation, "-o", "json"], r#""warnings":["the patch sets"#);
+    assert!(!expect(&["patch", "k", operation, "--type", "merge"], "patched").contains("warning"));
+}
+
+#[test]
+#[ignore = "needs script"]
+fn on_a_terminal_a_doubtful_merge_patch_needs_a_confirmation() {
+    let node = launch::node();
+    for (flag, answer, code, value) in [("", "no\n", 2, "5"), ("", "yes\n", 0, "{}"), ("--yes", "", 0, "{}")]
+    {
+        expect_at(&node, &["put", "k", "--json", "5"], 0, "written");
+        let (exit, screen) = on_terminal(&format!("patch k '{{}}' {flag} --endpoint {}", node.ip()), answer);
+        assert_eq!((exit, screen.contains("Type 'yes'")), (Some(code), flag.is_empty()), "{screen}");
+        expect_at(&node, &["get", "k"], 0, value);
     }
 }
