@@ -13,6 +13,7 @@ mod value;
 
 pub(crate) use record::{FileFormat, ReadError, Record};
 
+use client::Value;
 use std::io::{self, Read};
 use text::Text;
 
@@ -69,20 +70,42 @@ impl<R: Read> RecordReader<R> {
     }
 }
 
-/// What a CSV file starts with.
-pub(crate) const CSV_HEADER: &str = csv::HEADER;
-
-/// A record as a row of CSV or a line of JSON, with its line end.
-pub(crate) fn format_record(record: &Record, is_csv: bool) -> String {
-    if is_csv { csv::format(record) } else { json::format(record) }
+/// How an export writes records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    Jsonl,
+    /// CSV for programs, in which only formulas are guarded.
+    Csv,
+    /// CSV that a spreadsheet can open and save.
+    Spreadsheet,
 }
 
-/// The fuzz target: a file, preceded by a byte that selects its format. Each record must survive both formats.
+impl Layout {
+    /// What a file starts with.
+    pub(crate) fn header(self) -> &'static str {
+        if self == Layout::Jsonl { "" } else { csv::HEADER }
+    }
+
+    /// A record with its line end.
+    pub(crate) fn format(self, record: &Record) -> String {
+        match self {
+            Layout::Jsonl => json::format(record),
+            Layout::Csv | Layout::Spreadsheet => csv::format(record, self == Layout::Spreadsheet),
+        }
+    }
+}
+
+/// The fuzz target: [`round_trip`] of any input.
+pub fn fuzz(bytes: &[u8]) {
+    round_trip(bytes, &mut |_, _| ());
+}
+
+/// Reads a file, preceded by a byte that selects its format, and visits each key and value up to the first error.
 ///
 /// # Panics
 ///
-/// If a record changes when it is written and read again.
-pub fn fuzz(bytes: &[u8]) {
+/// If a record changes when it is written in some layout and read again.
+pub fn round_trip(bytes: &[u8], visit: &mut dyn FnMut(&[u8], &Value)) {
     const FORMATS: [Option<FileFormat>; 4] =
         [None, Some(FileFormat::Jsonl), Some(FileFormat::Csv), Some(FileFormat::Consul)];
     let Some((selector, file)) = bytes.split_first() else { return };
@@ -92,8 +115,9 @@ pub fn fuzz(bytes: &[u8]) {
     while let Ok(Some((_, record))) = reader.read() {
         // Neither format has flags.
         let record = Record { flags: None, ..record };
-        for (header, is_csv) in [("", false), (CSV_HEADER, true)] {
-            let written = format!("{header}{}", format_record(&record, is_csv));
+        visit(&record.key, &record.value);
+        for layout in [Layout::Jsonl, Layout::Csv, Layout::Spreadsheet] {
+            let written = format!("{}{}", layout.header(), layout.format(&record));
             let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());
             assert_eq!(again.ok().flatten().map(|(_, r)| r).as_ref(), Some(&record), "{written}");
         }

@@ -18,7 +18,9 @@ mod progress;
 mod quotas;
 mod rings;
 
-use crate::bulk::listing::{Expiry, KeyScanner, Listing};
+use crate::bulk::lister::Lister;
+use crate::bulk::listing::{Expiry, Listing};
+use crate::bulk::nodes::Nodes;
 use crate::options::{ClientOptions, endpoint};
 use crate::output::{Output, rows};
 use clap::Args;
@@ -239,7 +241,7 @@ impl Copy {
                 "pass a node of another ring with --to",
             ));
         }
-        let source = KeyScanner::new(from.clone(), &self.from, read);
+        let source = Nodes::new(&from, "--from", &self.from, &read);
         let (began, mut ledger, mut warnings) = (Instant::now(), KeyLedger::default(), Vec::new());
         let expiring_keys = Arc::new(self.expiring_keys(&to, target).await);
         let mut collections = CollectionCopier::new(from.clone(), to.clone(), self.overwrite);
@@ -247,7 +249,7 @@ impl Copy {
             KeyCopier { from, to, overwrites: self.overwrite, expiring_at_destination: expiring_keys };
         let mut passes = 0;
         let (has_converged, listing) = loop {
-            let listing = source.list().await?;
+            let listing = Lister::new(source.clone(), "").all().await?;
             let work = plan_pass(&ledger, &listing);
             passes += 1;
             let have_keys_converged = work.is_empty();
@@ -309,7 +311,8 @@ impl Copy {
     /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
     /// they cannot be listed: a copy needs to reach only one node of the destination.
     async fn expiring_keys(&self, to: &Client, target: &ClientOptions) -> BTreeSet<String> {
-        let listing = KeyScanner::new(to.clone(), &self.to, target.clone()).scan().await.unwrap_or_default();
+        let lister = Lister::new(Nodes::new(to, "--to", &self.to, target), "");
+        let listing = lister.all_unchecked().await.unwrap_or_default();
         let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
         expiring.map(|(key, _)| key).collect()
     }

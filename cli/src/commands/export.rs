@@ -5,7 +5,6 @@
 //! 2. Memory does not grow with the number of keys.
 //! 3. An export that fails never replaces an existing file.
 
-mod lister;
 mod plain_keys;
 mod sink;
 
@@ -13,7 +12,7 @@ use crate::bulk::reader::Reader;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, print_stderr, rows};
-use crate::transfer::Record;
+use crate::transfer::{Layout, Record};
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
 use client::{Client, Error};
@@ -28,11 +27,11 @@ use std::time::Duration;
 
 /// How many leases' remaining times are cached.
 const LEASES_MAX: usize = 10_000;
-/// A spreadsheet cannot open a text file with such an extension.
-const WORKBOOK_EXTENSIONS: [&str; 6] = ["xlsx", "xlsm", "xlsb", "xls", "ods", "numbers"];
 /// Other formats that people may expect from a name.
-const OTHER_EXTENSIONS: [&str; 14] =
-    ["tsv", "yaml", "yml", "toml", "xml", "sql", "db", "parquet", "backup", "gz", "zip", "zst", "xz", "bz2"];
+const OTHER_EXTENSIONS: [&str; 20] = [
+    "xlsx", "xlsm", "xlsb", "xls", "ods", "numbers", "tsv", "yaml", "yml", "toml", "xml", "sql", "db",
+    "parquet", "backup", "gz", "zip", "zst", "xz", "bz2",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ExportFormat {
@@ -57,6 +56,10 @@ pub(crate) struct Export {
     /// The file's format [default: csv for a .csv file, otherwise jsonl]
     #[arg(long, value_enum)]
     format: Option<ExportFormat>,
+    /// Write CSV that a spreadsheet can open and save: cells such as 007 get an
+    /// apostrophe, which an import removes
+    #[arg(long)]
+    spreadsheet: bool,
     /// Only keys that start with this text
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: String,
@@ -75,9 +78,9 @@ struct Counts {
 
 impl Export {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
-        let (is_csv, name_note) = self.choose_format()?;
+        let (layout, name_note) = self.choose_layout()?;
         let client = target.connect().await?;
-        let mut sink = Sink::open(&self.file, is_csv)?;
+        let mut sink = Sink::open(&self.file, layout)?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
         // Returning removes the temporary file. Without one, signals keep their default effect.
         let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);
@@ -96,8 +99,9 @@ impl Export {
             Err(_) if sink.is_closed() => return Ok(quietly(Exit::Done)),
             counts => counts?,
         };
+        let empty_note = if counts.collections == 0 { self.empty_note(&client).await } else { None };
         let mut output = counts.output();
-        output.notes.extend(name_note);
+        output.notes.extend(empty_note.into_iter().chain(name_note));
         if !sink.is_stdout() {
             return Ok(output);
         }
@@ -110,20 +114,34 @@ impl Export {
         Ok(quietly(output.exit))
     }
 
-    /// Whether to write CSV, and a note if the file's name suggests another format.
-    fn choose_format(&self) -> Result<(bool, Option<String>), Diagnostic> {
-        if let Some(format) = self.format {
-            return Ok((format == ExportFormat::Csv, None));
-        }
+    /// The layout, and a note if the file's name suggests another format.
+    fn choose_layout(&self) -> Result<(Layout, Option<String>), Diagnostic> {
         let extension = self.file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
-        let name = self.file.display();
-        if WORKBOOK_EXTENSIONS.contains(&extension.as_str()) {
-            let cause = "the export writes JSON Lines or CSV, and no workbooks";
-            let fix = "name a file that ends in .csv, which spreadsheets open";
-            return Err(Diagnostic::new(errors::USAGE, format!("cannot write {name}"), cause, fix));
-        }
-        let note = format!("despite its name, {name} is uncompressed JSON Lines");
-        Ok((extension == "csv", OTHER_EXTENSIONS.contains(&extension.as_str()).then_some(note)))
+        let layout = match self.format {
+            Some(ExportFormat::Jsonl) if self.spreadsheet => {
+                let (message, cause) = ("--spreadsheet writes CSV", "it was combined with --format jsonl");
+                return Err(Diagnostic::new(errors::USAGE, message, cause, "omit one of them"));
+            }
+            _ if self.spreadsheet => Layout::Spreadsheet,
+            Some(ExportFormat::Csv) => Layout::Csv,
+            None if extension == "csv" => Layout::Csv,
+            Some(ExportFormat::Jsonl) | None => Layout::Jsonl,
+        };
+        let is_misnamed = self.format.is_none() && OTHER_EXTENSIONS.contains(&extension.as_str());
+        let note = format!(
+            "despite its name, {} is uncompressed {}; for a spreadsheet, export FILE.csv with --spreadsheet",
+            self.file.display(),
+            if layout == Layout::Jsonl { "JSON Lines" } else { "CSV" }
+        );
+        Ok((layout, is_misnamed.then_some(note)))
+    }
+
+    /// A note if `--collection` has no keys. That is no warning, because the export is complete.
+    async fn empty_note(&self, client: &Client) -> Option<String> {
+        let name = self.collection.as_deref()?;
+        let is_empty = Reader::new(client, name).peek().await.ok()?.is_none();
+        is_empty
+            .then(|| format!("the collection \"{}\" does not exist or has no keys", errors::key_text(name)))
     }
 
     async fn write_all(
@@ -161,14 +179,6 @@ impl Export {
             let keys = self.write_collection(client, &name, sink).await?;
             counts.collection_keys += keys;
             counts.collections += u64::from(keys > 0);
-        }
-        if let Some(name) = self.collection.as_deref().filter(|_| counts.collections == 0)
-            && Reader::new(client, name).peek().await.is_ok_and(|first| first.is_none())
-        {
-            counts.warnings.push(format!(
-                "the collection \"{}\" does not exist or has no keys; check its name",
-                errors::key_text(name)
-            ));
         }
         Ok(counts)
     }

@@ -27,8 +27,8 @@ fn is_plain(text: &str) -> bool {
 }
 
 /// A row of CSV.
-pub(super) fn format(record: &Record) -> String {
-    let mut guards = Guards::default();
+pub(super) fn format(record: &Record, is_for_spreadsheet: bool) -> String {
+    let mut guards = Guards::new(is_for_spreadsheet);
     let (key, key_base64) = match str::from_utf8(&record.key) {
         Ok(key) if is_plain(key) => (guards.cell("key", key), String::new()),
         Ok(_) | Err(_) => (String::new(), guards.cell("key_base64", &STANDARD.encode(&record.key))),
@@ -58,8 +58,7 @@ fn value_cell(value: &Value, guards: &mut Guards) -> (String, &'static str) {
         View::Bytes(b) => text_cell(&STANDARD.encode(b)),
         View::Double(d) if !d.is_finite() => text_cell(&d.to_string()),
         View::Int(_) | View::Double(_) | View::List(_) | View::Object(_) => {
-            let json = value::to_text(value);
-            if guard::is_stable_number(&json) { json } else { text_cell(&json) }
+            guards.json_cell(value::to_text(value))
         }
     };
     (cell, value.type_name())

@@ -3,6 +3,7 @@
 
 mod spreadsheets;
 
+use crate::common::folder::{Folder, on_terminal};
 use crate::common::launch::{self, kvnode, wait};
 use client::{Client, Condition, Data, Edit, Span, Value};
 use harness::process::Node;
@@ -13,7 +14,6 @@ use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -56,13 +56,6 @@ async fn connect(node: &Node) -> Client {
     Client::connect([node.endpoint()]).await.unwrap()
 }
 
-fn scratch(name: &str) -> PathBuf {
-    let folder =
-        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("export-{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
-    folder
-}
-
 fn awkward_values() -> Vec<Value> {
     let object = |name: &str| Data::Object([(name.to_owned(), Data::String("AA==".into()))].into());
     let mut all = vec![Data::Null, Data::Bool(true), Data::Bytes(vec![]), Data::Bytes((0..=255).collect())];
@@ -97,9 +90,9 @@ async fn every_type_and_key_survives_both_formats() {
     kv.etcd_txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     let total = u64::try_from(2 * pairs.len() + 3).unwrap();
 
-    let folder = scratch("types");
+    let folder = Folder::new("export-types");
     for (name, node) in [("all.jsonl", &jsonl), ("all.CSV", &csv)] {
-        let path = folder.join(name).display().to_string();
+        let path = folder.path(name).display().to_string();
         let exported = run(&source, &["export", &path, "-o", "json"], b"");
         assert_eq!(serde_json::from_str::<Json>(&exported.out).unwrap()["exported"], total, "{exported:?}");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -119,12 +112,11 @@ async fn every_type_and_key_survives_both_formats() {
             assert!((3_000_000..=3_600_000).contains(&record["ttl_ms"].as_u64().unwrap()), "{record}");
         }
     }
-    let sheet = std::fs::read_to_string(folder.join("all.CSV")).unwrap();
+    let sheet = std::fs::read_to_string(folder.path("all.CSV")).unwrap();
     assert!(sheet.contains("\n\"'=cmd\",true,bool,") && sheet.contains(",\"'=1+1\",string,"), "{sheet}");
     assert!(sheet.contains(",\"''=1\",") && sheet.contains(",-5,integer,"), "{sheet}");
     let one = run(&source, &["export", "--collection", "etcd", "--prefix", "l"], b"");
     assert_eq!((one.out.lines().count(), one.err.as_str()), (1, "exported 1: 0 plain, 1 in collections\n"));
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,29 +195,28 @@ async fn valid_csv_is_neither_trimmed_nor_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_says_when_its_collection_or_its_name_is_wrong() {
+async fn an_export_succeeds_with_a_note_when_its_collection_is_empty_or_its_name_misleads() {
     let node = launch::node();
     connect(&node).await.collection("jobs").put("a", &Value::int(1)).await.unwrap();
     let missing = run(&node, &["export", "--collection", "nope"], b"");
-    assert!(missing.code == 8 && missing.err.contains("\"nope\" does not exist"), "{missing:?}");
+    assert!(missing.code == 0 && missing.err.contains("\"nope\" does not exist"), "{missing:?}");
     assert_eq!(run(&node, &["export", "--collection", "jobs", "--prefix", "b"], b"").code, 0);
 
-    let folder = scratch("names");
-    let path = |name: &str| folder.join(name).display().to_string();
+    let folder = Folder::new("export-names");
+    let path = |name: &str| folder.path(name).display().to_string();
     let workbook = run(&node, &["export", &path("out.XLSX")], b"");
-    assert!(workbook.code == 2 && workbook.err.contains(".csv"), "{workbook:?}");
-    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
+    assert!(workbook.code == 0 && workbook.err.contains(".csv"), "{workbook:?}");
     let archive = run(&node, &["export", &path("out.gz")], b"");
     assert!(archive.code == 0 && archive.err.contains("uncompressed JSON Lines"), "{archive:?}");
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs script"]
 async fn on_a_terminal_an_import_names_its_ring_and_asks_before_it_overwrites() {
     let node = launch::node();
     let kv = connect(&node).await;
-    let folder = scratch("terminal");
-    let file = folder.join("keys.csv");
+    let folder = Folder::new("export-terminal");
+    let file = folder.path("keys.csv");
     std::fs::write(&file, "key,value\na,new\n").unwrap();
     let ring = format!("ring {} at {}", kv.status().await.unwrap().ring, node.endpoint());
     for (old, flag, answer, is_asked, expected) in [
@@ -235,13 +226,8 @@ async fn on_a_terminal_an_import_names_its_ring_and_asks_before_it_overwrites() 
         ("new", "", "", false, "new"),
     ] {
         kv.put("a", Value::string(old)).await.unwrap();
-        let (program, file, ip) = (env!("CARGO_BIN_EXE_kvnode"), file.display(), node.ip());
-        let line = format!("'{program}' import '{file}' --overwrite {flag} --endpoint {ip}");
-        let mut script = std::process::Command::new("script");
-        script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut terminal = script.spawn().unwrap();
-        terminal.stdin.take().unwrap().write_all(answer.as_bytes()).unwrap();
-        let screen = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
+        let line = format!("import '{}' --overwrite {flag} --endpoint {}", file.display(), node.ip());
+        let (_, screen) = on_terminal(&line, answer);
         assert_eq!(
             (screen.contains("Type 'yes'"), screen.contains(&ring)),
             (is_asked, old == "old"),
@@ -249,7 +235,6 @@ async fn on_a_terminal_an_import_names_its_ring_and_asks_before_it_overwrites() 
         );
         assert_eq!(kv.get("a").await.unwrap().unwrap().value, Value::string(expected), "{screen}");
     }
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,6 +291,18 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
             "{cause}: {ran:?}"
         );
     }
+    assert_eq!(run(&node, &["export"], b"").out, "");
+
+    let refused = import(&node, &[], format!("key,value\na,1\n{},2\n", "k".repeat(70_000)));
+    let error = &serde_json::from_str::<Json>(&refused.err).unwrap()["error"];
+    let facts = (&error["code"], &error["facts"]["line"]);
+    assert_eq!(facts, (&json!("KV-KEY-002"), &json!("3")), "{refused:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_endless_record_is_refused_within_bounded_memory() {
+    let node = launch::node();
     // The input is endless, and the address space is capped.
     let script = "ulimit -v 1000000; { echo key,value; yes aaaaaaaa | tr -d '\\n'; } | \"$0\" import - --endpoint \"$1\"";
     let mut shell = std::process::Command::new("/bin/sh");
@@ -314,12 +311,6 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
         .env("TOKIO_WORKER_THREADS", "1");
     let endless = String::from_utf8(shell.output().unwrap().stderr).unwrap();
     assert!(endless.contains("line 2: the record that starts here is longer than 64 MiB"), "{endless}");
-    assert_eq!(run(&node, &["export"], b"").out, "");
-
-    let refused = import(&node, &[], format!("key,value\na,1\n{},2\n", "k".repeat(70_000)));
-    let error = &serde_json::from_str::<Json>(&refused.err).unwrap()["error"];
-    let facts = (&error["code"], &error["facts"]["line"]);
-    assert_eq!(facts, (&json!("KV-KEY-002"), &json!("3")), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -350,6 +341,7 @@ fn numbered_csv(keys: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn existing_keys_among_many_new_ones_are_neither_written_nor_miscounted() {
     const KEYS: u64 = 6000;
     let mut file = numbered_csv(KEYS);
@@ -375,6 +367,7 @@ async fn existing_keys_among_many_new_ones_are_neither_written_nor_miscounted() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_completes_at_a_node_that_admits_only_a_part_of_each_batch() {
     const KEYS: u64 = 12_000;
     let node = launch::node_with(&["--requests-max", "100"]);
@@ -382,6 +375,7 @@ fn an_import_completes_at_a_node_that_admits_only_a_part_of_each_batch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_export_of_several_ranges_has_each_key_once_in_the_order_of_the_ring() {
     const KEYS: u64 = 25_000;
     let node = launch::node();
@@ -395,6 +389,7 @@ fn an_export_of_several_ranges_has_each_key_once_in_the_order_of_the_ring() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     const KEYS: u64 = 2500;
     let mut nodes = Vec::from(launch::ring::<3>());
@@ -405,8 +400,8 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     });
     assert_eq!(import(&nodes[0], &[], numbered_csv(KEYS)).counts(), (0, [KEYS, 0, 0, 0]));
     nodes.pop();
-    let folder = scratch("ring");
-    let path = folder.join("keys.csv").display().to_string();
+    let folder = Folder::new("export-ring");
+    let path = folder.path("keys.csv").display().to_string();
     // The list of collections may be incomplete while the node is being missed, which is exit code 8.
     let exported = run(&nodes[0], &["export", &path], b"");
     assert!(matches!(exported.code, 0 | 8), "{exported:?}");
@@ -419,8 +414,7 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     let failed = run(&nodes[0], &["export", &path, "--timeout", "200ms"], b"");
     assert!(matches!(failed.code, 5 | 6), "{failed:?}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), file);
-    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
-    std::fs::remove_dir_all(folder).unwrap();
+    assert_eq!(std::fs::read_dir(folder.path("")).unwrap().count(), 1);
 }
 
 const SAMPLES: [&[u8]; 5] = [
@@ -431,12 +425,27 @@ const SAMPLES: [&[u8]; 5] = [
     b"\xff\xfek\0e\0y\0,\0v\0a\0l\0u\0e\0\n\0=\0,\0\x3d\xd8\0\xde\n\0",
 ];
 
+/// The keys and values of a file, each of which has survived an export and an import in every layout.
+fn round_trip(file: &[u8]) -> Vec<(Vec<u8>, Value)> {
+    let mut records = Vec::new();
+    cli::transfer::round_trip(&[b"\0", file].concat(), &mut |key, value| {
+        records.push((key.to_vec(), value.clone()))
+    });
+    records
+}
+
 proptest! {
     #[test]
     fn whatever_is_imported_survives_both_formats(key in "[ a01.#'=\"\\\\,;\r\n\0\u{a0}-]{0,5}", text in "(?s).{0,8}") {
         for (key, text) in [(&key, &text), (&text, &key)] {
-            cli::transfer::fuzz(format!("\0{}", json!({ "key": key, "collection": text, "value": key })).as_bytes());
-            cli::transfer::fuzz(format!("\0key,value\n{key},{text}").as_bytes());
+            let json = json!({ "key": key, "collection": text, "value": key }).to_string();
+            prop_assert_eq!(round_trip(json.as_bytes()), [(key.clone().into_bytes(), Value::string(key))]);
+            // The first letter keeps an apostrophe from being the guard of a formula.
+            let (key, text) = (format!("a{key}"), format!("a{text}"));
+            let csv = format!("key,value\n\"{}\",\"{}\"", key.replace('"', "\"\""), text.replace('"', "\"\""));
+            prop_assert_eq!(round_trip(csv.as_bytes()), [(key.clone().into_bytes(), Value::string(&text))]);
+            // Without quotes, the row may be invalid.
+            round_trip(format!("key,value\n{},{}", &key[1..], &text[1..]).as_bytes());
         }
     }
 

@@ -7,8 +7,9 @@
 //! 1. Records are returned in the order of the listing.
 //! 2. At most two ranges of keys are held, and the values that are read ahead are bounded in count and in bytes.
 
-use super::lister::{ListedRange, Lister, Replicas};
+use crate::bulk::lister::{ListedRange, Lister, Replicas};
 use crate::bulk::listing::{Expiry, ListedKey};
+use crate::bulk::nodes::Nodes;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::transfer::Record;
@@ -51,7 +52,8 @@ pub(super) struct PlainKeys<'a> {
 
 impl<'a> PlainKeys<'a> {
     pub(super) fn new(client: &'a Client, target: &ClientOptions, prefix: &str) -> PlainKeys<'a> {
-        let listing = Some(list_next(Lister::new(client, target, prefix)));
+        let nodes = Nodes::new(client, "--endpoint", &target.endpoints(), target);
+        let listing = Some(list_next(Lister::new(nodes, prefix)));
         PlainKeys { client, listing, unread: None, reads: VecDeque::new(), lacks_ttls: false }
     }
 

@@ -1,6 +1,6 @@
 //! Where an export goes: a file that appears only when it is complete, a device or pipe, or stdout.
 
-use crate::transfer::{CSV_HEADER, Record, format_record};
+use crate::transfer::{Layout, Record};
 use errors::Diagnostic;
 use errors::text::escape_for_terminal;
 use std::fs::File;
@@ -16,20 +16,18 @@ pub(super) struct Sink {
     out: BufWriter<File>,
     /// The file that is being written, and the path that it gets at the end. Only its owner can read it.
     temporary: Option<(TempPath, PathBuf)>,
-    is_csv: bool,
+    layout: Layout,
     is_terminal: bool,
     is_closed: bool,
 }
 
 impl Sink {
-    pub(super) fn open(path: &Path, is_csv: bool) -> Result<Sink, Diagnostic> {
+    pub(super) fn open(path: &Path, layout: Layout) -> Result<Sink, Diagnostic> {
         let (file, temporary) = create(path).map_err(|e| unwritable(path, &e))?;
         let is_terminal = file.is_terminal();
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut sink = Sink { path: path.to_owned(), out, temporary, is_csv, is_terminal, is_closed: false };
-        if is_csv {
-            sink.write_text(CSV_HEADER)?;
-        }
+        let mut sink = Sink { path: path.to_owned(), out, temporary, layout, is_terminal, is_closed: false };
+        sink.write_text(layout.header())?;
         Ok(sink)
     }
 
@@ -47,7 +45,7 @@ impl Sink {
     }
 
     pub(super) fn write(&mut self, record: &Record) -> Result<(), Diagnostic> {
-        let line = format_record(record, self.is_csv);
+        let line = self.layout.format(record);
         self.write_text(&if self.is_terminal { escape_for_terminal(line.as_bytes()) } else { line })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe, which reading removes.
-//! 2. A cell that a spreadsheet would reformat as a number, date or boolean also gets an apostrophe. The row says so with a mark
+//! 2. With `--spreadsheet`, a cell that would be reformatted as a number, date or boolean also gets one. The row says so with a mark
 //!    after its type, as in `string+guarded_value`, because in files without marks that apostrophe is data.
 //! 3. Where a mark shows that a cell was reformatted or cut off, the row is refused.
 
@@ -55,7 +55,7 @@ fn is_short_integer(text: &str) -> bool {
 }
 
 /// Whether a spreadsheet keeps the value of a number. With a decimal comma, it would read `1.234` as 1234.
-pub(super) fn is_stable_number(text: &str) -> bool {
+fn is_stable_number(text: &str) -> bool {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_short = text.len() <= NUMBER_CHARS_MAX && fraction.len() <= 2;
     is_short && is_short_integer(whole) && fraction.bytes().all(|byte| byte.is_ascii_digit())
@@ -72,15 +72,32 @@ pub(super) fn is_misdecoded(text: &str) -> bool {
 }
 
 /// Collects the marks of a row while its cells are written.
-#[derive(Default)]
 pub(super) struct Guards {
+    /// If not, only formulas are guarded, and the row has no marks.
+    is_for_spreadsheet: bool,
     marks: Vec<String>,
 }
 
 impl Guards {
+    pub(super) fn new(is_for_spreadsheet: bool) -> Guards {
+        Guards { is_for_spreadsheet, marks: Vec::new() }
+    }
+
     /// A cell with this text. It is always quoted, because a spreadsheet may also split at semicolons, tabs or spaces.
     pub(super) fn cell(&mut self, column: &str, text: &str) -> String {
         let is_formula = is_like_formula(text);
+        let is_fragile = self.is_for_spreadsheet && self.add_marks(column, text, is_formula);
+        format!("\"{}{}\"", if is_formula || is_fragile { "'" } else { "" }, text.replace('"', "\"\""))
+    }
+
+    /// The cell of a value that is a number, a list or an object.
+    pub(super) fn json_cell(&mut self, json: String) -> String {
+        let is_text = json.starts_with(['[', '{']) || self.is_for_spreadsheet && !is_stable_number(&json);
+        if is_text { self.cell("value", &json) } else { json }
+    }
+
+    /// Returns whether a spreadsheet would reformat the text.
+    fn add_marks(&mut self, column: &str, text: &str, is_formula: bool) -> bool {
         // A spreadsheet drops the quotes that tell the empty key from a missing one.
         let is_fragile = is_like_value(text) && !is_short_integer(text) || text.is_empty() && column == "key";
         if is_fragile && !is_formula {
@@ -92,7 +109,7 @@ impl Guards {
         if text.contains('\n') && !self.marks.iter().any(|mark| mark == LF) {
             self.marks.push(LF.to_owned());
         }
-        format!("\"{}{}\"", if is_formula || is_fragile { "'" } else { "" }, text.replace('"', "\"\""))
+        is_fragile
     }
 
     pub(super) fn type_cell(self, type_name: &str) -> String {

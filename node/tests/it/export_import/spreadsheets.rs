@@ -68,7 +68,7 @@ async fn an_export_that_a_spreadsheet_saved_is_the_same_or_is_refused() {
         kv.put(key, Value::encode(data)).await.unwrap();
     }
     let total = u64::try_from(2 * texts.len() + typed.len()).unwrap();
-    let export = || run(&node, &["export", "--format", "csv"], b"").out;
+    let export = || run(&node, &["export", "--spreadsheet"], b"").out;
     let saved = resave(&export());
     assert!(saved.contains("\n'007,'007,string+guarded_key+guarded_value,,,\r\n"), "{saved}");
     assert_eq!(import(&node, &[], &saved).counts(), (0, [0, 0, total, 0]), "{saved}");
@@ -86,6 +86,29 @@ async fn an_export_that_a_spreadsheet_saved_is_the_same_or_is_refused() {
     kv.put("long", Value::string(&"x".repeat(CELL_CHARS_MAX + 1))).await.unwrap();
     assert_eq!(import(&node, &[], export()).counts(), (0, [0, 0, total + 1, 0]));
     refused(&resave(&export()), "cut long cells off");
+}
+
+#[test]
+fn only_formulas_are_guarded_unless_the_export_is_for_a_spreadsheet() {
+    let node = launch::node();
+    let long = "x".repeat(CELL_CHARS_MAX);
+    // As releases 0.3 and 0.4 wrote the same key, value and type.
+    let rows = [
+        [r#""007","true",string"#, r#""'007","'true",string+guarded_key+guarded_value"#],
+        [r#""a","'=1+1",string"#, r#""a","'=1+1",string"#],
+        [r#""b",1700000000000,integer"#, r#""b","'1700000000000",integer+guarded_value"#],
+        [r#""c",-1.234,double"#, r#""c","'-1.234",double"#],
+        ["\"d\",\"two\nlines\",string", "\"d\",\"two\nlines\",string+lf"],
+        [&format!(r#""e","{long}",string"#), &format!(r#""e","{long}",string+value_bytes=32767"#)],
+    ];
+    let header = "key,value,type,ttl_ms,collection,key_base64\n";
+    let [plain, guarded] =
+        [0, 1].map(|form| rows.iter().fold(header.to_owned(), |file, row| file + row[form] + ",,\"c\",\n"));
+    assert_eq!(import(&node, &[], &plain).counts(), (0, [6, 0, 0, 0]));
+    assert_eq!(import(&node, &[], &guarded).counts(), (0, [0, 0, 6, 0]));
+    assert_eq!(run(&node, &["export", "--format", "csv"], b"").out, plain);
+    assert_eq!(run(&node, &["export", "--spreadsheet"], b"").out, guarded);
+    assert_eq!(run(&node, &["export", "--spreadsheet", "--format", "jsonl"], b"").code, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,9 +8,9 @@
 //!    the listing resumes at the start of that range.
 //! 2. An acknowledged key is on a quorum of its replicas, so it is in one of the lists.
 
-use crate::bulk::listing::{KeyScanner, ListedKey, Listing, listed_keys};
+use super::listing::{ListedKey, Listing, listed_keys};
+use super::nodes::Nodes;
 use crate::client_error::diagnose;
-use crate::options::ClientOptions;
 use crate::outage;
 use client::v1::{HeldRequest, RingResponse};
 use client::{Client, Error};
@@ -49,43 +49,52 @@ struct Merge {
 }
 
 /// The nodes that hold the keys.
-pub(super) struct Replicas {
+pub(crate) struct Replicas {
     space: Space,
     nodes: Vec<Client>,
 }
 
 /// The keys of an accepted range of offsets, ordered by offset and key.
-pub(super) struct ListedRange {
-    pub(super) keys: Vec<(String, ListedKey)>,
-    pub(super) replicas: Arc<Replicas>,
+pub(crate) struct ListedRange {
+    pub(crate) keys: Vec<(String, ListedKey)>,
+    pub(crate) replicas: Arc<Replicas>,
 }
 
-pub(super) struct Lister {
-    client: Client,
-    scanner: KeyScanner,
+pub(crate) struct Lister {
+    nodes: Nodes,
     prefix: String,
-    retry_window: Duration,
     merge: Option<Merge>,
     /// The first offset that has not been accepted; none at the end.
     next: Option<Offset>,
 }
 
 impl Lister {
-    pub(super) fn new(client: &Client, target: &ClientOptions, prefix: &str) -> Lister {
-        Lister {
-            client: client.clone(),
-            scanner: KeyScanner::new(client.clone(), &target.endpoints(), target.clone()),
-            prefix: prefix.to_owned(),
-            retry_window: target.timeout().saturating_mul(RETRY_TIMEOUTS),
-            merge: None,
-            next: Some(0),
+    pub(crate) fn new(nodes: Nodes, prefix: &str) -> Lister {
+        Lister { nodes, prefix: prefix.to_owned(), merge: None, next: Some(0) }
+    }
+
+    /// The keys of all ranges.
+    pub(crate) async fn all(mut self) -> Result<Listing, Diagnostic> {
+        let mut listing = Listing::default();
+        while let Some(range) = self.next_range().await? {
+            listing.extend(range.keys);
         }
+        Ok(listing)
+    }
+
+    /// All keys in a single attempt, which may miss some while replicas move.
+    pub(crate) async fn all_unchecked(self) -> Result<Listing, Diagnostic> {
+        let (mut merge, mut listing) = (self.open(0).await?, Listing::default());
+        while merge.next().is_some() {
+            listing.extend(merge.advance(&self.prefix).await.map_err(diagnose)?);
+        }
+        Ok(listing)
     }
 
     /// The next range, or `None` at the end.
-    pub(super) async fn next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
+    pub(crate) async fn next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
         let Some(from) = self.next else { return Ok(None) };
-        let mut failing_since = None;
+        let (timeout, mut failing_since) = (self.nodes.target.timeout(), None);
         loop {
             let e = match self.accept_range(from).await {
                 Ok(range) => return Ok(Some(range)),
@@ -93,9 +102,8 @@ impl Lister {
             };
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
             if e.code.exit == Exit::Auth
-                || failing_for >= self.retry_window
-                || failing_for >= self.retry_window / RETRY_TIMEOUTS
-                    && outage::warning(&self.client).await.is_some()
+                || failing_for >= timeout.saturating_mul(RETRY_TIMEOUTS)
+                || failing_for >= timeout && outage::warning(&self.nodes.client).await.is_some()
             {
                 return Err(e);
             }
@@ -115,7 +123,7 @@ impl Lister {
                 keys.push((key, listed));
             }
         }
-        if self.client.ring().await.map_err(diagnose)? != merge.placement {
+        if self.nodes.client.ring().await.map_err(diagnose)? != merge.placement {
             return Err(unlisted("replicas keep moving between nodes"));
         }
         let replicas = Arc::clone(&merge.replicas);
@@ -125,16 +133,12 @@ impl Lister {
     }
 
     async fn open(&self, from: Offset) -> Result<Merge, Diagnostic> {
-        let placement = self.client.ring().await.map_err(diagnose)?;
+        let placement = self.nodes.client.ring().await.map_err(diagnose)?;
         let space = u8::try_from(placement.replication_factor).ok().and_then(Space::new);
         let Some(space) = space.filter(|space| has_quorums(&placement, space)) else {
             return Err(unlisted("some partitions have no quorum"));
         };
-        let fix = "pass an address for every node: --endpoint HOST:PORT,HOST:PORT,...";
-        let nodes = self.scanner.nodes().await.map_err(|e| match e.code == errors::CANNOT_CONNECT {
-            true => Diagnostic { fix: fix.to_owned(), ..e },
-            false => e,
-        })?;
+        let nodes = self.nodes.connect().await?;
         let cursors = nodes.iter().flat_map(|node| {
             space.slots().map(move |slot| Cursor { node: node.clone(), slot, next: Some(from) })
         });
@@ -182,7 +186,7 @@ impl Merge {
 
 impl Replicas {
     /// Lists one key again. `None` if it is gone or a node does not answer.
-    pub(super) async fn find(&self, key: &str) -> Option<ListedKey> {
+    pub(crate) async fn find(&self, key: &str) -> Option<ListedKey> {
         let offset = self.space.locate(key.as_bytes()).1;
         let mut reads = Vec::new();
         for node in &self.nodes {
@@ -191,9 +195,7 @@ impl Replicas {
             );
         }
         let mut listing = Listing::default();
-        for (key, listed) in try_join_all(reads).await.ok()?.into_iter().flat_map(listed_keys) {
-            listing.add(key, listed);
-        }
+        listing.extend(try_join_all(reads).await.ok()?.into_iter().flat_map(listed_keys));
         listing.keys.remove(key)
     }
 }
@@ -223,6 +225,7 @@ fn has_quorums(placement: &RingResponse, space: &Space) -> bool {
 }
 
 fn unlisted(cause: &str) -> Diagnostic {
-    let fix = "wait until 'kvnode status' shows that the ring is fully replicated, then export again";
+    let fix =
+        "wait until 'kvnode status' shows that the ring is fully replicated, then run the command again";
     Diagnostic::new(errors::NO_QUORUM, "the plain keys cannot be listed", cause, fix)
 }
