@@ -6,13 +6,15 @@
 //! 3. Stored values cannot inject terminal escape sequences. Pipes and files receive them unmodified.
 //! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
 //!    failure.
+//! 5. Pipes and files receive exact sizes, and each column stays where it is. A new column goes last.
 
 use clap::ValueEnum;
 use core::fmt;
 use errors::text::escape_for_terminal;
-use errors::{Diagnostic, Exit};
+use errors::{Diagnostic, Exit, rounded_size_text};
 use serde_json::{Value as Json, json};
 use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -92,6 +94,22 @@ impl Output {
         }
         Ok(self.exit)
     }
+}
+
+/// Whether stdout goes to a program or a file, and not to a person.
+pub(super) fn is_piped() -> bool {
+    static IS_PIPED: LazyLock<bool> = LazyLock::new(|| !io::stdout().is_terminal());
+    *IS_PIPED
+}
+
+/// A size in a column of stdout: "1.5KiB" on a terminal, and otherwise "1536".
+pub(super) fn size_cell(bytes: u64) -> String {
+    if is_piped() { bytes.to_string() } else { rounded_size_text(bytes) }
+}
+
+/// A size in a sentence of stdout: "1.5KiB" on a terminal, and otherwise "1536 bytes".
+pub(super) fn size_phrase(bytes: u64) -> String {
+    if is_piped() { format!("{bytes} bytes") } else { rounded_size_text(bytes) }
 }
 
 /// Builds a table from a header and rows.

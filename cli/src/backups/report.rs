@@ -1,8 +1,8 @@
 //! The progress bars and results of `backup` and `restore`.
 
-use crate::output::{Format, Output, rows};
+use crate::output::{Format, Output, rows, size_phrase};
 use backup::{Counts, Summary};
-use errors::{abbreviate, count_text, key_text, rounded_size_text};
+use errors::{abbreviate, count_text, key_text};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value as Json, json};
 use std::path::Path;
@@ -73,7 +73,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         ),
     ];
     for (name, counts, quota) in names().take(COLLECTIONS_SHOWN) {
-        let quota = quota.map(|bytes| format!(", quota {}", rounded_size_text(*bytes))).unwrap_or_default();
+        let quota = quota.map(|bytes| format!(", quota {}", size_phrase(*bytes))).unwrap_or_default();
         fields.push((
             "collection",
             format!(
@@ -88,7 +88,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         fields.push(("collection", "and others; -o json lists up to 1000".to_owned()));
     }
     fields.push(("versions", format!("up to {}", summary.version_max)));
-    fields.push(("size", rounded_size_text(summary.file_bytes)));
+    fields.push(("size", size_phrase(summary.file_bytes)));
     fields.push(("sha256", sha256.clone()));
 
     let collections: Vec<Json> = names()

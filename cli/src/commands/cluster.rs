@@ -3,13 +3,12 @@
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Output, columns, rows};
+use crate::output::{Output, columns, is_piped, rows, size_cell};
 use clap::Args;
-use errors::{Diagnostic, rounded_size_text};
+use errors::Diagnostic;
 use formats::status::{self, address_of, id_of, kind_name, state_name, version_text, zone_text};
 use proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{IsTerminal, stdout};
 
 /// List the members of the ring.
 #[derive(Debug, Args)]
@@ -23,7 +22,7 @@ pub(crate) struct Members {
 /// Show which nodes hold each range of partitions.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each line is a range of partitions, from FIRST to LAST, whose replica in one slot is on the same node.\n\nExamples:\n  kvnode ring\n  kvnode ring -o json"
+    after_help = "Each line is a range of partitions, from FIRST to LAST, whose replica in one slot is on the same node. A pipe gets the offsets of the range instead.\n\nExamples:\n  kvnode ring\n  kvnode ring -o json"
 )]
 pub(crate) struct Ring {}
 
@@ -55,12 +54,13 @@ fn member_rows(
             size(m.bytes),
             format!("{} ms", m.heard_ago_milliseconds),
             or_dash(m.round_trip_microseconds.map(|us| format!("{us} us")).unwrap_or_default()),
-            or_dash(partitions.unwrap_or_default()),
+            m.end.clone(),
             kind_name(m.kind()).to_owned(),
             version_text(m).to_owned(),
             zone_text(&m.zone),
             size(m.bytes_max),
             or_dash(status::problems(m).join(",")),
+            or_dash(partitions.unwrap_or_default()),
         ]
     };
     let head = [
@@ -72,14 +72,20 @@ fn member_rows(
         "BYTES",
         "HEARD",
         "RTT",
-        "PARTITIONS",
+        "END",
         "KIND",
         "VERSION",
         "ZONE",
         "BYTES_MAX",
         "PROBLEMS",
+        "PARTITIONS",
     ];
-    rows(&head, members.iter().map(row).collect())
+    let mut table = rows(&head, members.iter().map(row).collect());
+    // On a terminal, PARTITIONS takes the place of the 32 digits of END.
+    if let Some(end) = head.iter().position(|name| *name == "END").filter(|_| !is_piped()) {
+        table.iter_mut().for_each(|row| drop(row.swap_remove(end)));
+    }
+    table
 }
 
 /// The cells for a transfer: its partitions, the bytes that are done and left, and the time that is left.
@@ -116,16 +122,16 @@ impl Members {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let client = target.connect().await?;
         let members = client.members().await.map_err(diagnose)?;
-        // Scripts read the table, so its sizes are exact.
+        // The table has exact sizes on a terminal too.
         let exact = |bytes: u64| bytes.to_string();
-        let links = link_rows(&members, rounded_size_text);
+        let links = link_rows(&members, size_cell);
         let (plain, table) = if self.links {
             (columns(&links), link_rows(&members, exact))
         } else {
             let held = partitions_held(&client.ring().await.map_err(diagnose)?);
-            let mut plain = columns(&member_rows(&members, held.as_ref(), rounded_size_text));
+            let mut plain = columns(&member_rows(&members, held.as_ref(), size_cell));
             // In a pipe, each line is a member.
-            if links.len() > 1 && stdout().is_terminal() {
+            if links.len() > 1 && !is_piped() {
                 plain = format!("{plain}\n{}", columns(&links));
             }
             (plain, member_rows(&members, held.as_ref(), exact))
@@ -143,7 +149,7 @@ impl Ring {
         let row = |p: &v1::Piece| {
             // Older nodes report only offsets.
             let bound = |partition: Option<u32>, offset: &str| {
-                partition.map_or_else(|| offset.to_owned(), |n| n.to_string())
+                partition.filter(|_| !is_piped()).map_or_else(|| offset.to_owned(), |n| n.to_string())
             };
             vec![
                 p.slot.to_string(),

@@ -5,7 +5,7 @@ use crate::confirm::confirm;
 use crate::keys::show::key_line;
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Output, columns, rows};
+use crate::output::{Output, columns, rows, size_cell, size_phrase};
 use crate::ring_name::ring_name;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -96,7 +96,7 @@ fn is_at_quota(c: &CollectionSummary) -> bool {
 }
 
 fn quota_text(quota_bytes: Option<u64>) -> String {
-    quota_bytes.map_or_else(|| "none".to_owned(), rounded_size_text)
+    quota_bytes.map_or_else(|| "none".to_owned(), size_cell)
 }
 
 fn row(c: &CollectionSummary) -> Vec<String> {
@@ -104,8 +104,8 @@ fn row(c: &CollectionSummary) -> Vec<String> {
         key_line(&c.name),
         c.keys.to_string(),
         c.leases.to_string(),
-        rounded_size_text(c.bytes),
-        rounded_size_text(data_bytes(c)),
+        size_cell(c.bytes),
+        size_cell(data_bytes(c)),
         quota_text(c.quota_bytes) + if is_at_quota(c) { " (full)" } else { "" },
         c.operations_per_second.to_string(),
         if c.leader_address.is_empty() { "-".to_owned() } else { c.leader_address.clone() },
@@ -144,7 +144,7 @@ async fn set_quota(client: &Client, name: &str, quota_bytes: Option<u64>) -> Res
     client.set_quota(name, quota_bytes).await.map_err(diagnose_new_call)?;
     let shown = key_text(name);
     let plain = match quota_bytes {
-        Some(bytes) => format!("collection \"{shown}\" has a quota of {}", rounded_size_text(bytes)),
+        Some(bytes) => format!("collection \"{shown}\" has a quota of {}", size_phrase(bytes)),
         None => format!("collection \"{shown}\" has no quota"),
     };
     let table = rows(&["COLLECTION", "QUOTA"], vec![vec![shown, quota_text(quota_bytes)]]);

@@ -9,7 +9,7 @@ use crate::keys::pages::Selection;
 use crate::keys::show::{time_text, ttl_text, with_ttl};
 use crate::keys::{hint, listing};
 use crate::options::ClientOptions;
-use crate::output::{Format, Output, print, rows, written};
+use crate::output::{Format, Output, is_piped, print, rows, written};
 use crate::stale::StaleFlags;
 use crate::value_types::{text_as_bytes, with_type_hint};
 use clap::Args;
@@ -189,7 +189,7 @@ impl Get {
             return listing::print(&kv, selection, format).await;
         }
         // A script may capture stderr together with the value.
-        let shows_ttl = format != Format::Plain || io::stdout().is_terminal();
+        let shows_ttl = format != Format::Plain || !is_piped();
         let Stale { value: found, age } = self.read(&kv, key, shows_ttl).await.map_err(diagnose)?;
         let Some((entry, ttl)) = found else {
             return Err(self

@@ -3,7 +3,7 @@
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Output, columns, rows};
+use crate::output::{Output, columns, is_piped, rows};
 use clap::Args;
 use errors::Diagnostic;
 use formats::status::{self, address_of, id_of};
@@ -37,14 +37,15 @@ impl Locate {
                 (replica.owner.as_ref(), if replica.slot == location.home_slot { "home" } else { "" });
             vec![
                 replica.slot.to_string(),
-                partition.clone(),
+                if is_piped() { replica.position.clone() } else { partition.clone() },
                 id_of(owner),
                 address_of(owner),
                 role.to_owned(),
             ]
         };
+        let place = if is_piped() { "POSITION" } else { "PARTITION" };
         let table =
-            rows(&["SLOT", "PARTITION", "NODE", "OVERLAY", ""], location.replicas.iter().map(row).collect());
+            rows(&["SLOT", place, "NODE", "OVERLAY", ""], location.replicas.iter().map(row).collect());
         let mut json = status::location(name, &location);
         if let (Some(collection), Some(object)) = (&self.collection, json.as_object_mut()) {
             object

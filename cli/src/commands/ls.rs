@@ -6,13 +6,12 @@ use crate::keys::pages::Selection;
 use crate::keys::show::key_line;
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Format, Output, print, rows};
+use crate::output::{Format, Output, is_piped, print, rows, size_cell};
 use crate::stale::StaleFlags;
 use clap::Args;
 use client::{Client, Summary};
-use errors::{Diagnostic, Exit, rounded_size_text};
+use errors::{Diagnostic, Exit};
 use serde_json::json;
-use std::io::{self, IsTerminal};
 
 /// List keys in order, or list the collections.
 #[derive(Debug, Args)]
@@ -73,14 +72,14 @@ async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
     let plain: String = all.iter().map(|c| format!("{}\n", key_line(&c.name))).collect();
     let row = |c: &Summary| {
         let (keys, leases, revision) = (c.keys.to_string(), c.leases.to_string(), c.revision.to_string());
-        vec![key_line(&c.name), keys, leases, revision, rounded_size_text(c.bytes)]
+        vec![key_line(&c.name), keys, leases, revision, size_cell(c.bytes)]
     };
     let one = |c: &Summary| json!({ "name": c.name, "keys": c.keys, "leases": c.leases, "revision": c.revision, "bytes": c.bytes });
     let json = json!({ "collections": all.iter().map(one).collect::<Vec<_>>(), "is_whole": is_complete });
     let table = rows(&["COLLECTION", "KEYS", "LEASES", "REVISION", "SIZE"], all.iter().map(row).collect());
     let mut output = Output::new(plain, json, table);
     outage::explain_collections(kv, &mut output, all.is_empty(), is_complete).await?;
-    if io::stdout().is_terminal() {
+    if !is_piped() {
         output
             .notes
             .push("this lists only collections; to list the plain keys, run: kvnode ls ''".to_owned());

@@ -184,9 +184,9 @@ impl Job<'_> {
 
     async fn output(&self, headline: &str) -> Output {
         let ring = ring_name(&self.client, self.target).await;
-        let headline = format!("{headline}\n{}", report::line("target", &ring));
         let mut output =
-            Output { has_changed: true, ..report::output(&headline, &self.flags.file, &self.summary) };
+            Output { has_changed: true, ..report::output(headline, &self.flags.file, &self.summary) };
+        output.plain.extend(format!("{}\n", report::line("target", &ring)).bytes());
         output.table.push(vec!["target".to_owned(), ring.clone()]);
         output.json["target"] = json!(ring);
         output

@@ -2,9 +2,9 @@
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
-use crate::output::{Output, rows};
+use crate::output::{Output, is_piped, rows, size_cell, size_phrase};
 use clap::Args;
-use errors::{Diagnostic, Exit, rounded_size_text};
+use errors::{Diagnostic, Exit};
 use formats::health::{self, Outage};
 use formats::status::{self, address_of, id_of, kind_name, node_text, phase_name, zone_text};
 use proto::v1;
@@ -34,7 +34,7 @@ fn plain(s: &v1::StatusResponse) -> String {
         lines.extend(findings.next());
     }
     let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
-    let (used, limit) = (rounded_size_text(s.bytes), rounded_size_text(s.bytes_max));
+    let (used, limit) = (size_cell(s.bytes), size_phrase(s.bytes_max));
     lines.extend([
         if s.ring.is_empty() { "in no ring".to_owned() } else { format!("ring {}", s.ring) },
         format!(
@@ -49,10 +49,10 @@ fn plain(s: &v1::StatusResponse) -> String {
     lines.extend(Some(s.access.clone()).filter(|access| !access.is_empty()));
     lines.extend(health::durability_summary(s).filter(|_| outage.is_none()));
     lines.extend(s.durability.as_ref().and_then(|d| d.disk.as_ref()).map(|disk| {
-        let used = rounded_size_text(disk.used_bytes);
+        let used = size_phrase(disk.used_bytes);
         let free = match disk.free_bytes {
-            UNLIMITED_BYTES_MIN.. => "without a size limit".to_owned(),
-            bytes => format!("{} free", rounded_size_text(bytes)),
+            UNLIMITED_BYTES_MIN.. if !is_piped() => "without a size limit".to_owned(),
+            bytes => format!("{} free", size_phrase(bytes)),
         };
         format!(
             "{used} on disk in {}, {free}; the last sync took {} us",

@@ -5,9 +5,9 @@
 use super::pages::{KeyPages, Listed, Selection};
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
 use super::{hint, scope_text};
-use crate::output::{Format, Output, TableStream, print_now, print_stderr};
+use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
 use client::Client;
-use errors::{Diagnostic, Exit, count_text, rounded_size_text};
+use errors::{Diagnostic, Exit, count_text};
 use serde_json::{Value as Json, json};
 
 const JSON_START: &str = "{\"items\":[";
@@ -36,7 +36,7 @@ fn row(listed: &Listed, has_values: bool) -> Vec<String> {
     let mut row = vec![key_line(listed.key())];
     match listed {
         Listed::Plain(key, _) => {
-            row.extend([key.version.to_string(), rounded_size_text(key.value_bytes), ttl_text(key.ttl)]);
+            row.extend([key.version.to_string(), size_cell(key.value_bytes), ttl_text(key.ttl)]);
         }
         Listed::Item(item) => row.extend([item.changed.to_string(), lease_text(item.lease)]),
     }

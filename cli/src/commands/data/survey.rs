@@ -147,10 +147,9 @@ impl Survey {
         ];
         let text = |name: &str, value: &Json| match value.as_str() {
             // The lost part of the log may hold the last writes of any replica, which leaves no gap.
-            _ if name == "replicas_damaged" && is_log_damaged => match damaged {
-                0 => "unknown: any replica may have lost writes".to_owned(),
-                _ => format!("at least {damaged}: any replica may have lost writes"),
-            },
+            _ if name == "replicas_damaged" && is_log_damaged => {
+                format!("{damaged} or more: any replica may have lost writes")
+            }
             Some(text) => text.to_owned(),
             None if value.is_null() => "-".to_owned(),
             None => value.to_string(),
