@@ -238,17 +238,9 @@ impl VirtualNode {
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_for_join(events, joined));
         let running = event_loop::start(LoopSetup {
-            core: Box::new(core),
-            clock,
-            peers: Arc::clone(&peers),
-            calls,
             events: events_in,
-            tracer: None,
-            recent: Arc::default(),
-            wal: None,
             overlay: Some(listener),
-            clients: None,
-            io_threads: 0,
+            ..LoopSetup::new(Box::new(core), clock, Arc::clone(&peers), calls)
         });
         let running = running.map_err(|e| format!("cannot start its thread: {e}"))?;
         let node = VirtualNode { handle, peers, is_ending: false, _running: running, _tasks: tasks };

@@ -49,6 +49,20 @@ pub struct LoopSetup {
     pub io_threads: usize,
 }
 
+impl LoopSetup {
+    /// A loop without listeners, a WAL or tracing, whose events are dropped.
+    pub fn new(
+        core: Box<dyn Core + Send>,
+        clock: Clock,
+        peers: Arc<Peers>,
+        calls: mpsc::Receiver<QueuedRequest>,
+    ) -> LoopSetup {
+        let (events, recent) = (mpsc::channel(1).0, Arc::default());
+        let (tracer, wal, overlay, clients) = (None, None, None, None);
+        LoopSetup { core, clock, peers, calls, events, tracer, recent, wal, overlay, clients, io_threads: 0 }
+    }
+}
+
 impl fmt::Debug for LoopSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LoopSetup").field("me", &self.peers.me()).finish_non_exhaustive()
