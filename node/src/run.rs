@@ -145,10 +145,11 @@ impl NodeProcess {
         }
         let settings = &setup.settings;
         let start = start_request(settings, &sockets, is_restored, repair.is_some());
+        let mode = start.mode;
         if let Some(repair) = &repair {
             repair.announce(start.has_peers().await)?;
         }
-        announce(&setup, start.mode, node, &sockets);
+        announce(&setup, mode, node, &sockets);
 
         let (handle, calls) = NodeHandle::channel(CALLS_WAITING_MAX);
         let (events_in, events) = mpsc::channel(EVENTS_WAITING_MAX);
@@ -174,9 +175,9 @@ impl NodeProcess {
         let internal = RunError::internal;
         let server =
             ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
-        let seed = sockets.selected_by.filter(|_| start.mode != StartMode::Create);
+        let seed = sockets.selected_by.filter(|_| mode != StartMode::Create);
         let readdressed = seed.map(|seed| better_address(sockets.bound.ip(), seed, server.first_read()));
-        let opened = gate::open(start.mode == StartMode::Create, server.first_read(), &shutdown);
+        let opened = gate::open(mode == StartMode::Create, server.first_read(), &shutdown);
         let server = server.with_etcd_listeners(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
         clients.spawn(server.ended());
@@ -186,10 +187,6 @@ impl NodeProcess {
         let listeners = erlang_port::listen_beside(http, erlang, &setup, api.clone(), ports);
         let (wal, wal_threads) = wal.unzip();
         let running = event_loop::start(LoopSetup {
-            core: Box::new(core),
-            clock,
-            peers: Arc::clone(&peers),
-            calls,
             events: events_in,
             tracer,
             recent,
@@ -197,6 +194,7 @@ impl NodeProcess {
             overlay: Some(overlay),
             clients: Some(listeners),
             io_threads: settings.io_threads,
+            ..LoopSetup::new(Box::new(core), clock, Arc::clone(&peers), calls)
         })
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
@@ -204,7 +202,6 @@ impl NodeProcess {
             let discovery = settings.discovery.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns.run(api, discovery)));
         }
-        let mode = start.mode;
         let superseded = JoinSet::from_iter([copies::superseded(peers.watch_duplicates(), handle.clone())]);
         tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));
         Ok(NodeProcess {
@@ -348,8 +345,6 @@ fn virtual_nodes(setup: &Setup, first: NodeRef, client: SocketAddr) -> Arc<Virtu
 fn server_info(setup: &Setup, sockets: &Sockets, peers: &Arc<Peers>) -> ServerInfo {
     ServerInfo {
         settings: setup.settings.clone(),
-        key_bytes_max: setup.settings.core.key_bytes_max,
-        value_bytes_max: setup.settings.core.value_bytes_max,
         traffic: Arc::clone(peers.traffic()),
         memory_budget: Arc::clone(peers.memory_budget()),
         peers: Some(Arc::clone(peers)),

@@ -16,7 +16,7 @@ pub struct EffectiveSetting {
 }
 
 /// Lists every setting, for the dashboard.
-pub fn effective_settings(layers: &Layers) -> Vec<EffectiveSetting> {
+pub(crate) fn effective_settings(layers: &Layers) -> Vec<EffectiveSetting> {
     let one = |s: &Setting| {
         let (value, origin) = layers.get_for_display(s.name);
         EffectiveSetting { name: s.name, value: value.to_owned(), origin: origin.to_string(), help: s.help }

@@ -32,12 +32,6 @@ pub struct EtcdLimits {
     pub progress_interval: Duration,
 }
 
-impl Default for EtcdLimits {
-    fn default() -> EtcdLimits {
-        EtcdLimits { request_bytes_max: 3 << 19, progress_interval: Duration::from_secs(5) }
-    }
-}
-
 impl EtcdLimits {
     pub(crate) fn from_layers(layers: &Layers) -> Result<EtcdLimits, Diagnostic> {
         let size = |text: &str| {
@@ -86,7 +80,6 @@ pub(crate) fn listeners(text: &str) -> Result<Vec<EtcdListen>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
 
     #[test]
     fn each_listener_has_its_own_address_and_may_name_a_key_space() {
@@ -99,11 +92,5 @@ mod tests {
         for wrong in ["10.0.0.1=", "=a", "10.0.0.1=a,10.0.0.1:2379=b", "10.0.0.1=two words"] {
             assert!(listeners(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn the_default_limits_are_those_of_the_settings_table() {
-        let layers = Layers::resolve(&BTreeMap::new(), &BTreeMap::new(), None).unwrap();
-        assert_eq!(EtcdLimits::from_layers(&layers).unwrap(), EtcdLimits::default());
     }
 }

@@ -22,7 +22,7 @@ mod settings;
 mod validation;
 
 pub use auto::{AddressReason, AutoAddress, reachable};
-pub use effective::{EffectiveSetting, effective_settings};
+pub use effective::EffectiveSetting;
 pub use environment::{check_client_variables, check_variables, env_value, environment};
 pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};

@@ -56,8 +56,6 @@ pub struct Settings {
     pub create: bool,
     /// Whether the replication factor was set explicitly, so that a ring with another one is a conflict.
     pub replication_factor_is_given: bool,
-    /// The memory limit for data.
-    pub max_memory_bytes: u64,
     /// The core's limits and timeouts.
     pub core: dht::Config,
     /// The maximum size of a JSON-RPC request body.
@@ -156,7 +154,6 @@ impl Settings {
             erlang: ErlangSettings::from_layers(layers, security(layers)?.is_some())?,
             create: checked(layers, "create", parse::boolean)?,
             replication_factor_is_given: *layers.get("replication-factor").1 != Origin::Default,
-            max_memory_bytes,
             core: core_config(layers, max_memory_bytes)?,
             jsonrpc_bytes_max: checked(layers, "jsonrpc-bytes-max", bytes)?,
             connections_max: checked(layers, "connections-max", count)?,

@@ -37,10 +37,6 @@ pub struct ServerInfo {
     pub started: Instant,
     /// The settings with which the node has started.
     pub settings: Settings,
-    /// Keys longer than this are refused.
-    pub key_bytes_max: usize,
-    /// Values longer than this are refused.
-    pub value_bytes_max: usize,
     /// The most operations in one batch or transaction call.
     pub batch_operations_max: usize,
     /// The nodes that the process runs besides its first, or `None` if it cannot run any.
@@ -80,7 +76,6 @@ pub struct ServerInfo {
 impl ServerInfo {
     /// The program's version and the default settings; started now.
     pub fn new(overlay_addr: SocketAddr, client_addr: SocketAddr) -> ServerInfo {
-        let core = dht::Config::default();
         ServerInfo {
             version: env!("CARGO_PKG_VERSION"),
             overlay_addr,
@@ -88,8 +83,6 @@ impl ServerInfo {
             client_bound: client_addr,
             started: Instant::now(),
             settings: Settings::default(),
-            key_bytes_max: core.key_bytes_max,
-            value_bytes_max: core.value_bytes_max,
             batch_operations_max: 1000,
             virtual_nodes: None,
             probe_interval: Duration::from_secs(1),
