@@ -7,6 +7,7 @@ pub mod run_error;
 mod seeds;
 pub mod serve;
 pub mod setup;
+mod test_hooks;
 mod welcome;
 
 use http_server::protocol::Constructor;

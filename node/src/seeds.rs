@@ -1,5 +1,6 @@
 //! Seed hosts (`--join`): resolved at start-up, and again periodically.
 
+use crate::test_hooks;
 use config::Host;
 use core::time::Duration;
 use futures_util::future::join_all;
@@ -89,7 +90,8 @@ impl StartRequest {
         if self.mode == StartMode::Create && !seeds.is_empty() {
             seeds.push(self.own.1);
         }
-        Request::Start { seeds, skip_probation: false, replication_factor: self.replication_factor }
+        let skip_probation = test_hooks::skips_probation() && seeds.iter().all(|s| *s == self.own.1);
+        Request::Start { seeds, skip_probation, replication_factor: self.replication_factor }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::run::{self, RunOutcome};
 use crate::run_error::RunError;
 use crate::setup::Setup;
+use crate::test_hooks;
 use config::Settings;
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
@@ -68,7 +69,7 @@ fn raise_and_check_limits(io_threads: u64) -> Result<(), Diagnostic> {
 
 /// Runs the server until it is told to stop. Does not return after a clean end: the process exits at once,
 /// without waiting for tasks that are left.
-pub fn serve(settings: Settings, _: Vec<config::EffectiveSetting>) -> Result<(), Diagnostic> {
+pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     raise_and_check_limits(u64::try_from(settings.io_threads).unwrap_or(0))?;
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {
         Diagnostic::new(
@@ -79,6 +80,9 @@ pub fn serve(settings: Settings, _: Vec<config::EffectiveSetting>) -> Result<(),
         )
     })?;
     let mut setup = Setup { log, ..Setup::new(settings)? };
+    if let Some(partitions) = test_hooks::partitions() {
+        setup.settings.core.partitions = partitions;
+    }
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
