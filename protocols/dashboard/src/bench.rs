@@ -298,14 +298,22 @@ mod tests {
             ("clients", json!(0), "from 1 to 128"),
             ("keys", json!("many"), "from 1 to 10000"),
             ("reads_percent", json!(101), "from 0 to 100"),
-            ("value_bytes", json!(65536), "from 0 to 65536"),
+            ("value_bytes", json!(65_537), "from 0 to 65536"),
         ] {
             let mut params = params.clone();
             params[name] = value;
-            params["keys"] = if name == "value_bytes" { json!(1025) } else { params["keys"].clone() };
             let cause = BenchParams::parse(&params).expect_err(name).1["error"]["cause"].to_string();
-            let is_whole = name == "value_bytes" && cause.contains("67108864 bytes");
-            assert!(cause.contains(reason) || is_whole, "{cause}");
+            assert!(cause.contains(name) && cause.contains(reason), "{cause}");
         }
+    }
+
+    #[test]
+    fn the_total_size_of_the_values_is_bounded() {
+        let mut params =
+            json!({ "seconds": 1, "clients": 1, "keys": 1024, "value_bytes": 65_536, "reads_percent": 0 });
+        BenchParams::parse(&params).expect("exactly at both limits");
+        params["keys"] = json!(1025);
+        let cause = BenchParams::parse(&params).expect_err("too much").1["error"]["cause"].to_string();
+        assert!(cause.contains("67108864 bytes"), "{cause}");
     }
 }
