@@ -17,14 +17,13 @@ use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
-use runtime::event_loop::{CoreHandle, DeadlineExpired};
+use runtime::event_loop::CoreHandle;
 use runtime::handle::HandleError;
 use runtime::tenant::Tenant;
 use runtime::{offload, task};
 use service::collections::{
     CollectionError, QueryPermit, edit_result, first_page, page_result, query_request, read_only_txn,
 };
-use service::error::deadline_exceeded;
 use std::sync::Arc;
 use store::StoreError;
 use store::collection::{CollectionItem, RangePage, RangeQuery};
@@ -239,20 +238,12 @@ impl EtcdCall<'_> {
     /// Submits a request that has been authorized.
     fn submit(self, request: Request, answer: impl FnOnce(Reply, KeySpace, Responder) + 'static) {
         let EtcdCall { core, key_space, context, responder, .. } = self;
-        let tenant = Tenant::of_request(&context.caller, &request);
-        responder.charge_to(tenant);
-        let done = move |reply: Result<Reply, DeadlineExpired>| match reply {
-            Ok(reply) => {
-                if let Some(revision) = confirmed_revision(&reply) {
-                    key_space.leadership.heard(revision);
-                }
-                answer(reply, key_space, responder);
+        responder.submit(core, &context, request, move |reply, responder| {
+            if let Some(revision) = confirmed_revision(&reply) {
+                key_space.leadership.heard(revision);
             }
-            Err(DeadlineExpired) => {
-                responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into())
-            }
-        };
-        core.submit(tenant, request, context.parent, context.timeout, Box::new(done));
+            answer(reply, key_space, responder);
+        });
     }
 }
 

@@ -118,12 +118,7 @@ impl KvCall<'_> {
             Ok(prepared) => prepared,
             Err(error) => return responder.send_status(error.into()),
         };
-        let tenant = Tenant::of_request(&context.caller, &request);
-        responder.charge_to(tenant);
-        let answer = move |reply: Result<Reply, DeadlineExpired>| {
-            let Ok(reply) = reply else {
-                return responder.send_status(deadline_exceeded(context.timeout.unwrap_or_default()).into());
-            };
+        responder.submit(core, &context, request, move |reply, responder| {
             let is_expensive = offload::is_expensive(&reply);
             if let Reply::Value { value: Some(value), version } = reply.without_age() {
                 let stale =
@@ -142,8 +137,7 @@ impl KvCall<'_> {
                 }
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
-        };
-        core.submit(tenant, request, context.parent, context.timeout, Box::new(answer));
+        });
     }
 
     fn batch(self, message: Bytes) {

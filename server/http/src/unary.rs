@@ -12,13 +12,15 @@ use h2::SendStream;
 use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use messages::Reply;
 use prost::Message;
 use proto::error::ApiError;
 use proto::framing::framed;
 use runtime::allocator::reclaim_freed_blocks;
-use runtime::event_loop::CoreHandle;
+use runtime::event_loop::{CoreHandle, DeadlineExpired};
 use runtime::memory_budget::{ConnectionQuota, Reservation};
 use runtime::tenant::Tenant;
+use service::error::deadline_exceeded;
 use telemetry::traces::TraceParent;
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -83,6 +85,23 @@ impl Responder {
     #[inline]
     pub fn charge_to(&self, tenant: Option<Tenant>) {
         self.quota.charge_to(tenant);
+    }
+
+    /// Charges an authorized request to its tenant and submits it. `answer` gets the reply, unless the client's deadline passes.
+    pub fn submit(
+        self,
+        core: &CoreHandle,
+        context: &RequestContext,
+        request: messages::Request,
+        answer: impl FnOnce(Reply, Responder) + 'static,
+    ) {
+        let (tenant, timeout) = (Tenant::of_request(&context.caller, &request), context.timeout);
+        self.charge_to(tenant);
+        let done = move |reply| match reply {
+            Ok(reply) => answer(reply, self),
+            Err(DeadlineExpired) => self.send_status(deadline_exceeded(timeout.unwrap_or_default()).into()),
+        };
+        core.submit(tenant, request, context.parent, timeout, Box::new(done));
     }
 
     /// Counts the decoded request towards the node's memory until it is answered.
