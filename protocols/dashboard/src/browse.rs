@@ -2,12 +2,12 @@
 //!
 //! Invariant: partitions that a stale listing could not reach are counted, never skipped silently.
 
-use super::fallback::{Fallback, milliseconds};
+use super::fallback::Fallback;
 use super::response::{Answer, api_error_json, bad_request, field};
 use messages::stale::Staleness;
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::plain_keys::PlainKey;
+use service::plain_keys::{PlainKey, milliseconds};
 
 /// Limit on keys per response, whatever the request says.
 const KEYS_MAX: usize = 100;

@@ -13,6 +13,7 @@ use proto::error::ApiError;
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::collections::Stale;
+use service::plain_keys::milliseconds;
 use tokio::time::timeout;
 
 /// How long a linearizable read may take while this node knows of partitions without a quorum.
@@ -91,10 +92,6 @@ impl<'a> Fallback<'a> {
         };
         response
     }
-}
-
-pub(super) fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
 /// Whether this node knows of partitions without a quorum. The caller need not have the permission to monitor.

@@ -3,7 +3,7 @@
 //! Invariant: a write that names the key's version keeps its TTL, unless the request says otherwise.
 
 use super::expiry::Expiry;
-use super::fallback::{Fallback, milliseconds};
+use super::fallback::Fallback;
 use super::response::{JsonResponse, api_error_json, bad_request, error_json};
 use super::values::{value_json, value_of};
 use errors::Diagnostic;
@@ -12,8 +12,8 @@ use messages::message::ReplicaKeyState;
 use messages::{Reply, Request};
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::error::{closed, failure, refusal, unexpected};
-use service::plain_keys::Ttl;
+use service::error::{closed, explain};
+use service::plain_keys::{Ttl, milliseconds};
 use store::{Change, Condition, Key, Value};
 
 fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
@@ -72,13 +72,10 @@ async fn get(api: &Api, key: &str, body: &Json) -> Result<JsonResponse, JsonResp
     let found = fallback.read(|staleness| api.read_key(key, staleness)).await;
     let json = match found.map_err(|e| api_error_json(&e))? {
         None => json!({ "key": key, "version": "0", "value": null }),
-        Some(entry) => {
-            let ttl_ms = if let Ttl::Remaining(ttl) = entry.ttl { Some(milliseconds(ttl)) } else { None };
-            json!({
-                "key": key, "version": entry.version.to_string(), "value": value_json(&entry.value),
-                "ttl_milliseconds": ttl_ms, "is_ttl_unknown": matches!(entry.ttl, Ttl::Unknown),
-            })
-        }
+        Some(entry) => json!({
+            "key": key, "version": entry.version.to_string(), "value": value_json(&entry.value),
+            "ttl_milliseconds": entry.ttl.remaining_ms(), "is_ttl_unknown": entry.ttl == Ttl::Unknown,
+        }),
     };
     Ok((200, fallback.label(json)))
 }
@@ -128,17 +125,14 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
             let replicas: Vec<Json> = replicas.iter().map(replica_json).collect();
             (200, json!({ "key": key, "replicas": replicas }))
         }
-        Reply::Refused { refusal: r, version, value } => {
-            let (code, mut json) = api_error_json(&refusal(&r, key, version, value.as_ref()));
-            if let Some(o) = json.as_object_mut() {
-                let present =
+        other => {
+            let (code, mut json) = api_error_json(&explain(key, &other));
+            if let Reply::Refused { version, value, .. } = other {
+                json["present"] =
                     json!({ "version": version.to_string(), "value": value.as_ref().map(value_json) });
-                o.insert("present".to_owned(), present);
             }
             (code, json)
         }
-        Reply::Failed(f) => api_error_json(&failure(&f, key)),
-        other => api_error_json(&unexpected(&other)),
     }
 }
 

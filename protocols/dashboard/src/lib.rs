@@ -309,7 +309,7 @@ impl Dashboard {
             "bench/start" | "bench/stop" if let Err(report) = may_bench() => error_json(&report),
             "locate" => self.locate(&body).await,
             "leave" => self.leave().await,
-            "transact" => transact::handle(&self.api, &body).await,
+            "transact" => into_response(transact::handle(&self.api, &body).await),
             "browse" => into_response(browse::page(&self.api, &body).await),
             "bench/start" => self.bench.start(&self.api, &self.shutdown, &body),
             "bench/stop" => self.bench.stop(),

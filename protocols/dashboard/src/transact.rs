@@ -4,17 +4,16 @@
 //! if nothing that it read has changed. The log is opaque to the page, as to every client.
 
 use super::keys::reply_json;
-use super::response::{JsonResponse, api_error_json, bad_request};
+use super::response::{Answer, JsonResponse, api_error_json, bad_request};
 use super::values::value_of;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::tx::{Step, TxLog};
-use messages::{Failure, Reply, Request};
 use proto::transaction_log;
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::error::{closed, failure, unexpected};
+use service::error::failure;
 use service::limits::check_log_keys;
 use store::{Change, CommitId, CommitSessionId, Condition, Key};
 use tokio::time::Instant;
@@ -67,13 +66,7 @@ fn random_op_id() -> Result<CommitId, JsonResponse> {
 }
 
 /// Executes the operations in `body`, and commits if it says so.
-pub(super) async fn handle(api: &Api, body: &Json) -> JsonResponse {
-    match try_handle(api, body).await {
-        Ok(answer) | Err(answer) => answer,
-    }
-}
-
-async fn try_handle(api: &Api, body: &Json) -> Result<JsonResponse, JsonResponse> {
+pub(super) async fn handle(api: &Api, body: &Json) -> Answer {
     let log = log_of(body)?;
     let Some(operations) = body.get("operations").and_then(Json::as_array) else {
         return Err(bad_request("\"operations\" is missing"));
@@ -97,45 +90,30 @@ async fn try_handle(api: &Api, body: &Json) -> Result<JsonResponse, JsonResponse
     let (mut tries, began) = (0, Instant::now());
     loop {
         tries += 1;
-        let request = Request::Transact(Box::new(txn.clone()));
-        let reply = match api.handle().request(request).await {
-            Ok(reply) => reply,
-            // The node has stopped, but the first attempt may still have been applied.
-            Err(_) if txn.is_retry => Reply::Failed(Failure::Unknown { waited: began.elapsed() }),
-            Err(e) => return Err(api_error_json(&closed(e))),
+        let error = match api.transact(None, txn.clone(), began).await {
+            Ok(done) => return Ok(result_json(&names, done)),
+            Err(error) => error,
         };
-        let is_unknown = matches!(reply, Reply::Failed(Failure::Unknown { .. }));
-        if is_unknown && txn.op.is_some() && tries < ATTEMPTS_MAX {
-            txn.is_retry = true;
-            continue;
+        if error.diagnostic().code != errors::OUTCOME_UNKNOWN || !is_idempotent || tries == ATTEMPTS_MAX {
+            return Err(api_error_json(&error));
         }
-        // A failed retry does not prove that the first attempt was not applied.
-        let is_in_doubt = txn.is_retry && matches!(reply, Reply::Failed(_));
-        let reply =
-            if is_in_doubt { Reply::Failed(Failure::Unknown { waited: began.elapsed() }) } else { reply };
-        return if let Reply::Transacted(done) = reply {
-            Ok(result_json(&names, *done))
-        } else if let Reply::Failed(f) = &reply {
-            Err(api_error_json(&failure(f, names.first().map_or("", String::as_str))))
-        } else {
-            Err(api_error_json(&unexpected(&reply)))
-        };
+        txn.is_retry = true;
     }
 }
 
-fn result_json(names: &[String], done: TxResponse) -> JsonResponse {
+fn result_json(names: &[String], done: TxResponse) -> Json {
     let name = |k: &Key| String::from_utf8_lossy(k.as_bytes()).into_owned();
     let results: Vec<Json> = names.iter().zip(done.results).map(|(n, r)| reply_json(n, r).1).collect();
     let log = STANDARD.encode(transaction_log::encode(&done.log));
     match done.outcome {
-        TxOutcome::Open => (200, json!({ "state": "open", "log": log, "results": results })),
-        TxOutcome::Committed(_) => (200, json!({ "state": "committed", "results": results })),
+        TxOutcome::Open => json!({ "state": "open", "log": log, "results": results }),
+        TxOutcome::Committed(_) => json!({ "state": "committed", "results": results }),
         TxOutcome::Failed(key) => {
-            (200, json!({ "state": "failed", "failed_key": name(&key), "results": results }))
+            json!({ "state": "failed", "failed_key": name(&key), "results": results })
         }
         TxOutcome::Conflict(keys) => {
             let keys: Vec<String> = keys.iter().take(OPERATIONS_MAX).map(name).collect();
-            (200, json!({ "state": "conflict", "conflict_keys": keys }))
+            json!({ "state": "conflict", "conflict_keys": keys })
         }
     }
 }

@@ -96,13 +96,9 @@ impl Service for GrpcApi {
         let name = collection_key(&r.collection)?;
         self.check_length(operations(&r), "send it as several changes")?;
         let txn: Txn = edit_from_wire(r).map_err(malformed)?;
-        let edited = self
-            .collections()
-            .edit(&name, CollectionEdit::Txn(txn))
-            .await
-            .map_err(|t| collection_error(&name, t))?;
-        let done = edited.txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
-        Ok(Response::new(edited_to_wire(&done, edited.revision)))
+        let done = self.collections().transact(&name, txn).await;
+        let (revision, done) = done.map_err(|t| collection_error(&name, t))?;
+        Ok(Response::new(edited_to_wire(&done, revision)))
     }
 
     async fn grant(&self, r: Request<v1::GrantRequest>) -> Result<Response<v1::GrantResponse>, Status> {

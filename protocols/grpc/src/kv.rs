@@ -16,8 +16,7 @@ use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
 use proto::v1::{self, BatchRequest, BatchResponse};
 use service::error::{
-    closed, failure, not_found, patch_error, refusal, refusal_of, unexpected, value_too_long,
-    version_of_missing_key,
+    closed, explain, failure, not_found, patch_error, refusal_of, value_too_long, version_of_missing_key,
 };
 use service::limits::VALUES_BYTES_MAX;
 use store::patch::Patch;
@@ -386,11 +385,7 @@ fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), Change
         Reply::Refused { refusal: ChangeRefusal::NotFound, version, .. } => {
             Err(ChangeError::NotFound(version))
         }
-        Reply::Refused { refusal: r, version, value } => {
-            Err(ChangeError::Other(refusal(&r, key, version, value.as_ref())))
-        }
-        Reply::Failed(f) => Err(ChangeError::Other(failure(&f, key))),
-        other => Err(ChangeError::Other(unexpected(&other))),
+        other => Err(ChangeError::Other(explain(key, &other))),
     }
 }
 
@@ -416,10 +411,7 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
             }
             Ok(v1::GetResponse { stale: Some(stale), ..finish_get(key, *read)? })
         }
-        Reply::Failed(f) => Err(failure(&f, key)),
-        // A transaction held the key's lock for too long.
-        Reply::Refused { refusal: r, version, value } => Err(refusal(&r, key, version, value.as_ref())),
-        other => Err(unexpected(&other)),
+        other => Err(explain(key, &other)),
     }
 }
 

@@ -19,7 +19,7 @@ use runtime::request_budget;
 use service::collections::{CollectionError, QueueEntry, QueuePosition, WaitQueue};
 use service::error::collection_error;
 use store::collection::{KeyRange, Op, Txn, TxnOpResult};
-use store::{CollectionEdit, Key, LeaseId, Value};
+use store::{Key, LeaseId, Value};
 
 /// A waiter reads its own entry this often. That ends the call if the node is cut off or the user has lost access.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -91,9 +91,9 @@ impl GrpcApi {
         let (collection, lease) = validate(&r.collection, &r.name, r.lease)?;
         let key = self.collections().lock_queue(&collection, r.name.as_bytes()).key(lease);
         let delete = Txn::unconditional(Op::Delete { span: KeyRange::one(key), include_previous: false });
-        let edited = self.collections().edit(&collection, CollectionEdit::Txn(delete)).await;
-        let done = edited.map_err(|e| collection_error(&collection, e))?.txn;
-        match done.as_ref().and_then(|done| done.results.first()) {
+        let edited = self.collections().transact(&collection, delete).await;
+        let (_, done) = edited.map_err(|e| collection_error(&collection, e))?;
+        match done.results.first() {
             Some(TxnOpResult::Deleted { count, .. }) => Ok(v1::UnlockResponse { existed: *count > 0 }),
             _ => Err(collection_error(&collection, CollectionError::UnexpectedReply)),
         }

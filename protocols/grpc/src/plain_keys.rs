@@ -1,7 +1,6 @@
 //! `Describe` and `ListKeys` of `kvnode.v1.Kv`.
 
 use crate::GrpcApi;
-use core::time::Duration;
 use messages::stale::Staleness;
 use proto::client_api::value_to_wire;
 use proto::error::ApiError;
@@ -9,15 +8,10 @@ use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1;
 use service::Api;
 use service::error::not_found;
-use service::plain_keys::{PlainKey, Ttl};
+use service::plain_keys::{PlainKey, Ttl, milliseconds};
 
 fn staleness(stale: v1::StaleRead) -> Staleness {
     Staleness { age_max: stale.age_max(), prefers_current: false }
-}
-
-/// Rounded up, so that a copy of the key does not expire early.
-fn milliseconds(ttl: Duration) -> u64 {
-    u64::try_from(ttl.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
 /// The error for a key that a read has not found. That of a stale read has its age.
@@ -36,11 +30,7 @@ impl GrpcApi {
             value: Some(value_to_wire(&entry.value)),
             version: entry.version,
             stale,
-            ttl_milliseconds: if let Ttl::Remaining(ttl) = entry.ttl {
-                Some(milliseconds(ttl))
-            } else {
-                None
-            },
+            ttl_milliseconds: entry.ttl.remaining_ms(),
             is_ttl_unknown: entry.ttl == Ttl::Unknown,
         })
     }

@@ -18,7 +18,7 @@ use proto::v1::operation_result::Kind as Done;
 use proto::v1::transactions_server::Transactions;
 use proto::v1::{self, ExecuteRequest, ExecuteResponse, OperationResult};
 use runtime::request_budget;
-use service::error::{closed, failure, transaction_conflict, unexpected};
+use service::error::{failure, transaction_conflict};
 use service::limits::{VALUES_BYTES_MAX, check_log_keys};
 use sha2::{Digest, Sha256};
 use store::{CommitId, CommitSessionId};
@@ -126,7 +126,6 @@ fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
 }
 
 impl GrpcApi {
-    #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
     async fn transact(
         &self,
         parent: Option<TraceParent>,
@@ -149,13 +148,6 @@ impl GrpcApi {
             steps.push(one.step);
             finishes.push(one.finish);
         }
-        let key = steps.first().map(|s| String::from_utf8_lossy(s.key.as_bytes()).into_owned());
-        let writes = log.writes().next().is_some() || steps.iter().any(|s| s.change.is_some());
-        if r.repeated_commit && op.is_none() && writes {
-            // Without an ID the outcome of the first attempt is unknown, and a retry could apply it twice.
-            let unknown = Failure::Unknown { waited: Duration::ZERO };
-            return Err(failure(&unknown, key.as_deref().unwrap_or_default()));
-        }
         let tx_request = TxRequest {
             log,
             steps,
@@ -165,33 +157,7 @@ impl GrpcApi {
             conflicts: r.conflicts,
             is_read_only: r.only_reads,
         };
-        let began = Instant::now();
-        let request = CoreRequest::Transact(Box::new(tx_request));
-        let stopped = |c| {
-            if r.repeated_commit {
-                // This attempt was not applied, but the first one may have been.
-                let unknown = Failure::Unknown { waited: began.elapsed() };
-                return failure(&unknown, key.as_deref().unwrap_or_default());
-            }
-            closed(c)
-        };
-        let pending = self.handle().submit_in(parent, request).await.map_err(stopped)?;
-        let reply = pending.answer().await.map_err(stopped)?;
-        let done = match reply {
-            Reply::Transacted(done) => done,
-            Reply::Failed(f) => {
-                // Every node rejects such a request, so the first attempt was rejected too.
-                let is_invalid_request = matches!(f, Failure::KeyReserved | Failure::KeyNotInLog);
-                // A retry that fails on this node's limits or state says nothing about the first attempt.
-                let f = if r.repeated_commit && !is_invalid_request {
-                    Failure::Unknown { waited: began.elapsed() }
-                } else {
-                    f
-                };
-                return Err(failure(&f, key.as_deref().unwrap_or_default()));
-            }
-            other => return Err(unexpected(&other)),
-        };
+        let done = self.0.transact(parent, tx_request, Instant::now()).await?;
         let (committed, failed_key) = match &done.outcome {
             TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
             TxOutcome::Open => (false, None),

@@ -1,6 +1,6 @@
 //! Connects [`Server`] to a running node: core requests, virtual nodes and permissions.
 
-use crate::api::executor::{Executor, explain};
+use crate::api::executor::Executor;
 use crate::api::lists::Equality;
 use crate::api::operation::Operation;
 use crate::api::process::ReplicaListing;
@@ -29,7 +29,7 @@ use runtime::handle::NodeHandle;
 use runtime::memory_budget::ConnectionQuota;
 use runtime::{offload, request_budget};
 use service::Api;
-use service::error::closed;
+use service::error::{closed, explain};
 use service::info::ServerInfo;
 use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;

@@ -39,7 +39,7 @@ use runtime::tenant::Tenant;
 use shares::ReadPermits;
 use stale::OldestAge;
 use std::sync::Arc;
-use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn};
+use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn, TxnResult};
 use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 
 /// The most work that one page of a range may cause at the leader.
@@ -198,6 +198,12 @@ impl Collections {
             }
             (edited, _) => edited,
         }
+    }
+
+    /// Runs a transaction. Returns the collection's revision after it, and its result.
+    pub async fn transact(&self, collection: &Key, txn: Txn) -> Result<(u64, TxnResult), CollectionError> {
+        let edited = self.edit(collection, CollectionEdit::Txn(txn)).await?;
+        Ok((edited.revision, edited.txn.ok_or(CollectionError::UnexpectedReply)?))
     }
 
     async fn propose(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {

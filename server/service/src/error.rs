@@ -37,6 +37,17 @@ pub fn unexpected(reply: &Reply) -> ApiError {
         .into()
 }
 
+/// Converts a failed or unexpected reply for `key` into an error.
+pub fn explain(key: &str, reply: &Reply) -> ApiError {
+    if let Reply::Failed(f) = reply {
+        return failure(f, key);
+    }
+    if let Reply::Refused { refusal: r, version, value } = reply {
+        return refusal(r, key, *version, value.as_ref());
+    }
+    unexpected(reply)
+}
+
 /// The error for an operation on `key` that the core could not complete.
 #[allow(clippy::too_many_lines, reason = "it has one arm per failure")]
 pub fn failure(f: &Failure, key: &str) -> ApiError {

@@ -26,6 +26,7 @@ pub mod readiness;
 mod removal;
 pub mod sampler;
 pub mod slot_ranges;
+mod transactions;
 pub mod virtual_nodes;
 
 use auth::Caller;

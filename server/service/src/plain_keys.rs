@@ -54,6 +54,18 @@ pub enum Ttl {
     Unknown,
 }
 
+impl Ttl {
+    /// The remaining time, if the key is known to expire.
+    pub fn remaining_ms(self) -> Option<u64> {
+        if let Ttl::Remaining(ttl) = self { Some(milliseconds(ttl)) } else { None }
+    }
+}
+
+/// A TTL or an age for clients. It is rounded up, so that a copy of the key does not expire early.
+pub fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
+}
+
 /// One version of a plain key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlainEntry {

@@ -36,10 +36,9 @@ async fn apply(api: &Api, name: &Key, key: &Key, expected: i64, op: Op) -> Answe
         failure: vec![Op::Range(RangeQuery::of(span))],
     };
     let failed = |e| api_error_json(&collection_error(name, e));
-    let edited = api.collections().edit(name, CollectionEdit::Txn(txn)).await.map_err(failed)?;
-    let mut done = edited.txn.ok_or_else(|| failed(CollectionError::UnexpectedReply))?;
+    let (revision, mut done) = api.collections().transact(name, txn).await.map_err(failed)?;
     if done.succeeded {
-        return Ok(json!({ "key": text(key), "version": edited.revision.to_string() }));
+        return Ok(json!({ "key": text(key), "version": revision.to_string() }));
     }
     let Some(TxnOpResult::Range(mut found)) = done.results.pop() else {
         return Err(failed(CollectionError::UnexpectedReply));

@@ -15,7 +15,7 @@ use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use runtime::handle::NodeHandle;
 use runtime::offload;
-use service::error::{closed, failure, refusal, unexpected};
+use service::error::{closed, explain, unexpected};
 use service::info::ServerInfo;
 use store::{Change, ChangeOutcome, ChangeRefusal, Condition, Key, Value};
 
@@ -229,17 +229,6 @@ pub fn write_outcome(key: &str, reply: Reply) -> Result<Outcome, ApiError> {
     } else {
         Err(explain(key, &reply))
     }
-}
-
-/// Converts a failed or unexpected reply for `key` into an error.
-pub fn explain(key: &str, reply: &Reply) -> ApiError {
-    if let Reply::Failed(f) = reply {
-        return failure(f, key);
-    }
-    if let Reply::Refused { refusal: r, version, value } = reply {
-        return refusal(r, key, *version, value.as_ref());
-    }
-    unexpected(reply)
 }
 
 fn refused_outcome(

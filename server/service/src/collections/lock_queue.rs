@@ -92,10 +92,9 @@ impl WaitQueue<'_> {
         let mut entry = QueueEntry { key: self.key(lease), lease, create_revision: 0 };
         let mut txn = entry.put(value.clone());
         txn.failure = vec![Op::Range(RangeQuery::of(KeyRange::one(entry.key.clone())))];
-        let edited = self.collections.edit(self.collection, CollectionEdit::Txn(txn)).await?;
-        entry.create_revision = edited.revision;
-        if let Some(TxnOpResult::Range(found)) =
-            edited.txn.ok_or(CollectionError::UnexpectedReply)?.results.first()
+        let (revision, done) = self.collections.transact(self.collection, txn).await?;
+        entry.create_revision = revision;
+        if let Some(TxnOpResult::Range(found)) = done.results.first()
             && let Some(item) = found.items.first()
         {
             entry.create_revision = item.create_revision;

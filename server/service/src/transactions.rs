@@ -1,0 +1,41 @@
+//! Transactions on plain keys.
+//!
+//! Invariant: a retried commit is reported as not applied only if its first attempt cannot have been applied either.
+
+use crate::Api;
+use crate::error::{closed, explain, failure};
+use messages::api::{TxRequest, TxResponse};
+use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
+use telemetry::traces::TraceParent;
+use tokio::time::Instant;
+
+impl Api {
+    /// Executes the steps of a transaction, and commits if it says so. The caller has waited since `began`.
+    pub async fn transact(
+        &self,
+        parent: Option<TraceParent>,
+        txn: TxRequest,
+        began: Instant,
+    ) -> Result<TxResponse, ApiError> {
+        let key = txn.steps.first().map(|s| String::from_utf8_lossy(s.key.as_bytes()).into_owned());
+        let (key, is_retry) = (key.unwrap_or_default(), txn.is_retry);
+        let unknown = || failure(&Failure::Unknown { waited: began.elapsed() }, &key);
+        let writes = txn.log.writes().next().is_some() || txn.steps.iter().any(|s| s.change.is_some());
+        if is_retry && txn.op.is_none() && writes {
+            // Without an ID, a retry could apply it twice.
+            return Err(unknown());
+        }
+        let request = Request::Transact(Box::new(txn));
+        let reply = async { self.handle.submit_in(parent, request).await?.answer().await };
+        match reply.await {
+            Ok(Reply::Transacted(done)) => Ok(*done),
+            // Every node rejects such a request, so the first attempt was rejected too.
+            Ok(Reply::Failed(f @ (Failure::KeyReserved | Failure::KeyNotInLog))) => Err(failure(&f, &key)),
+            // A retry that fails on this node's limits or state says nothing about the first attempt.
+            Ok(Reply::Failed(_)) | Err(_) if is_retry => Err(unknown()),
+            Ok(reply) => Err(explain(&key, &reply)),
+            Err(e) => Err(closed(e)),
+        }
+    }
+}
