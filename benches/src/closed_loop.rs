@@ -1,4 +1,4 @@
-//! A closed-loop load generator: a fixed number of clients, each with one call in flight, for a given time.
+//! The workloads of the benchmarks: a fixed number of clients, each with one call in flight, for a given time.
 
 use crate::echo::wire::EchoMessage;
 use crate::echo::wire::echo_client::EchoClient;
@@ -154,10 +154,15 @@ impl LoadResult {
     /// Awaits a call, and adds its result. Returns whether it has succeeded.
     pub async fn record(&mut self, call: impl Future<Output = Result<(), String>>) -> bool {
         let began = Instant::now();
-        match call.await {
+        let result = call.await;
+        self.add(began.elapsed(), result)
+    }
+
+    fn add(&mut self, took: Duration, result: Result<(), String>) -> bool {
+        match result {
             Ok(()) => {
                 self.done += 1;
-                self.micros.push(u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX));
+                self.micros.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
                 true
             }
             Err(reason) => {
@@ -327,11 +332,6 @@ where
     F: Future<Output = Result<(), String>>,
 {
     let mut outcome = LoadResult::default();
-    while Instant::now() < until {
-        if !outcome.record(call()).await {
-            // Back off, so that immediate failures do not cause a busy loop.
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
+    loadgen::closed_loop(until.into(), || Some(call()), |took, result| outcome.add(took, result)).await;
     outcome
 }

@@ -1,4 +1,4 @@
-//! A closed-loop load generator, for `kvnode bench` and the dashboard.
+//! The closed loop that every benchmark runs, and the load of `kvnode bench` and the dashboard.
 //!
 //! Each client has one operation in flight at a time. Latencies are therefore those seen at that concurrency,
 //! and no operation is dropped while the ring is slow.
@@ -17,6 +17,25 @@ use tokio_util::sync::CancellationToken;
 const LATENCY_US_MAX: u64 = 120_000_000;
 /// Clients share this many shards of statistics: each takes about 300 KB, and contention stays low.
 const STATS_SHARDS: usize = 4;
+/// Without this pause, immediate failures would cause a busy loop.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(10);
+
+/// Runs the operations of one client in turn, until the given time or until `next` has none. `record` gets the latency and
+/// the result of each, and returns whether it has succeeded.
+pub async fn closed_loop<T, F: Future<Output = T>>(
+    until: Instant,
+    mut next: impl FnMut() -> Option<F>,
+    mut record: impl FnMut(Duration, T) -> bool,
+) {
+    while Instant::now() < until {
+        let Some(operation) = next() else { return };
+        let began = Instant::now();
+        let result = operation.await;
+        if !record(began.elapsed(), result) {
+            tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+        }
+    }
+}
 
 /// Counts and latencies for one kind of operation.
 #[derive(Clone, Debug)]
@@ -46,12 +65,13 @@ impl OperationStats {
         Ok(OperationStats { latency_us, done: 0, not_done: 0, unknown: 0, first_error: None })
     }
 
-    fn record(&mut self, took: Duration, result: Result<(), Error>) {
+    /// Returns whether the operation has succeeded.
+    fn record(&mut self, took: Duration, result: Result<(), Error>) -> bool {
         let e = match result {
             Ok(()) => {
                 self.done += 1;
                 self.latency_us.saturating_record(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-                return;
+                return true;
             }
             Err(e) => e,
         };
@@ -60,6 +80,7 @@ impl OperationStats {
             Outcome::Unknown => self.unknown += 1,
         }
         self.first_error.get_or_insert_with(|| e.to_string());
+        false
     }
 
     fn add(&mut self, other: &OperationStats) {
@@ -210,19 +231,24 @@ impl BenchLoad {
         // A resolution of one thousandth is enough for the read/write mix.
         let share = (0..=1000u32).rev().find(|n| f64::from(*n) <= self.ratio * 1000.0).unwrap_or(0);
         let value = self.value();
-        while Instant::now() < until && !stop.is_cancelled() {
+        let next = || {
             let key = self.key((rng.next_u64() >> 16) % self.keys);
             let is_read = (rng.next_u64() >> 20) % 1000 < u64::from(share);
-            let began = Instant::now();
-            let result = if is_read {
-                client.get(&key).await.map(|_| ())
-            } else {
-                client.put(&key, value.clone()).await.map(|_| ())
-            };
-            let took = began.elapsed();
+            let (client, value) = (&client, &value);
+            (!stop.is_cancelled()).then_some(async move {
+                let result = if is_read {
+                    client.get(&key).await.map(|_| ())
+                } else {
+                    client.put(&key, value.clone()).await.map(|_| ())
+                };
+                (is_read, result)
+            })
+        };
+        closed_loop(until, next, |took, (is_read, result)| {
             let [reads, writes] = &mut *tally.lock();
             if is_read { reads.record(took, result) } else { writes.record(took, result) }
-        }
+        })
+        .await;
     }
 
     /// Runs the load for `duration` or until `stop`, assigning `clients` round-robin. Every operation has

@@ -10,7 +10,10 @@ use crate::envelope::Error;
 use crate::json::Json;
 use crate::node::Node;
 use core::time::Duration;
+use futures_util::future::join_all;
+use loadgen::closed_loop;
 use messages::Request;
+use proto::error::ApiError;
 use store::{Change, Condition, Key, Value};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -72,34 +75,34 @@ impl<N: Node> Server<N> {
             BenchmarkCall::Read => Operation::Read,
         };
         let began = Instant::now();
-        let measured = self.threads(&keys, &operation, began + TIME_MAX).await?;
-        let wall_s = began.elapsed().as_secs_f64();
-        Ok(self.benchmark_report(&measured, wall_s))
-    }
-
-    /// Runs the simulated threads in lockstep, each with one operation in flight.
-    async fn threads(
-        &self,
-        keys: &[String],
-        operation: &Operation,
-        deadline: Instant,
-    ) -> Result<Measurements, Error> {
-        let all: Vec<(String, Operation)> = keys.iter().map(|k| (k.clone(), operation.clone())).collect();
+        let threads = join_all(keys.iter().map(|key| self.thread(key, &operation, began + TIME_MAX)));
         let mut measured = Measurements::default();
-        for _ in 0..ITERATIONS {
-            let began = Instant::now();
-            if began >= deadline {
-                break;
-            }
-            for outcome in self.node.executor().run_concurrently(&all).await {
-                if let Outcome::Ok | Outcome::Value(_) = outcome? {
-                    measured.times_ms.push(began.elapsed().as_secs_f64() * 1000.0);
-                } else {
-                    measured.aborts += 1;
-                }
+        for (took, outcome) in threads.await.into_iter().flatten() {
+            if let Outcome::Ok | Outcome::Value(_) = outcome? {
+                measured.times_ms.push(took.as_secs_f64() * 1000.0);
+            } else {
+                measured.aborts += 1;
             }
         }
-        Ok(measured)
+        Ok(self.benchmark_report(&measured, began.elapsed().as_secs_f64()))
+    }
+
+    /// Runs one simulated thread, and returns the latency and the result of each operation.
+    async fn thread(
+        &self,
+        key: &str,
+        operation: &Operation,
+        until: Instant,
+    ) -> Vec<(Duration, Result<Outcome, ApiError>)> {
+        let (executor, mut iterations, mut results) = (&self.node.executor(), 0..ITERATIONS, Vec::new());
+        let next = || iterations.next().map(|_| executor.operation(key, operation));
+        closed_loop(until, next, |took, result| {
+            let is_answered = result.is_ok();
+            results.push((took, result));
+            is_answered
+        })
+        .await;
+        results
     }
 
     fn benchmark_report(&self, m: &Measurements, wall_s: f64) -> Json {
