@@ -5,11 +5,9 @@
 pub mod chart;
 pub mod closed_loop;
 pub mod consul_cluster;
-pub mod durable_ring;
 pub mod echo;
 pub mod erlang_rpc;
 pub mod etcd_calls;
-pub mod etcd_cluster;
 pub mod etcd_load;
 pub mod http1;
 pub mod json_rpc;
@@ -20,6 +18,11 @@ pub mod secure;
 pub mod usage;
 pub mod ycsb;
 
+use harness::address::loopback;
+use harness::etcd::EtcdPlan;
+use harness::place::Place;
+use harness::{Etcd, Res, Ring};
+use std::path::Path;
 use store::{Action, Change, Command, Condition, Key, SessionSeq, Value};
 
 /// Bytes of a key.
@@ -28,8 +31,19 @@ pub const KEY_BYTES: usize = 16;
 pub const VALUE_BYTES: usize = 128;
 
 /// The runtime of the clients.
-pub fn runtime() -> harness::Res<tokio::runtime::Runtime> {
+pub fn runtime() -> Res<tokio::runtime::Runtime> {
     tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))
+}
+
+/// Three nodes with these variables and their data below `parent`. Their addresses leave room for a memory-only ring.
+pub fn durable_ring(parent: &Path, env: &[(&str, &str)]) -> Res<Ring> {
+    Ring::processes_from(12, 3).env(env).start_durable(parent)
+}
+
+/// Three members of etcd with their data below `parent`. It does not wait for them.
+pub fn etcd_cluster(parent: &Path) -> Res<Etcd> {
+    let places = [202, 203, 204].map(loopback).map(Place::Local);
+    EtcdPlan::new(&places, &["--quota-backend-bytes", "8589934592"]).spawn(parent)
 }
 
 /// The key with this number, as text.

@@ -4,16 +4,14 @@
 //! import and the restart of all nodes with backup and restore, each without other load.
 
 use benches::closed_loop::{LoadResult, Servers, repeat};
-use benches::durable_ring::DurableRing;
 use benches::etcd_calls::{first_read, preload};
-use benches::etcd_cluster::EtcdCluster;
 use benches::keys::Keys;
 use benches::usage::resident_bytes;
-use benches::{VALUE_BYTES, key_text};
+use benches::{VALUE_BYTES, durable_ring, etcd_cluster, key_text};
 use client::{Client, Condition, Operation, Value};
-use harness::Res;
 use harness::binary::scratch;
-use harness::process::{Node, bare_command};
+use harness::process::bare_command;
+use harness::{Res, Ring};
 use proto::etcd::etcdserverpb::PutRequest;
 use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
 use proto::v1::kv_client::KvClient;
@@ -105,23 +103,19 @@ fn timed(command: &mut Command) -> Res<Run> {
     Ok(Run { time, resident_bytes_max })
 }
 
-fn client_addrs(ring: &DurableRing) -> Vec<SocketAddr> {
-    ring.nodes.iter().map(Node::client_addr).collect()
-}
-
 /// `kvnode VERB FILE` at the first node.
-fn file_command(ring: &DurableRing, verb: &str, file: &Path) -> Res<Command> {
+fn file_command(ring: &Ring, verb: &str, file: &Path) -> Res<Command> {
     let mut command = bare_command()?;
-    command.args([verb, "--endpoint", &client_addrs(ring)[0].to_string()]).arg(file);
+    command.args([verb, "--endpoint", &ring.client_addrs()[0].to_string()]).arg(file);
     Ok(command)
 }
 
 /// Kills all nodes, and returns the time from their start until all are ready.
-fn restart(ring: &mut DurableRing) -> Res<Duration> {
-    ring.nodes.clear();
+fn restart(ring: &mut Ring) -> Res<Duration> {
+    ring.kill_all()?;
     let began = Instant::now();
-    ring.restart()?;
-    ring.nodes.iter_mut().try_for_each(Node::wait_ready)?;
+    ring.spawn_missing()?;
+    ring.wait_ready()?;
     Ok(began.elapsed())
 }
 
@@ -185,11 +179,13 @@ impl Bench<'_> {
 
     /// The members are restored at the same time, as they would be on three machines.
     fn etcd(&self, file: &Path) -> Res<String> {
-        let mut etcd = EtcdCluster::start(self.disk)?;
+        let mut etcd = etcd_cluster(self.disk)?;
         let (addrs, mut save) = (etcd.client_addrs(), Command::new("etcdctl"));
         save.args(["--endpoints", &addrs[0].to_string(), "snapshot", "save"]).arg(file);
         let saved = self.save(&addrs, false, &mut save, file)?;
-        let (mut commands, began) = (etcd.prepare_restore(file)?, Instant::now());
+        etcd.kill_all();
+        let [a, b, c] = [0, 1, 2].map(|index| etcd.prepare_restore(index, file));
+        let (mut commands, began) = ([a?, b?, c?], Instant::now());
         let runs = std::thread::scope(|scope| {
             let threads = commands.each_mut().map(|command| scope.spawn(|| timed(command)));
             threads
@@ -197,7 +193,7 @@ impl Bench<'_> {
                 .map(|thread| thread.join().map_err(|_| "a thread panicked")?)
                 .collect::<Res<Vec<Run>>>()
         })?;
-        etcd.restart()?;
+        etcd.spawn_missing()?;
         if !self.runtime.block_on(first_read(&addrs, &key_text(self.keys - 1)))? {
             return Err("etcd has lost the last key".to_owned());
         }
@@ -206,12 +202,12 @@ impl Bench<'_> {
     }
 
     fn kvnode(&self, is_plain: bool, file: &Path) -> Res<String> {
-        let ring = DurableRing::start(self.disk)?;
-        let addrs = client_addrs(&ring);
+        let ring = durable_ring(self.disk, &[])?;
+        let addrs = ring.client_addrs();
         let saved = self.save(&addrs, is_plain, &mut file_command(&ring, "backup", file)?, file)?;
         drop(ring);
         let began = Instant::now();
-        let ring = DurableRing::start(self.disk)?;
+        let ring = durable_ring(self.disk, &[])?;
         let (run, last) = (timed(&mut file_command(&ring, "restore", file)?)?, key_text(self.keys - 1));
         if is_plain {
             self.check_last_plain_key(&ring)?;
@@ -221,9 +217,9 @@ impl Bench<'_> {
         Ok(format!("{saved} | {run} | {:.2?}", began.elapsed()))
     }
 
-    fn check_last_plain_key(&self, ring: &DurableRing) -> Res<()> {
+    fn check_last_plain_key(&self, ring: &Ring) -> Res<()> {
         self.runtime.block_on(async {
-            let kv = Client::connect([client_addrs(ring)[0].to_string()]).await.map_err(text)?;
+            let kv = Client::connect([ring.client_addrs()[0].to_string()]).await.map_err(text)?;
             let entry = kv.get(&key_text(self.keys - 1)).await.map_err(text)?;
             entry.map(drop).ok_or_else(|| "the last key is lost".to_owned())
         })
@@ -232,15 +228,15 @@ impl Bench<'_> {
     /// Prints the table of the bulk paths. A restart is measured twice, because its time depends on the order of the log.
     fn bulk_paths(&self, file: &Path) -> Res<()> {
         let exported = self.disk.join("exported.jsonl");
-        let run = |ring: &DurableRing, verb, file| timed(&mut file_command(ring, verb, file)?);
-        let mut ring = DurableRing::start(self.disk)?;
-        self.runtime.block_on(preload_plain(&client_addrs(&ring), self.keys))?;
+        let run = |ring: &Ring, verb, file| timed(&mut file_command(ring, verb, file)?);
+        let mut ring = durable_ring(self.disk, &[])?;
+        self.runtime.block_on(preload_plain(&ring.client_addrs(), self.keys))?;
         let (backup, export) = (run(&ring, "backup", file)?, run(&ring, "export", &exported)?);
         let after_writes = restart(&mut ring)?;
         self.check_last_plain_key(&ring)?;
         drop(ring);
-        let restore = run(&DurableRing::start(self.disk)?, "restore", file)?;
-        let mut ring = DurableRing::start(self.disk)?;
+        let restore = run(&durable_ring(self.disk, &[])?, "restore", file)?;
+        let mut ring = durable_ring(self.disk, &[])?;
         let import = run(&ring, "import", &exported)?;
         let after_import = restart(&mut ring)?;
         self.check_last_plain_key(&ring)?;

@@ -18,7 +18,7 @@ use harness::Res;
 use scenarios::{SCENARIOS, Scenario, Setup, TARGETS};
 use std::path::PathBuf;
 use std::time::Duration;
-use systems::{Ring, Systems};
+use systems::{FilledRing, Systems};
 
 const REPLICAS: u32 = 3;
 const KVNODE: &str = "kvnode";
@@ -125,7 +125,7 @@ fn print_ratios(report: &Report) {
     }
 }
 
-async fn print_idle(ring: &Ring, settings: &Settings) -> Res<()> {
+async fn print_idle(ring: &FilledRing, settings: &Settings) -> Res<()> {
     let (clock, pids, rest) = (CpuClock::new()?, &ring.target.pids, Duration::from_secs(settings.rest));
     let before = clock.cpu_time(pids)?;
     tokio::time::sleep(rest).await;

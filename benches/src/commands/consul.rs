@@ -5,14 +5,13 @@
 
 use benches::closed_loop::{LoadResult, gather, repeat};
 use benches::consul_cluster::ConsulCluster;
-use benches::durable_ring::DurableRing;
 use benches::http1::Connection;
 use benches::keys::Keys;
 use benches::report::{Report, measure};
-use benches::{VALUE_BYTES, key_text, runtime};
+use benches::{VALUE_BYTES, durable_ring, key_text, runtime};
 use clap::value_parser;
-use harness::Res;
 use harness::binary::scratch;
+use harness::{Res, Ring};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -94,8 +93,8 @@ async fn load(servers: &[SocketAddr], kind: KvCall, settings: &Settings, time: D
     gather(clients, started).await
 }
 
-async fn compare(settings: &Settings, ring: &DurableRing, consul: &ConsulCluster) -> Res<()> {
-    let (addrs, pids) = ring.nodes.iter().map(|node| (node.client_addr(), node.pid())).unzip();
+async fn compare(settings: &Settings, ring: &Ring, consul: &ConsulCluster) -> Res<()> {
+    let (addrs, pids) = ring.nodes().map(|node| (node.client_addr(), node.pid())).unzip();
     let consul_addrs = consul.ips().map(|ip| SocketAddr::from((ip, CONSUL_PORT))).to_vec();
     let sides = [("kvnode", addrs, pids), ("Consul", consul_addrs, consul.pids())];
     for (_, servers, _) in &sides {
@@ -117,6 +116,6 @@ async fn compare(settings: &Settings, ring: &DurableRing, consul: &ConsulCluster
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let disk = scratch("consul")?;
-    let (consul, ring) = (ConsulCluster::start(&disk, ["{}"; 3])?, DurableRing::start(&disk)?);
+    let (consul, ring) = (ConsulCluster::start(&disk, ["{}"; 3])?, durable_ring(&disk, &[])?);
     runtime()?.block_on(compare(settings, &ring, &consul))
 }

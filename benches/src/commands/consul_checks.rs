@@ -3,13 +3,12 @@
 //! A durable ring of three has `--max-memory 512MiB`. The queries wait from the start, so they also see every instance appear and
 //! become passing. The checks call a server of this program on loopback.
 
-use benches::durable_ring::DurableRing;
 use benches::http1::Connection;
-use benches::runtime;
 use benches::usage::{CpuClock, peak_resident_bytes};
+use benches::{durable_ring, runtime};
 use clap::value_parser;
-use harness::Res;
 use harness::binary::scratch;
+use harness::{Res, Ring};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -96,8 +95,8 @@ async fn register(node: SocketAddr, agent: u16, settings: Settings, target: Sock
     Ok(())
 }
 
-async fn measure(settings: Settings, ring: &DurableRing, target: SocketAddr, observed: &Observed) -> Res<()> {
-    let (began, agents) = (Instant::now(), (0..AGENTS).zip(ring.nodes.iter().cycle()));
+async fn measure(settings: Settings, ring: &Ring, target: SocketAddr, observed: &Observed) -> Res<()> {
+    let (began, agents) = (Instant::now(), (0..AGENTS).zip(ring.nodes().cycle()));
     let agents: JoinSet<_> =
         agents.map(|(agent, node)| register(node.client_addr(), agent, settings, target)).collect();
     agents.join_all().await.into_iter().collect::<Res<()>>()?;
@@ -110,7 +109,7 @@ async fn measure(settings: Settings, ring: &DurableRing, target: SocketAddr, obs
     }
     println!("all passing after {:.1?}", began.elapsed());
 
-    let (clock, pids) = (CpuClock::new()?, ring.nodes.iter().map(|node| node.pid()).collect::<Vec<_>>());
+    let (clock, pids) = (CpuClock::new()?, ring.nodes().map(|node| node.pid()).collect::<Vec<_>>());
     let cpu_before = clock.cpu_time(&pids)?;
     observed.checks.store(0, Ordering::Relaxed);
     sleep(Duration::from_secs(settings.seconds.into())).await;
@@ -125,13 +124,13 @@ async fn measure(settings: Settings, ring: &DurableRing, target: SocketAddr, obs
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let ring = DurableRing::start_with(&scratch("consul")?, &[("KVNODE_MAX_MEMORY", "512MiB")])?;
+    let ring = durable_ring(&scratch("consul")?, &[("KVNODE_MAX_MEMORY", "512MiB")])?;
     runtime()?.block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(|e| e.to_string())?;
         let target = listener.local_addr().map_err(|e| e.to_string())?;
         let (observed, mut background) = (Arc::<Observed>::default(), JoinSet::new());
         background.spawn(serve_checks(listener, Arc::clone(&observed)));
-        for (service, node) in (0..settings.services).zip(ring.nodes.iter().cycle()) {
+        for (service, node) in (0..settings.services).zip(ring.nodes().cycle()) {
             background.spawn(follow(node.client_addr(), service, settings.instances, Arc::clone(&observed)));
         }
         tokio::select! {

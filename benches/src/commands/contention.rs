@@ -5,8 +5,8 @@
 //! transaction, as a baseline.
 
 use client::{Client, Condition, Data, Error, Operation, Transaction, Value};
-use harness::Res;
-use harness::process::{Node, start_ring};
+use harness::process::Node;
+use harness::{Res, Ring};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -255,7 +255,7 @@ async fn measure(settings: &Settings, endpoints: &[String]) -> Res<()> {
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let nodes = start_ring(settings.nodes)?;
+    let nodes = Ring::processes(settings.nodes.into()).start_nodes()?;
     nodes.iter().try_for_each(Node::wait_fully_replicated)?;
     let endpoints: Vec<String> = nodes.iter().map(Node::endpoint).collect();
     benches::runtime()?.block_on(measure(settings, &endpoints))

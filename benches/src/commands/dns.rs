@@ -10,9 +10,9 @@ use benches::report::{Report, measure};
 use benches::runtime;
 use clap::value_parser;
 use client::{Client, Value};
-use harness::Res;
 use harness::binary::scratch;
-use harness::process::{Node, start_ring_with};
+use harness::process::Node;
+use harness::{Res, Ring};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
@@ -154,9 +154,8 @@ async fn compare(settings: &Settings, nodes: &[Node], consul: &ConsulCluster) ->
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let consul = start_consul(settings.services)?;
-    let nodes = start_ring_with(
-        3,
-        &[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{PORT}")), ("KVNODE_DNS_ZONE", "consul")],
-    )?;
+    let nodes = Ring::processes(3)
+        .env(&[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{PORT}")), ("KVNODE_DNS_ZONE", "consul")])
+        .start_nodes()?;
     runtime()?.block_on(compare(settings, &nodes, &consul))
 }

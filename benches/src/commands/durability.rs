@@ -4,15 +4,12 @@
 //! latency and disk use while a ring with `--mib` of data writes checkpoints. A value of 0 skips that part.
 
 use benches::closed_loop::{self, BenchWorkload, LoadResult, LoadShape, Servers, gather, repeat};
-use benches::durable_ring::DurableRing;
 use benches::etcd_calls::{first_read, preload};
-use benches::etcd_cluster::EtcdCluster;
 use benches::etcd_load::{self, put};
 use benches::keys::Keys;
-use benches::{key_text, runtime};
-use harness::Res;
+use benches::{durable_ring, etcd_cluster, key_text, runtime};
 use harness::binary::scratch;
-use harness::process::{Node, start_ring};
+use harness::{Etcd, Res, Ring};
 use proto::v1::kv_client::KvClient;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -42,8 +39,10 @@ pub(crate) struct Settings {
     mib: u32,
 }
 
-fn client_addrs(nodes: &[Node]) -> Vec<SocketAddr> {
-    nodes.iter().map(Node::client_addr).collect()
+/// The size of the first node's files.
+fn disk_bytes(ring: &Ring) -> u64 {
+    let files = ring.data_dir(0).into_iter().flat_map(std::fs::read_dir).flatten();
+    files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
 }
 
 async fn connect(addrs: Vec<SocketAddr>) -> Res<Servers> {
@@ -152,23 +151,23 @@ fn median_round(mut rounds: Vec<LoadResult>) -> String {
 }
 
 /// Kills each cluster in turn, and times its restart up to the first linearizable read of the last key.
-async fn restarts(keys: u32, etcd: &mut EtcdCluster, ring: &mut DurableRing) -> Res<()> {
+async fn restarts(keys: u32, etcd: &mut Etcd, ring: &mut Ring) -> Res<()> {
     println!("\n| restart to the first read | etcd | kvnode |\n|---|---|---|");
-    let addrs = [etcd.client_addrs(), client_addrs(&ring.nodes)];
+    let addrs = [etcd.client_addrs(), ring.client_addrs()];
     for range in [0..keys / 10, keys / 10..keys] {
         let mut times = Vec::new();
         for (i, addrs) in addrs.iter().enumerate() {
             preload(&connect(addrs.clone()).await?, range.clone(), put).await?;
             if i == 0 {
-                etcd.kill()
+                etcd.kill_all()
             } else {
-                ring.nodes.clear()
+                ring.kill_all()?
             }
             let began = Instant::now();
             if i == 0 {
-                etcd.restart()?
+                etcd.spawn_missing()?
             } else {
-                ring.restart()?
+                ring.spawn_missing()?
             }
             if !first_read(addrs, &key_text(range.end - 1)).await? {
                 return Err("the last key is lost".to_owned());
@@ -182,9 +181,9 @@ async fn restarts(keys: u32, etcd: &mut EtcdCluster, ring: &mut DurableRing) -> 
 }
 
 /// Writes `mib` of data and overwrites it twice.
-fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
+fn checkpoints(runtime: &Runtime, mib: u32, ring: &Ring) -> Res<()> {
     let keys = mib * ((1 << 20) / LARGE_VALUE_BYTES);
-    let servers = runtime.block_on(connect(client_addrs(&ring.nodes)))?;
+    let servers = runtime.block_on(connect(ring.client_addrs()))?;
     let mut clients = JoinSet::new();
     for (first, channel) in (0..).zip(servers.channels().to_vec()) {
         let write_all = async move {
@@ -200,12 +199,12 @@ fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
     let (mut baseline, mut during) = (LoadResult::default(), LoadResult::default());
     let (mut peak, mut overwritten, mut has_shrunk) = (0, 0, false);
     while overwritten < 2 * keys {
-        let before = ring.disk_bytes();
+        let before = disk_bytes(ring);
         let second = runtime.block_on(load(servers.channels(), keys, Duration::from_secs(1), large_put));
         if let Some(reason) = &second.reason {
             return Err(format!("overwriting: {reason}"));
         }
-        let after = ring.disk_bytes();
+        let after = disk_bytes(ring);
         (peak, overwritten) = (peak.max(after), overwritten + second.done);
         has_shrunk |= after < before;
         // Checkpoints start at 1.5 times the data, and run at full speed until the first segment is deleted.
@@ -226,19 +225,20 @@ fn checkpoints(runtime: &Runtime, mib: u32, ring: &DurableRing) -> Res<()> {
 pub(crate) fn run(settings: Settings) -> Res<()> {
     let (runtime, disk) = (runtime()?, scratch("durability")?);
     if settings.rounds > 0 && settings.seconds > 0 {
-        let (etcd, ring, memory) = (EtcdCluster::start(&disk)?, DurableRing::start(&disk)?, start_ring(3)?);
-        let addrs = [etcd.client_addrs(), client_addrs(&ring.nodes), client_addrs(&memory)];
+        let (etcd, ring, memory) =
+            (etcd_cluster(&disk)?, durable_ring(&disk, &[])?, Ring::processes(3).start()?);
+        let addrs = [etcd.client_addrs(), ring.client_addrs(), memory.client_addrs()];
         runtime.block_on(throughput(settings, addrs))?;
     }
     if settings.keys >= 10 {
         runtime.block_on(restarts(
             settings.keys,
-            &mut EtcdCluster::start(&disk)?,
-            &mut DurableRing::start(&disk)?,
+            &mut etcd_cluster(&disk)?,
+            &mut durable_ring(&disk, &[])?,
         ))?;
     }
     if settings.mib > 0 {
-        checkpoints(&runtime, settings.mib, &DurableRing::start(&disk)?)?;
+        checkpoints(&runtime, settings.mib, &durable_ring(&disk, &[])?)?;
     }
     Ok(())
 }

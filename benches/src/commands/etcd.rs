@@ -4,14 +4,13 @@
 //! clients. etcd syncs each change, so its data is in `/dev/shm` to keep the disk out of the comparison.
 
 use benches::closed_loop::{LoadShape, Servers};
-use benches::etcd_cluster::EtcdCluster;
 use benches::etcd_load::{self, EtcdWorkload};
 use benches::report::{Report, measure, median};
-use benches::runtime;
 use benches::usage::CpuClock;
+use benches::{etcd_cluster, runtime};
 use clap::value_parser;
-use harness::Res;
-use harness::process::{Node, start_ring};
+use harness::process::Node;
+use harness::{Etcd, Res, Ring};
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -114,7 +113,7 @@ async fn watch(channel: Channel, key: String, watchers: usize, sender: mpsc::Unb
     Ok(())
 }
 
-async fn compare(settings: &Settings, members: &EtcdCluster, nodes: &[Node]) -> Res<()> {
+async fn compare(settings: &Settings, members: &Etcd, nodes: &[Node]) -> Res<()> {
     let (clients, time) = (settings.clients.into(), Duration::from_secs(settings.seconds));
     let shape = LoadShape { clients, connections: clients, keys: settings.keys };
     let (addrs, pids) = nodes.iter().map(|node| (node.client_addr(), node.pid())).unzip();
@@ -145,6 +144,6 @@ async fn compare(settings: &Settings, members: &EtcdCluster, nodes: &[Node]) -> 
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let (members, nodes) = (EtcdCluster::start(Path::new("/dev/shm"))?, start_ring(3)?);
+    let (members, nodes) = (etcd_cluster(Path::new("/dev/shm"))?, Ring::processes(3).start_nodes()?);
     runtime()?.block_on(compare(settings, &members, &nodes))
 }

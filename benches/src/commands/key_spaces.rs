@@ -1,18 +1,17 @@
 //! Many etcd key spaces on one durable ring: how they spread when it grows, and what they cost beside an etcd cluster for each.
 
 use benches::closed_loop::{LoadResult, Servers, gather};
-use benches::durable_ring::DurableRing;
 use benches::etcd_calls::{first_read, preload};
-use benches::etcd_cluster::EtcdCluster;
 use benches::keys::Keys;
 use benches::report::rounded;
 use benches::usage::{ThreadTimes, resident_bytes};
-use benches::{etcd_load, key_text, runtime};
+use benches::{etcd_cluster, etcd_load, key_text, runtime};
 use clap::value_parser;
 use client::Client;
-use harness::binary::{kvnode, scratch};
+use harness::address::loopback;
+use harness::binary::scratch;
 use harness::process::Node;
-use harness::{Res, http};
+use harness::{Res, Ring, http};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -61,8 +60,8 @@ async fn idle_cost(pids: &[u32]) -> Res<[f64; 2]> {
 }
 
 /// Prints the ring's idle cost, and that of as many etcd clusters as it has key spaces, from a measurement of one.
-async fn compare_idle(ring: &DurableRing, tenants: &[Servers]) -> Res<()> {
-    let members = EtcdCluster::start(&scratch("key-spaces")?)?;
+async fn compare_idle(ring: &Ring, tenants: &[Servers]) -> Res<()> {
+    let members = etcd_cluster(&scratch("key-spaces")?)?;
     let etcd = fill(members.client_addrs()).await?;
     let (count, mut watches) = (to_f64(tenants.len().try_into().unwrap_or(u64::MAX)), Vec::new());
     sleep(IDLE_AFTER).await;
@@ -106,25 +105,24 @@ fn data_bytes(node: &Node) -> Res<f64> {
 
 /// The fullest node's data as a share of all key spaces' data, and the busiest leader's share of all operations. Both are shares,
 /// because history grows during the run.
-async fn busiest_node(ring: &DurableRing) -> Res<[f64; 2]> {
-    let sizes = block_in_place(|| ring.nodes.iter().map(data_bytes).collect::<Res<Vec<f64>>>())?;
+async fn busiest_node(ring: &Ring) -> Res<[f64; 2]> {
+    let sizes = block_in_place(|| ring.nodes().map(data_bytes).collect::<Res<Vec<f64>>>())?;
     let client =
-        Client::builder(ring.nodes.iter().map(Node::endpoint)).connect().await.map_err(|e| e.to_string())?;
+        Client::builder(ring.nodes().map(Node::endpoint)).connect().await.map_err(|e| e.to_string())?;
     let mut led = BTreeMap::<String, f64>::new();
     for collection in client.list_collections().await.map_err(|e| e.to_string())?.collections {
         *led.entry(collection.leader_id).or_default() += to_f64(collection.operations_per_second);
     }
     let largest_share = |all: Vec<f64>| all.iter().copied().fold(0.0, f64::max) / all.iter().sum::<f64>();
     let shares = [3.0 * largest_share(sizes), largest_share(led.into_values().collect())];
-    println!("| {} | {} |", ring.nodes.len(), shares.map(|share| rounded(100.0 * share)).join(" | "));
+    println!("| {} | {} |", ring.size(), shares.map(|share| rounded(100.0 * share)).join(" | "));
     Ok(shares)
 }
 
-async fn measure(settings: &Settings, ring: &mut DurableRing) -> Res<()> {
+async fn measure(settings: &Settings, ring: &mut Ring) -> Res<()> {
     let mut tenants = Vec::new();
     for port in FIRST_PORT..FIRST_PORT + settings.key_spaces {
-        tenants
-            .push(fill(ring.nodes.iter().map(|node| SocketAddr::from((node.ip(), port))).collect()).await?);
+        tenants.push(fill(ring.nodes().map(|node| SocketAddr::from((node.ip(), port))).collect()).await?);
     }
     compare_idle(ring, &tenants).await?;
 
@@ -137,9 +135,9 @@ async fn measure(settings: &Settings, ring: &mut DurableRing) -> Res<()> {
     );
     sleep(Duration::from_secs(settings.settle_seconds)).await;
     let before = busiest_node(ring).await?;
-    ring.grow(6)?;
+    (53..59).try_for_each(|last| ring.add(loopback(last)))?;
     sleep(Duration::from_secs(settings.settle_seconds)).await;
-    block_in_place(|| ring.wait_fully_replicated())?;
+    block_in_place(|| ring.wait_healthy())?;
     let after = busiest_node(ring).await?;
     is_done.store(true, Ordering::Relaxed);
     println!("| divided by | {:.2} | {:.2} |", before[0] / after[0], before[1] / after[1]);
@@ -155,11 +153,8 @@ async fn measure(settings: &Settings, ring: &mut DurableRing) -> Res<()> {
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let listener = |number| format!("{{ip}}:{}=tenant-{number}", FIRST_PORT + number);
     let listeners = (0..settings.key_spaces).map(listener).collect::<Vec<_>>().join(",");
-    let mut ring = DurableRing::start_of(
-        kvnode()?,
-        50..53,
-        &scratch("key-spaces")?,
-        &[("KVNODE_ETCD_LISTEN", &listeners)],
-    )?;
+    let mut ring = Ring::processes_from(50, 3)
+        .env(&[("KVNODE_ETCD_LISTEN", &listeners)])
+        .start_durable(&scratch("key-spaces")?)?;
     runtime()?.block_on(measure(settings, &mut ring))
 }

@@ -2,15 +2,13 @@
 //! cluster that both share.
 
 use benches::closed_loop::{LoadResult, LoadShape, Servers};
-use benches::durable_ring::DurableRing;
 use benches::etcd_calls::preload;
-use benches::etcd_cluster::EtcdCluster;
 use benches::etcd_load::{self, EtcdWorkload};
 use benches::report::{median, rounded};
-use benches::runtime;
+use benches::{durable_ring, etcd_cluster, runtime};
 use clap::value_parser;
-use harness::Res;
 use harness::binary::scratch;
+use harness::{Etcd, Res, Ring};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -93,13 +91,13 @@ async fn round(
     Ok([noise.per_second(), p50_ms, p99_ms, f64::from(quiet.failed)])
 }
 
-async fn compare(settings: &Settings, ring: &DurableRing, members: &EtcdCluster) -> Res<()> {
+async fn compare(settings: &Settings, ring: &Ring, members: &Etcd) -> Res<()> {
     let shape = LoadShape {
         clients: settings.clients.into(),
         connections: settings.connections.into(),
         keys: 10_000,
     };
-    let at = |port| ring.nodes.iter().map(|node| SocketAddr::from((node.ip(), port))).collect::<Vec<_>>();
+    let at = |port| ring.nodes().map(|node| SocketAddr::from((node.ip(), port))).collect::<Vec<_>>();
     let sides = [
         ("kvnode", etcd_load::fill(at(NOISY_PORT), shape).await?, at(QUIET_PORT)),
         ("etcd", etcd_load::fill(members.client_addrs(), shape).await?, members.client_addrs()),
@@ -132,6 +130,6 @@ async fn compare(settings: &Settings, ring: &DurableRing, members: &EtcdCluster)
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let (data, listeners) =
         (scratch("noisy-neighbour")?, format!("{{ip}}:{NOISY_PORT}=noisy,{{ip}}:{QUIET_PORT}=quiet"));
-    let ring = DurableRing::start_with(&data, &[("KVNODE_ETCD_LISTEN", &listeners)])?;
-    runtime()?.block_on(compare(settings, &ring, &EtcdCluster::start(&data)?))
+    let ring = durable_ring(&data, &[("KVNODE_ETCD_LISTEN", &listeners)])?;
+    runtime()?.block_on(compare(settings, &ring, &etcd_cluster(&data)?))
 }

@@ -5,8 +5,8 @@
 
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers, preload};
 use harness::poll::ensure;
-use harness::process::{Node, start_ring};
-use harness::{Res, http};
+use harness::process::Node;
+use harness::{Res, Ring, http};
 use std::time::Duration;
 
 const FULL: LoadShape = LoadShape { clients: 64, connections: 64, keys: 10_000 };
@@ -59,7 +59,7 @@ async fn overload(nodes: &[Node]) -> Res<()> {
 }
 
 pub(crate) fn run() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     nodes.iter().try_for_each(Node::wait_fully_replicated)?;
     benches::runtime()?.block_on(overload(&nodes))
 }

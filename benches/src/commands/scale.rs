@@ -5,8 +5,8 @@
 
 use benches::usage::resident_bytes;
 use client::{Client, Collection, Edit, Range, Span, Value};
-use harness::Res;
-use harness::process::{Node, start_ring};
+use harness::process::Node;
+use harness::{Res, Ring};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -243,6 +243,6 @@ async fn run_steps(node: &Node, keys: u32, watchers: u32) -> Res<()> {
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let nodes = start_ring(1)?;
+    let nodes = Ring::processes(1).start_nodes()?;
     benches::runtime()?.block_on(run_steps(&nodes[0], settings.keys, settings.watchers))
 }

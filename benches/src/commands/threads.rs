@@ -5,16 +5,13 @@
 
 use crate::commands::echo;
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers};
-use benches::durable_ring::DurableRing;
-use benches::etcd_cluster::EtcdCluster;
 use benches::etcd_load::{self, EtcdWorkload};
 use benches::report::{Figures, Report, measure, rounded};
-use benches::{key_text, runtime, secure};
+use benches::{etcd_cluster, key_text, runtime, secure};
 use clap::value_parser;
-use harness::Res;
 use harness::address::loopback;
 use harness::binary::{kvnode, scratch};
-use harness::process::Node;
+use harness::{Res, Ring};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -94,8 +91,8 @@ fn shape(clients: usize) -> LoadShape {
 }
 
 impl System {
-    async fn of_ring(name: &'static str, ring: &DurableRing, tls: Option<&Files>) -> Res<System> {
-        let addrs: Vec<SocketAddr> = ring.nodes.iter().map(Node::client_addr).collect();
+    async fn of_ring(name: &'static str, ring: &Ring, tls: Option<&Files>) -> Res<System> {
+        let addrs = ring.client_addrs();
         let (mut servers, mut watches) = (etcd_load::fill(addrs.clone(), shape(256)).await?, None);
         if let Some(files) = tls {
             servers = Servers::connect(addrs, 256, Some(secure::config(files)?)).await?;
@@ -140,11 +137,7 @@ impl System {
 }
 
 /// Starts a ring for each configuration, in plaintext, with TLS, or both.
-async fn start_rings(
-    settings: &Settings,
-    loads: &[Load],
-    data: &Path,
-) -> Res<(Vec<System>, Vec<DurableRing>)> {
+async fn start_rings(settings: &Settings, loads: &[Load], data: &Path) -> Res<(Vec<System>, Vec<Ring>)> {
     let names: Vec<String> = NODES.map(|last| loopback(last).to_string()).collect();
     let files = secure::make(&scratch("certificates")?, &names)?;
     let configurations = [
@@ -160,7 +153,9 @@ async fn start_rings(
             let mut env = tls.map(secure::environment).unwrap_or_default();
             env.extend(io_threads.map(|count| ("KVNODE_IO_THREADS", count.to_string())));
             let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-            let ring = block_in_place(|| DurableRing::start_of(program, first..first + 3, data, &env))?;
+            let ring = block_in_place(|| {
+                Ring::processes_from(first, 3).program(program).env(&env).start_durable(data)
+            })?;
             systems.push(System::of_ring(name, &ring, tls).await?);
             rings.push(ring);
             first += 3;
@@ -173,7 +168,7 @@ async fn compare(settings: &Settings) -> Res<Report> {
     let rows: Vec<_> = ROWS.into_iter().filter(|(label, ..)| label.contains(&settings.only)).collect();
     let (data, loads) = (scratch("threads")?, rows.iter().map(|row| row.1).collect::<Vec<_>>());
     let (mut systems, _rings) = start_rings(settings, &loads, &data).await?;
-    let members = (!settings.no_etcd).then(|| EtcdCluster::start(&data)).transpose()?;
+    let members = (!settings.no_etcd).then(|| etcd_cluster(&data)).transpose()?;
     if let Some(members) = &members {
         let servers = etcd_load::fill(members.client_addrs(), shape(256)).await?;
         systems.push(System { name: "etcd", servers, pids: members.pids(), is_etcd: true, watches: None });

@@ -2,24 +2,24 @@
 
 use crate::disk_image::DiskImage;
 use crate::endpoint::{NodeEndpoint, NodeEndpoints};
-use crate::network::{Cut, Network, PacketSizeLimit, namespace};
 use crate::options::Options;
 use crate::volume::Volume;
 use client::v1::{Impairment, Phase, StatusResponse};
-use harness::daemon::output;
+use harness::daemon::{Daemon, output, signal};
+use harness::place::Place;
 use harness::poll::{ensure, until};
-use harness::process::CLIENT_PORT;
-use harness::{Res, binary, release};
-use std::fs::File;
+use harness::process::{CLIENT_PORT, io_threads_setting};
+use harness::{Res, Ring, binary, network, release};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_LARGE_RING: Duration = Duration::from_secs(2);
+/// Leaves room for a new address for every start.
+const PREFIX_BITS: u8 = 16;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Short enough that some faults end before a durable node is replaced, and others after.
 const REPLACE_AFTER: &str = "3s";
@@ -38,7 +38,7 @@ struct Member {
     address: Ipv4Addr,
     /// The release to run from the next start on.
     release: Release,
-    child: Option<Child>,
+    child: Option<Daemon>,
 }
 
 #[derive(Debug)]
@@ -49,7 +49,6 @@ pub(crate) struct Fleet {
     pub(crate) is_durable: bool,
     /// The data directories, by slot.
     pub(crate) volumes: Vec<Volume>,
-    network: Network,
     members: Vec<Member>,
     runtime: Arc<Runtime>,
     logs: PathBuf,
@@ -66,14 +65,16 @@ impl Fleet {
             node_endpoints: NodeEndpoints::default(),
             is_durable: options.is_durable,
             volumes: Vec::new(),
-            network: Network::build(n)?,
             members: Vec::new(),
             runtime,
             logs,
             addresses_used: 0,
             starts: 0,
         };
+        network::widen(PREFIX_BITS)?;
         for slot in 0..n {
+            network::add_namespace(slot)?;
+            network::disable_offload(slot)?;
             fleet.members.push(Member {
                 address: Ipv4Addr::UNSPECIFIED,
                 release: Release::Current,
@@ -122,7 +123,7 @@ impl Fleet {
         self.addresses_used += 1;
         let [high, low] = self.addresses_used.to_be_bytes();
         let address = Ipv4Addr::new(10, 77, high + 1, low);
-        self.network.set_address(slot, address)?;
+        network::set_address(slot, address, PREFIX_BITS)?;
         if let Some(m) = self.members.get_mut(slot) {
             m.address = address;
         }
@@ -140,31 +141,13 @@ impl Fleet {
         };
         self.starts += 1;
         let path = self.logs.join(format!("{:04}-{slot}-{address}-{release:?}.log", self.starts));
-        let log = File::create(&path).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
-        let join: Vec<String> = join.iter().map(Ipv4Addr::to_string).collect();
-        // `ip netns exec` execs the program, so signals reach the node itself.
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &namespace(slot)]).arg(program).args([
-            "--listen",
-            &address.to_string(),
-            "--join",
-            &join.join(","),
-        ]);
+        let mut command =
+            Ring::in_places(vec![Place::Namespace(address, slot)]).program(&program).node_command(0, join)?;
         if self.is_durable {
             command.args(["--replace-after", REPLACE_AFTER, "--data-dir"]).arg(&self.volumes[slot].data_dir);
         }
-        let child = command
-            .env_clear()
-            .envs(harness::process::io_threads_setting().filter(|_| matches!(release, Release::Current)))
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .map_err(|e| format!("cannot start a node: {e}"))?;
-        if let Some(m) = self.members.get_mut(slot) {
-            m.child = Some(child);
-        }
+        command.envs(io_threads_setting().filter(|_| release == Release::Current));
+        self.members[slot].child = Some(Daemon::with_log(path, &mut command)?);
         Ok(())
     }
 
@@ -192,8 +175,8 @@ impl Fleet {
 
     /// Clears all faults and replaces the ring with a new one at new addresses.
     pub(crate) fn start_over(&mut self) -> Res<()> {
-        self.network.set_links(true)?;
-        self.network.cut(&[], None)?;
+        self.set_links(true)?;
+        network::reconnect()?;
         self.discard_ring()?;
         for slot in 0..self.len() {
             self.assign_new_address(slot)?;
@@ -205,36 +188,32 @@ impl Fleet {
     /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, slot: usize) -> Res<()> {
         self.close(slot);
-        let Some(mut child) = self.members.get_mut(slot).and_then(|m| m.child.take()) else { return Ok(()) };
-        child.kill().map_err(|e| format!("cannot kill node {slot}: {e}"))?;
-        child.wait().map(|_| ()).map_err(|e| format!("cannot wait for node {slot}: {e}"))
+        self.members[slot].child.take().map_or(Ok(()), |mut child| child.kill())
     }
 
     /// Kills all nodes with SIGKILL, before any of them or of the clients can react.
     pub(crate) fn kill_all(&mut self) -> Res<()> {
-        for child in self.members.iter_mut().filter_map(|m| m.child.as_mut()) {
-            child.kill().map_err(|e| format!("cannot kill a node: {e}"))?;
-        }
+        self.members.iter_mut().filter_map(|m| m.child.as_mut()).try_for_each(Daemon::kill)?;
         (0..self.len()).try_for_each(|slot| self.kill(slot))
     }
 
-    fn pid(&self, slot: usize) -> Res<String> {
+    fn pid(&self, slot: usize) -> Res<u32> {
         let child = self.members.get(slot).and_then(|m| m.child.as_ref());
-        child.map(|child| child.id().to_string()).ok_or_else(|| format!("node {slot} does not run"))
+        child.map(Daemon::pid).ok_or_else(|| format!("node {slot} does not run"))
     }
 
-    fn pids(&self) -> Res<Vec<String>> {
+    fn pids(&self) -> Res<Vec<u32>> {
         (0..self.len()).map(|slot| self.pid(slot)).collect()
     }
 
     /// Sends a node a signal by name.
     pub(crate) fn signal(&self, slot: usize, name: &str) -> Res<()> {
-        output(Command::new("kill").args(["-s", name, &self.pid(slot)?])).map(drop)
+        signal(name, &[self.pid(slot)?])
     }
 
     /// Sends all nodes a signal at once.
     pub(crate) fn signal_all(&self, name: &str) -> Res<()> {
-        output(Command::new("kill").args(["-s", name]).args(self.pids()?)).map(drop)
+        signal(name, &self.pids()?)
     }
 
     /// Pauses all nodes, and waits until each of their threads has finished its system call.
@@ -257,7 +236,7 @@ impl Fleet {
         let child = self.members.get_mut(slot).and_then(|m| m.child.as_mut());
         let child = child.ok_or_else(|| format!("node {slot} does not run"))?;
         let status = until(&format!("node {slot} ends"), EXIT_TIMEOUT, || {
-            child.try_wait().map_err(|e| e.to_string())?.ok_or_else(|| "it still runs".to_owned())
+            child.ended().ok_or_else(|| "it still runs".to_owned())
         })?;
         self.members[slot].child = None;
         ensure(status.success(), || format!("node {slot} was told to stop, and ended with {status}"))
@@ -275,7 +254,7 @@ impl Fleet {
     pub(crate) fn unexpected_exits(&mut self) -> Vec<String> {
         let mut out = Vec::new();
         for (slot, m) in self.members.iter_mut().enumerate() {
-            if let Some(Ok(Some(status))) = m.child.as_mut().map(Child::try_wait) {
+            if let Some(status) = m.child.as_mut().and_then(Daemon::ended) {
                 out.push(format!("node {slot} at {} exited unexpectedly: {status}", m.address));
                 m.child = None;
             }
@@ -285,18 +264,23 @@ impl Fleet {
 
     /// Drops all packets in these directions, given by slot. Replaces all earlier filters.
     pub(crate) fn cut(&self, cuts: &[(usize, usize)]) -> Res<()> {
-        let cuts: Vec<Cut> = cuts.iter().map(|(a, b)| (self.address(*a), self.address(*b))).collect();
-        self.network.cut(&cuts, None)
+        network::drop_packets(&cuts.iter().map(|cut| self.packets(*cut)).collect::<Vec<_>>())
+    }
+
+    /// The filter for the packets from one slot to another.
+    fn packets(&self, (from, to): (usize, usize)) -> String {
+        format!("ip saddr {} ip daddr {}", self.address(from), self.address(to))
     }
 
     /// Drops packets larger than `size` between one node and the others. Replaces all earlier filters.
     pub(crate) fn limit_packet_size(&self, slot: usize, size: u16) -> Res<()> {
-        let others = (0..self.len()).filter(|p| *p != slot).map(|p| self.address(p)).collect();
-        self.network.cut(&[], Some(PacketSizeLimit { node: self.address(slot), others, size }))
+        let directions = (0..self.len()).filter(|p| *p != slot).flat_map(|p| [(slot, p), (p, slot)]);
+        let large = directions.map(|direction| format!("{} ip length > {size}", self.packets(direction)));
+        network::drop_packets(&large.collect::<Vec<_>>())
     }
 
     pub(crate) fn set_links(&self, is_up: bool) -> Res<()> {
-        self.network.set_links(is_up)
+        (0..self.len()).try_for_each(|slot| network::set_link(slot, is_up))
     }
 
     pub(crate) fn close(&self, slot: usize) {

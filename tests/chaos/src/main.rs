@@ -12,7 +12,6 @@ mod endpoint;
 mod faults;
 mod fleet;
 mod full_disk;
-mod network;
 mod options;
 mod outages;
 mod recorder;
@@ -40,7 +39,7 @@ fn directory(options: &Options) -> PathBuf {
 }
 
 fn run_here(options: Options) -> Res<ExitCode> {
-    sandbox::spawn_watchdogs(options.limit);
+    sandbox::spawn_watchdog(options.limit);
     let mut campaign = Campaign::new(options, directory(&options))?;
     if options.is_mixed {
         // The first node creates the ring. A ring that this release has created admits no older node.

@@ -1,7 +1,7 @@
-//! Short chaos runs. They are system tests, which run when `WIRE_TEST_BINARY` names a release build. Otherwise, or where
+//! Short chaos runs. `cargo xtask test` makes them with a release build, or the one that `WIRE_TEST_BINARY` names. Where
 //! namespaces or loop devices are unavailable, they are ignored and the reason is printed.
 
-use harness::{binary, release};
+use harness::{binary, release, scope};
 use libtest_mimic::{Arguments, Failed, Trial};
 use std::process::Command;
 
@@ -50,12 +50,8 @@ const MIXED_RUNS: &[(&str, &str)] = &[
 ];
 
 /// The runs that every change must pass. `.ci/full` makes the others.
-const GATE: [&str; 4] = [
-    "chaos::money_stays_the_same",
-    "chaos::a_power_cut_loses_nothing",
-    "chaos::a_full_disk_refuses_writes_and_recovers",
-    "chaos::an_upgrade_of_durable_nodes_and_its_rollback_fail_no_call",
-];
+const GATE: [&str; 2] =
+    ["chaos::a_power_cut_loses_nothing", "chaos::an_upgrade_of_durable_nodes_and_its_rollback_fail_no_call"];
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvnode-chaos");
 
@@ -79,9 +75,6 @@ fn run(args: &str, reports: &[&str]) -> Result<(), Failed> {
 
 /// Why a run with these arguments is not possible here.
 fn missing(args: &str) -> Option<String> {
-    if binary::given().is_none() {
-        return Some(binary::SYSTEM_TESTS_HINT.to_owned());
-    }
     match Command::new(PROGRAM).arg("--can-run").args(args.split(' ')).output() {
         Ok(out) if out.status.success() => None,
         Ok(out) => {
@@ -98,13 +91,14 @@ fn main() {
     let runs =
         RUNS.iter().chain(MIXED_RUNS).map(|run| (*run, &[][..])).chain([(LOSSY_RUN, &LOSS_REPORTS[..])]);
     let (mut trials, mut skipped) = (Vec::new(), Vec::new());
-    for ((name, args), reports) in runs.filter(|((name, _), _)| !binary::is_gate() || GATE.contains(name)) {
+    let runs: Vec<_> = runs.filter(|((name, _), _)| !scope::is_gate() || GATE.contains(name)).collect();
+    assert!(runs.len() >= GATE.len(), "the gate names a run that does not exist");
+    for ((name, args), reports) in scope::shard(runs) {
         let previous_missing = || MIXED_RUNS.contains(&(name, args)).then(release::previous_program)?.err();
         let reason = if arguments.list { None } else { missing(args).or_else(previous_missing) };
         trials.push(Trial::test(name, move || run(args, reports)).with_ignored_flag(reason.is_some()));
         skipped.extend(reason.map(|reason| format!("skipped: {name}: {reason}")));
     }
-    assert!(trials.len() >= GATE.len(), "the gate names a run that does not exist");
     let conclusion = libtest_mimic::run(&arguments, trials);
     skipped.iter().for_each(|line| println!("{line}"));
     conclusion.exit();

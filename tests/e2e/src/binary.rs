@@ -4,13 +4,12 @@ use crate::Res;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use tempfile::TempDir;
 
 /// The variable that names a prebuilt program under test.
 pub const BINARY_VARIABLE: &str = "WIRE_TEST_BINARY";
 /// The variable that gives a process its own directory for [`scratch`].
 pub const SCRATCH_VARIABLE: &str = "WIRE_TEST_SCRATCH";
-/// Why system tests are skipped when no program is [`given`].
-pub const SYSTEM_TESTS_HINT: &str = "system tests need a release build: run `cargo xtask test`";
 
 /// The root of the workspace.
 pub fn workspace() -> &'static Path {
@@ -40,14 +39,16 @@ pub fn empty_scratch(name: &str) -> Res<PathBuf> {
     scratch(name)
 }
 
+/// A new directory below `parent`, which is deleted when the value is dropped.
+pub(crate) fn temporary_in(parent: &Path) -> Res<TempDir> {
+    std::fs::create_dir_all(parent)
+        .and_then(|()| TempDir::with_prefix_in("kvnode-", parent))
+        .map_err(|e| format!("cannot create a directory in {}: {e}", parent.display()))
+}
+
 /// The program that [`BINARY_VARIABLE`] names.
 pub fn given() -> Option<PathBuf> {
     std::env::var_os(BINARY_VARIABLE).map(PathBuf::from)
-}
-
-/// Whether only the system tests of the gate run, as under `cargo xtask test --gate`.
-pub fn is_gate() -> bool {
-    std::env::var_os("WIRE_TEST_SCOPE").is_some_and(|scope| scope == "gate")
 }
 
 /// The program under test: the one that is [`given`], or else a static release build, made on first use.

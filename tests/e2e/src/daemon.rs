@@ -1,10 +1,10 @@
-//! Third-party programs that a test runs against a ring.
+//! The programs that a test runs, in the foreground or in the background.
 
 use crate::Res;
 use crate::binary::scratch;
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::UNIX_EPOCH;
 
 /// Runs a command to its end and returns its trimmed standard output. A failure includes both outputs.
@@ -16,6 +16,13 @@ pub fn output(command: &mut Command) -> Res<String> {
         return Ok(text(&out.stdout));
     }
     Err(format!("{program} ended with {}: {} {}", out.status, text(&out.stderr), text(&out.stdout)))
+}
+
+/// Sends processes a signal by name.
+pub fn signal(name: &str, pids: &[u32]) -> Res<()> {
+    // std can only send SIGKILL, and a minimal system has no `kill` program but that of its shell.
+    let pids = pids.iter().map(u32::to_string);
+    output(Command::new("sh").args(["-c", "kill -s \"$0\" \"$@\"", name]).args(pids)).map(drop)
 }
 
 /// A background process whose output goes to a file in the scratch directory `logs`. It is killed when dropped.
@@ -31,10 +38,16 @@ impl Daemon {
         // Process ids repeat from one test's PID namespace to the next, so they cannot tell the files apart.
         let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         let log = scratch("logs")?.join(format!("{name}-{started}.log"));
+        Daemon::with_log(log, command.stdin(Stdio::null()))
+    }
+
+    /// Starts `command` with its output in another file.
+    pub fn with_log(log: PathBuf, command: &mut Command) -> Res<Daemon> {
         let unwritable = |e| format!("cannot write {}: {e}", log.display());
         let file = File::create(&log).map_err(unwritable)?;
-        command.stdin(Stdio::null()).stdout(file.try_clone().map_err(unwritable)?).stderr(file);
-        let child = command.spawn().map_err(|e| format!("cannot start {name}: {e}"))?;
+        command.stdout(file.try_clone().map_err(unwritable)?).stderr(file);
+        let child =
+            command.spawn().map_err(|e| format!("cannot start {}: {e}", command.get_program().display()))?;
         Ok(Daemon { child, log })
     }
 
@@ -51,6 +64,16 @@ impl Daemon {
     /// Whether it still runs.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// The exit status, if it has exited.
+    pub fn ended(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok().flatten()
+    }
+
+    /// Sends it SIGKILL, without waiting.
+    pub fn kill(&mut self) -> Res<()> {
+        self.child.kill().map_err(|e| self.explain(&format!("cannot kill it: {e}")))
     }
 
     /// Adds the location of its log to an error.

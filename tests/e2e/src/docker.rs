@@ -2,15 +2,20 @@
 
 use crate::Res;
 use crate::binary::{kvnode, scratch, workspace};
+use crate::daemon::output;
+use crate::machines;
 use crate::poll::until;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// The network of the three-container example.
 pub const SUBNET: &str = "10.2.1.0/24";
+/// A swarm frees a stopped container's address only after a moment.
+const ADDRESS_FREED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Why container tests cannot run here, if they cannot.
 pub fn missing() -> Option<String> {
@@ -200,15 +205,38 @@ impl Drop for Network {
 #[derive(Debug)]
 pub struct Container {
     id: String,
-    endpoint: String,
+    pub(crate) client_addr: SocketAddr,
+    /// The process id of the machine that it runs on, unless that is this one.
+    machine: Option<u32>,
+    /// What must outlive it.
+    _shared: Option<Arc<(Network, Image)>>,
 }
 
 impl Container {
     /// Starts a node with `LISTEN_ADDRESS` and `JOIN_IP` set and port 8000 published.
-    pub fn start(image: &Image, network: &Network, ip: Ipv4Addr, join: Ipv4Addr) -> Res<Container> {
+    pub(crate) fn start(shared: &Arc<(Network, Image)>, ip: Ipv4Addr, join: &str) -> Res<Container> {
+        let (network, image) = &**shared;
         let (ip, listen, join) = (ip.to_string(), format!("LISTEN_ADDRESS={ip}"), format!("JOIN_IP={join}"));
         let settings = ["--network", &network.id, "--ip", &ip, "--env", &listen, "--env", &join];
-        Container::run(image, &settings)
+        let mut container = Container::run(image, &settings)?;
+        container._shared = Some(Arc::clone(shared));
+        Ok(container)
+    }
+
+    /// Starts a node on a machine, with these arguments of `docker create`, and port 8000 published at `client_addr`.
+    pub(crate) fn start_on(machine: u32, client_addr: SocketAddr, args: &[&str]) -> Res<Container> {
+        let mut container =
+            Container { id: String::new(), client_addr, machine: Some(machine), _shared: None };
+        let ports = format!("{}:8000", client_addr.port());
+        container.id = output(container.docker(&["create", "--publish", &ports]).args(args))?;
+        container.restart().map(|()| container)
+    }
+
+    /// A command for its engine.
+    fn docker(&self, args: &[&str]) -> Command {
+        let mut command = self.machine.map_or_else(|| Command::new("docker"), machines::enter);
+        command.args(self.machine.map(|_| "docker")).args(args);
+        command
     }
 
     /// Starts a node with these further arguments of `docker run`.
@@ -217,7 +245,8 @@ impl Container {
         let fixed = ["run", "--detach", "--read-only", "--cap-drop", "ALL", "--name", &name];
         let port = ["--publish", "127.0.0.1::8000", image.name()];
         let id = docker(&[&fixed[..], settings, &port[..]].concat())?;
-        let mut container = Container { id, endpoint: String::new() };
+        let mut container =
+            Container { id, client_addr: (Ipv4Addr::LOCALHOST, 0).into(), machine: None, _shared: None };
         container.find_endpoint()?;
         Ok(container)
     }
@@ -225,7 +254,8 @@ impl Container {
     fn find_endpoint(&mut self) -> Res<()> {
         let mapped = docker(&["port", &self.id, "8000/tcp"])
             .map_err(|e| format!("it does not run: {e}; its output:\n{}", self.log()))?;
-        self.endpoint = mapped.lines().next().unwrap_or_default().to_owned();
+        self.client_addr =
+            mapped.lines().next().unwrap_or_default().parse().map_err(|e| format!("{mapped}: {e}"))?;
         Ok(())
     }
 
@@ -236,12 +266,12 @@ impl Container {
 
     /// The published client address, as seen from the host.
     pub fn endpoint(&self) -> String {
-        self.endpoint.clone()
+        self.client_addr.to_string()
     }
 
     /// The last lines of the container's log.
     pub fn log(&self) -> String {
-        let out = Command::new("docker").args(["logs", "--tail", "50", &self.id]).output();
+        let out = self.docker(&["logs", "--tail", "50", &self.id]).output();
         out.map_or_else(
             |e| e.to_string(),
             |o| format!("{}{}", String::from_utf8_lossy(&o.stdout), String::from_utf8_lossy(&o.stderr)),
@@ -250,26 +280,32 @@ impl Container {
 
     /// `docker kill`.
     pub fn kill(&self) -> Res<()> {
-        docker(&["kill", &self.id]).map(|_| ())
+        output(&mut self.docker(&["kill", &self.id])).map(|_| ())
     }
 
     /// `docker start` after it ended.
     pub fn restart(&mut self) -> Res<()> {
-        docker(&["start", &self.id])?;
+        let mut start = self.docker(&["start", &self.id]);
+        if self.machine.is_some() {
+            return until("the container starts", ADDRESS_FREED_WITHIN, || output(&mut start)).map(drop);
+        }
+        output(&mut start)?;
         self.find_endpoint()
     }
 
     /// `docker stop`, and the exit code.
     pub fn stop(&self) -> Res<i32> {
-        docker(&["stop", "--time", "10", &self.id])?;
-        let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", &self.id])?;
+        output(&mut self.docker(&["stop", "--time", "10", &self.id]))?;
+        let code = output(&mut self.docker(&["inspect", "--format", "{{.State.ExitCode}}", &self.id]))?;
         code.parse().map_err(|_| format!("not an exit code: {code}"))
     }
 
     /// Waits until the engine's own health check calls it healthy.
     pub fn wait_healthy(&self, limit: Duration) -> Res<()> {
         until("the container is healthy", limit, || {
-            match docker(&["inspect", "--format", "{{.State.Health.Status}}", &self.id])?.as_str() {
+            match output(&mut self.docker(&["inspect", "--format", "{{.State.Health.Status}}", &self.id]))?
+                .as_str()
+            {
                 "healthy" => Ok(()),
                 other => Err(format!("it is {other}; its output:\n{}", self.log())),
             }
@@ -279,6 +315,9 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        remove(&["rm", "--force", "--volumes", &self.id]);
+        // The others disappear with their machines.
+        if self.machine.is_none() {
+            remove(&["rm", "--force", "--volumes", &self.id]);
+        }
     }
 }

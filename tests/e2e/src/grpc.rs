@@ -2,6 +2,7 @@
 
 use crate::Res;
 use crate::load::{Client, Connect, WriteOutcome};
+use crate::poll::block_on;
 use proto::codec::Codec;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::kv_client::KvClient;
@@ -85,11 +86,7 @@ impl Grpc {
 
     /// The node's view of itself and its ring.
     pub fn status(&self) -> Res<StatusResponse> {
-        let mut client = ClusterClient::new(self.channel.clone());
-        self.runtime
-            .block_on(client.status(call(StatusRequest {})))
-            .map(|r| r.into_inner())
-            .map_err(|s| describe_status(&self.endpoint, &s))
+        self.runtime.block_on(ask_status(&self.endpoint, self.channel.clone()))
     }
 
     /// Reads any value; `None` if the key does not exist.
@@ -156,7 +153,12 @@ impl Client for Grpc {
 
 /// The status of the node at `endpoint`.
 pub fn status(endpoint: &str) -> Res<StatusResponse> {
-    Grpc::new(endpoint)?.status()
+    block_on(async { ask_status(endpoint, channel(endpoint)?).await })
+}
+
+async fn ask_status(endpoint: &str, channel: Channel) -> Res<StatusResponse> {
+    let response = ClusterClient::new(channel).status(call(StatusRequest {})).await;
+    response.map(|r| r.into_inner()).map_err(|s| describe_status(endpoint, &s))
 }
 
 /// Whether the node sees exactly `n` live members and no lost ones.

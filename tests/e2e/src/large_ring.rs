@@ -144,19 +144,11 @@ async fn serve(ip: Ipv4Addr) -> Res<SocketAddr> {
         CancellationToken::new(),
     );
     let begin = LoopSetup {
-        core: Box::new(core),
-        clock,
-        peers: Peers::new(me, PeerOptions::default()),
-        calls,
         events,
-        tracer: None,
-        recent: Default::default(),
-        wal: None,
-        overlay: None,
-        io_threads: 0,
         clients: Some(
             clients.and_then(|c| c.listen_on(listener)).map_err(|e| format!("cannot answer clients: {e}"))?,
         ),
+        ..LoopSetup::new(Box::new(core), clock, Peers::new(me, PeerOptions::default()), calls)
     };
     let mut running = event_loop::start(begin).map_err(|e| format!("cannot start the node: {e}"))?;
     tokio::spawn(async move { running.ended().await });

@@ -1,4 +1,4 @@
-//! The shared harness of all tests with real processes and containers.
+//! The shared harness of all tests and benchmarks with real nodes. [`Ring`] starts them.
 //!
 //! Invariants:
 //! 1. Every wait polls for a condition and has a deadline ([`poll`]).
@@ -15,17 +15,25 @@ pub mod daemon;
 pub mod direct;
 pub mod docker;
 pub mod erlang;
-pub mod faults;
+pub mod etcd;
 pub mod grpc;
 pub mod http;
+mod in_process;
 pub mod large_ring;
 pub mod links;
 pub mod load;
 pub mod machines;
+pub mod network;
+pub mod place;
 pub mod poll;
 pub mod process;
 pub mod python;
 pub mod release;
+pub mod ring;
+pub mod scope;
+
+pub use crate::etcd::Etcd;
+pub use crate::ring::Ring;
 
 /// The result of a test step. The error is a human-readable message.
 pub type Res<T> = Result<T, String>;

@@ -4,7 +4,6 @@
 use crate::Res;
 use crate::binary::workspace;
 use crate::poll::{ensure, until};
-use std::ffi::OsStr;
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -21,6 +20,13 @@ fn log_path(address: Ipv4Addr) -> String {
 
 fn script() -> Command {
     Command::new(workspace().join("tests").join("machines"))
+}
+
+/// A command that runs its arguments on the machine that has this process id.
+pub(crate) fn enter(pid: u32) -> Command {
+    let mut command = script();
+    command.args(["on", &pid.to_string()]);
+    command
 }
 
 /// Runs `command` and returns its output.
@@ -139,11 +145,9 @@ impl Machine {
         self.address
     }
 
-    /// A command that runs `program` on this machine's network, as a child of this process.
-    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new("nsenter");
-        command.args(["--net", "--target", &self.process.id().to_string()]).arg(program);
-        command
+    /// The id of the process that has its namespaces.
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.id()
     }
 
     /// The client address of a node on this machine.
@@ -154,7 +158,7 @@ impl Machine {
     /// Runs a command there and returns its output.
     pub fn run(&self, words: &[&str]) -> Res<String> {
         let what = format!("{} at {}", words.join(" "), self.address);
-        output(script().args(["on", &self.process.id().to_string()]).args(words), &what)
+        output(enter(self.pid()).args(words), &what)
     }
 }
 

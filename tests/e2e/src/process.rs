@@ -1,15 +1,14 @@
-//! One node as a process of this machine.
+//! One running node: usually a process, or else threads of the test or a container.
 
-use crate::address::loopback;
 use crate::binary::{kvnode, scratch};
+use crate::daemon::{self, Daemon};
+use crate::docker::Container;
 use crate::http;
+use crate::in_process::InProcess;
 use crate::poll::{ensure, until};
 use crate::{Res, grpc};
-use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -23,30 +22,33 @@ pub const READY_WITHIN: Duration = Duration::from_secs(20);
 /// Variables without the `KVNODE_` prefix that a node must not inherit from the test's environment.
 const SETTINGS: [&str; 2] = ["LISTEN_ADDRESS", "JOIN_IP"];
 
-/// A running node. Dropping it kills the process.
+/// A running node. Dropping it kills it.
 #[derive(Debug)]
 pub struct Node {
-    child: Child,
+    runner: Runner,
     ip: Ipv4Addr,
-    log: PathBuf,
+}
+
+#[derive(Debug)]
+enum Runner {
+    Process(Daemon),
+    InProcess { _threads: InProcess },
+    Container(Container),
 }
 
 /// A command for the program without any setting from the tests' own environment.
 pub fn bare_command() -> Res<Command> {
-    kvnode().map(command_of)
+    let mut command = without_settings(Command::new(kvnode()?));
+    command.envs(io_threads_setting());
+    Ok(command)
 }
 
-fn command_of(program: &Path) -> Command {
-    let mut command = Command::new(program);
+pub(crate) fn without_settings(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
         if name.starts_with("KVNODE_") || SETTINGS.contains(&name.as_str()) {
             command.env_remove(name);
         }
-    }
-    // Earlier releases do not have the setting.
-    if kvnode().is_ok_and(|tested| tested == program) {
-        command.envs(io_threads_setting());
     }
     command
 }
@@ -80,12 +82,7 @@ impl Node {
 
     /// Starts a node that will be at `ip`, with these arguments and variables.
     pub fn start_with(ip: Ipv4Addr, args: &[&str], env: &[(&str, &str)]) -> Res<Node> {
-        Node::start_program(kvnode()?, ip, args, env)
-    }
-
-    /// The same with another program than the one under test.
-    pub fn start_program(program: &Path, ip: Ipv4Addr, args: &[&str], env: &[(&str, &str)]) -> Res<Node> {
-        Node::spawn(command_of(program).args(args).envs(env.iter().copied()).stdin(Stdio::null()), ip)
+        Node::spawn(bare_command()?.args(args).envs(env.iter().copied()).stdin(Stdio::null()), ip)
     }
 
     /// Starts a command that becomes a node at `ip`. Its output goes to a file in the scratch directory `logs`.
@@ -93,14 +90,21 @@ impl Node {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let log = scratch("logs")?.join(format!("{}-{number:03}-{ip}.log", std::process::id()));
-        let file = File::create(&log).map_err(|e| format!("cannot write {}: {e}", log.display()))?;
-        let second = file.try_clone().map_err(|e| format!("cannot write {}: {e}", log.display()))?;
-        let child = command
-            .stdout(file)
-            .stderr(second)
-            .spawn()
-            .map_err(|e| format!("cannot start the node at {ip}: {e}"))?;
-        Ok(Node { child, ip, log })
+        Ok(Node { runner: Runner::Process(Daemon::with_log(log, command)?), ip })
+    }
+
+    pub(crate) fn in_process(threads: InProcess, ip: Ipv4Addr) -> Node {
+        Node { runner: Runner::InProcess { _threads: threads }, ip }
+    }
+
+    pub(crate) fn in_container(container: Container, ip: Ipv4Addr) -> Node {
+        Node { runner: Runner::Container(container), ip }
+    }
+
+    /// The container of a node that runs in one.
+    pub fn container(&mut self) -> &mut Container {
+        let Runner::Container(container) = &mut self.runner else { panic!("{} is no container", self.ip) };
+        container
     }
 
     /// Its overlay address.
@@ -110,7 +114,10 @@ impl Node {
 
     /// The node's client address.
     pub fn client_addr(&self) -> SocketAddr {
-        SocketAddr::from((self.ip, CLIENT_PORT))
+        match &self.runner {
+            Runner::Container(container) => container.client_addr,
+            Runner::Process(_) | Runner::InProcess { .. } => SocketAddr::from((self.ip, CLIENT_PORT)),
+        }
     }
 
     /// The node's client address as a string.
@@ -118,19 +125,25 @@ impl Node {
         self.client_addr().to_string()
     }
 
-    /// The process ID.
+    /// The id of a node that is a process.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        let Runner::Process(process) = &self.runner else { panic!("{} is no process", self.ip) };
+        process.pid()
     }
 
     /// The node's output so far.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        match &self.runner {
+            Runner::Process(process) => process.log(),
+            Runner::InProcess { .. } => String::new(),
+            Runner::Container(container) => container.log(),
+        }
     }
 
     /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().ok().flatten()
+        let Runner::Process(process) = &mut self.runner else { return None };
+        process.ended()
     }
 
     /// The resident set size of the process.
@@ -156,6 +169,12 @@ impl Node {
         matches!(http::get(self.client_addr(), "/readyz"), Ok((200, _)))
     }
 
+    /// The same, with the reason if it does not.
+    pub fn check_ready(&self) -> Res<()> {
+        let (status, body) = http::get(self.client_addr(), "/readyz?verbose")?;
+        ensure(status == 200, || format!("/readyz says {status}: {body}"))
+    }
+
     /// Waits until the node's output contains `part`.
     pub fn wait_log(&self, part: &str, limit: Duration) -> Res<()> {
         until(&format!("{} logs {part:?}", self.ip), limit, || {
@@ -165,15 +184,11 @@ impl Node {
 
     /// Waits until `/readyz` passes.
     pub fn wait_ready(&mut self) -> Res<()> {
-        let addr = self.client_addr();
         until(&format!("{} is ready", self.ip), READY_WITHIN, || {
             if let Some(status) = self.ended() {
                 return Err(format!("it ended: {status}; its output:\n{}", self.log()));
             }
-            match http::get(addr, "/readyz?verbose")? {
-                (200, _) => Ok(()),
-                (status, body) => Err(format!("/readyz says {status}: {body}")),
-            }
+            self.check_ready()
         })
     }
 
@@ -189,12 +204,7 @@ impl Node {
 
     /// Sends it a signal by name.
     pub fn signal(&self, name: &str) -> Res<()> {
-        // std can only send SIGKILL, and every Linux has the `kill` command.
-        let status = Command::new("kill")
-            .args(["-s", name, &self.pid().to_string()])
-            .status()
-            .map_err(|e| format!("cannot run kill: {e}"))?;
-        if status.success() { Ok(()) } else { Err(format!("kill -s {name} failed: {status}")) }
+        daemon::signal(name, &[self.pid()])
     }
 
     /// Waits until the process exits. Returns the exit status and how long the wait took.
@@ -216,53 +226,12 @@ impl Node {
         }
     }
 
-    /// Kills the process with SIGKILL.
-    pub fn kill(mut self) -> Res<()> {
-        self.child.kill().map_err(|e| format!("cannot kill {}: {e}", self.ip))?;
-        self.child.wait().map(|_| ()).map_err(|e| format!("cannot wait for {}: {e}", self.ip))
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Starts `n` nodes at addresses from .2 upward and waits until all are ready members. With three or more
-/// nodes it also waits until the ring tolerates one failure.
-pub fn start_ring(n: u8) -> Res<Vec<Node>> {
-    start_ring_with(n, &[])
-}
-
-/// The same with these variables in each node's environment. `{ip}` in a value stands for the node's address.
-pub fn start_ring_with(n: u8, env: &[(&str, &str)]) -> Res<Vec<Node>> {
-    start_ring_of(kvnode()?, 2..2 + n, env)
-}
-
-/// A ring of this program, at the addresses with these last octets.
-pub fn start_ring_of(program: &Path, last_octets: Range<u8>, env: &[(&str, &str)]) -> Res<Vec<Node>> {
-    let (mut nodes, n) = (Vec::new(), last_octets.len());
-    let first = loopback(last_octets.start).to_string();
-    for ip in last_octets.map(loopback) {
-        ensure_free(ip)?;
-        let args = ["--listen", &ip.to_string(), "--join", &first];
-        let values: Vec<String> =
-            env.iter().map(|(_, value)| value.replace("{ip}", &ip.to_string())).collect();
-        let env: Vec<(&str, &str)> =
-            env.iter().zip(&values).map(|((name, _), value)| (*name, &**value)).collect();
-        nodes.push(Node::start_program(program, ip, &args, &env)?);
-    }
-    for node in &mut nodes {
-        node.wait_ready()?;
-    }
-    for node in &nodes {
-        node.wait_members(n, READY_WITHIN)?;
-        if n >= 3 {
-            node.wait_fully_replicated()?;
+    /// Kills it, and waits until it has ended.
+    pub fn kill(self) -> Res<()> {
+        match self.runner {
+            Runner::Process(mut process) => process.kill(),
+            Runner::InProcess { .. } => Ok(()),
+            Runner::Container(container) => container.kill(),
         }
     }
-    Ok(nodes)
 }

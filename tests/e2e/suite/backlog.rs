@@ -2,10 +2,10 @@
 
 use client::Value;
 use harness::direct::Direct;
-use harness::faults::{Fault, Ring};
 use harness::poll::{ensure, until};
 use harness::release::previous_program;
-use harness::{Res, binary};
+use harness::ring::faults::Fault;
+use harness::{Res, Ring, binary};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -91,7 +91,7 @@ impl Setup {
 }
 
 fn durable_ring() -> Res<Ring> {
-    let mut ring = Ring::prepare(&FLAGS)?;
+    let mut ring = Ring::namespaces(3)?.flags(&FLAGS).prepare()?;
     ring.use_data_dirs();
     Ok(ring)
 }
@@ -111,7 +111,7 @@ pub(crate) fn behind_a_pause() -> Res<()> {
 /// Sixteen writes of 15 MiB reach a healthy memory-only ring at once. Some may be refused, but the ring keeps serving.
 pub(crate) fn concurrent_writes() -> Res<()> {
     const BYTES: usize = 15 << 20;
-    let setup = Setup::start(Ring::prepare(&FLAGS)?)?;
+    let setup = Setup::start(Ring::namespaces(3)?.flags(&FLAGS).prepare()?)?;
     let written = setup.runtime.block_on(setup.write_large(16, BYTES).join_all());
     setup.serves(&[0, 1, 2], SERVES_WITHIN)?;
     let error = written.iter().find_map(|result| result.clone().err());

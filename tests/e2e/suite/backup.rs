@@ -4,9 +4,9 @@ use client::{Client, Data, Value};
 use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, start_ring, start_ring_of};
+use harness::process::{Node, READY_WITHIN};
 use harness::release::previous_program;
-use harness::{Res, binary, cli};
+use harness::{Res, Ring, binary, cli};
 use proto::etcd::etcdserverpb::SnapshotRequest;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ async fn total(kv: &Client) -> Res<i64> {
 
 /// Each node in turn is killed while backups are taken. Every backup restores to the exact total.
 pub(crate) fn bank() -> Res<()> {
-    let (runtime, mut nodes) = (Runtime::new().map_err(text)?, start_ring(3)?);
+    let (runtime, mut nodes) = (Runtime::new().map_err(text)?, Ring::processes(3).start_nodes()?);
     let kv = runtime.block_on(connect(&nodes))?;
     let accounts = (0..ACCOUNTS).map(|n| (format!("account/{n}"), Value::int(BALANCE)));
     for (key, value) in
@@ -142,8 +142,8 @@ async fn etcd_snapshot(node: &Node) -> Res<Vec<u8>> {
 pub(crate) fn etcd_snapshots() -> Res<()> {
     let runtime = Runtime::new().map_err(text)?;
     for (program, last) in [(previous_program()?.as_path(), 2), (binary::kvnode()?, 4)] {
-        let source = start_ring_of(program, last..last + 1, &[])?;
-        let target = start_ring_of(binary::kvnode()?, last + 1..last + 2, &[])?;
+        let source = Ring::processes_from(last, 1).program(program).start_nodes()?;
+        let target = Ring::processes_from(last + 1, 1).start_nodes()?;
         let path = file("snapshot")?;
         runtime.block_on(async {
             let old = connect(&source).await?.collection("etcd");

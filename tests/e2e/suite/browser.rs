@@ -2,9 +2,9 @@
 
 use harness::address::loopback;
 use harness::binary::{kvnode, scratch, workspace};
-use harness::process::{Node, ensure_free, start_ring_with};
+use harness::process::{Node, ensure_free};
 use harness::python::{BROWSER, interpreter, run};
-use harness::{Res, cli, large_ring};
+use harness::{Res, Ring, cli, large_ring};
 use std::process::Command;
 
 /// Why no browser can be driven here.
@@ -20,7 +20,7 @@ pub(crate) fn missing() -> Option<String> {
 /// Covers keys on two nodes' dashboards, a conflict between two tabs, hostile values, a node that dies and
 /// is replaced, and a drained node. The script itself kills the third node and starts the replacement.
 pub(crate) fn dashboard() -> Res<()> {
-    let nodes = start_ring_with(3, &[("KVNODE_ALLOW_BENCH", "true")])?;
+    let nodes = Ring::processes(3).env(&[("KVNODE_ALLOW_BENCH", "true")]).start_nodes()?;
     let spare = loopback(9);
     ensure_free(spare)?;
     let large = large_ring::start(loopback(10))?.to_string();
@@ -39,8 +39,9 @@ pub(crate) fn outage() -> Res<()> {
     let data = scratch("data")?;
     std::fs::remove_dir_all(&data).map_err(|e| format!("cannot clear {}: {e}", data.display()))?;
     let data = data.to_string_lossy();
-    let nodes =
-        start_ring_with(3, &[("KVNODE_DATA_DIR", &format!("{data}/{{ip}}")), ("KVNODE_ZONE", "{ip}")])?;
+    let nodes = Ring::processes(3)
+        .env(&[("KVNODE_DATA_DIR", &format!("{data}/{{ip}}")), ("KVNODE_ZONE", "{ip}")])
+        .start_nodes()?;
     let (screens, program) = (scratch("screens")?, kvnode()?.to_string_lossy().into_owned());
     let mut arguments = vec![screens.to_string_lossy().into_owned(), program, String::new(), String::new()];
     arguments.extend(nodes.iter().map(|n| format!("{}={}", n.endpoint(), n.pid())));

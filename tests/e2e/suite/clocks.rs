@@ -6,7 +6,7 @@ use harness::grpc::Grpc;
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
 use harness::process::{Node, ensure_free};
-use harness::{Res, cli};
+use harness::{Res, Ring, cli};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -51,8 +51,7 @@ fn start(last: u8, by_day_only: bool) -> Res<Shifted> {
         ("FAKETIME_NO_CACHE", "1"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", if by_day_only { "1" } else { "0" }),
     ];
-    let args = ["--listen", &ip.to_string(), "--join", &loopback(2).to_string()];
-    let node = Node::start_program(program, ip, &args, &env)?;
+    let node = Ring::at(&[ip]).program(program).env(&env).spawn_joining(0, &[loopback(2)])?;
     Ok(Shifted { node, shift })
 }
 

@@ -1,105 +1,51 @@
 //! Containers of the image on 10.2.1.0/24, started as the article on Scalaris over Weave does.
 
 use crate::deployment::Target;
+use crate::processes::{endpoints, let_load_run};
 use harness::binary::{scratch, workspace};
-use harness::docker::{Composed, Container, Image, Network};
-use harness::grpc::{self, by_grpc};
+use harness::docker::{Composed, Container, Image};
+use harness::grpc::by_grpc;
 use harness::load::Load;
 use harness::poll::{ensure, until};
-use harness::{Res, cli};
-use std::net::Ipv4Addr;
-use std::thread::sleep;
+use harness::process::Node;
+use harness::{Res, Ring, cli};
 use std::time::{Duration, Instant};
 
 /// The client addresses of the nodes in `deploy/docker-compose.yml`.
 pub(crate) const COMPOSED: [&str; 3] = ["10.2.1.3:8000", "10.2.1.4:8000", "10.2.1.5:8000"];
 
-const FIRST: u8 = 3;
 const WRITERS: usize = 4;
 const KEYS: u64 = 50;
 const GAP_MAX: Duration = Duration::from_secs(2);
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
 
-fn ip(last: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, 2, 1, last)
-}
-
-/// Three nodes. The fields are declared in the required drop order: containers, network, image.
-struct Ring {
-    nodes: Vec<Container>,
-    network: Network,
-    image: Image,
-}
-
-impl Ring {
-    fn start() -> Res<Ring> {
-        let image = Image::build()?;
-        let network = Network::create()?;
-        let mut ring = Ring { nodes: Vec::new(), network, image };
-        for last in FIRST..FIRST + 3 {
-            ring.add(last, FIRST)?;
-        }
-        Ok(ring)
-    }
-
-    fn add(&mut self, last: u8, join: u8) -> Res<()> {
-        self.nodes.push(Container::start(&self.image, &self.network, ip(last), ip(join))?);
-        Ok(())
-    }
-
-    fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().map(Container::endpoint).collect()
-    }
-
-    fn wait_members(&self, n: usize) -> Res<()> {
-        for endpoint in self.endpoints() {
-            until(&format!("{endpoint} sees {n} members"), SETTLES_WITHIN, || {
-                grpc::sees_members(&endpoint, n)
-            })?;
-        }
-        Ok(())
-    }
-
-    fn wait_fully_replicated(&self) -> Res<()> {
-        for endpoint in self.endpoints() {
-            until(&format!("{endpoint} is fully replicated"), SETTLES_WITHIN, || {
-                grpc::sees_fully_replicated(&endpoint)
-            })?;
-        }
-        Ok(())
-    }
-}
-
-fn let_load_run() {
-    sleep(Duration::from_secs(2));
+fn wait_members(nodes: &[Node]) -> Res<()> {
+    nodes.iter().try_for_each(|node| node.wait_members(3, SETTLES_WITHIN))
 }
 
 /// Three containers that start at once form one ring, serve a write at each node and become healthy.
 /// The time until the first write is printed, but not asserted, because it depends on the machine's load.
 pub(crate) fn three() -> Res<()> {
-    let image = Image::build()?;
-    let network = Network::create()?;
+    let ring = &Ring::containers(3)?;
     // An engine takes most of a second for each container: it starts them at once, as compose does.
-    let start = |last: u8| Container::start(&image, &network, ip(last), ip(FIRST));
     let started = Instant::now();
-    let nodes: Vec<Res<Container>> = std::thread::scope(|s| {
-        let all: Vec<_> = (FIRST..FIRST + 3).map(|last| s.spawn(move || start(last))).collect();
+    let nodes: Vec<Res<Node>> = std::thread::scope(|s| {
+        let all: Vec<_> = (0..3).map(|index| s.spawn(move || ring.spawn_node(index))).collect();
         all.into_iter().map(|t| t.join().map_err(|_| "a start panicked".to_owned())?).collect()
     });
-    let nodes: Vec<Container> = nodes.into_iter().collect::<Res<_>>()?;
+    let mut nodes: Vec<Node> = nodes.into_iter().collect::<Res<_>>()?;
     let running = started.elapsed();
     until("the first write", SETTLES_WITHIN, || cli::put(&nodes[2].endpoint(), "first", "write"))?;
     let written = started.elapsed();
     println!("three containers: run returned after {running:?}, first write after {written:?}");
-    let ring = Ring { nodes, network, image };
-    ring.wait_members(3)?;
-    for endpoint in ring.endpoints() {
+    wait_members(&nodes)?;
+    for endpoint in endpoints(&nodes) {
         let read = until("a read", SETTLES_WITHIN, || cli::get(&endpoint, "first"))?;
         ensure(read == "write", || format!("{endpoint} gives {read:?}"))?;
     }
-    for node in &ring.nodes {
-        node.wait_healthy(SETTLES_WITHIN)?;
+    for node in &mut nodes {
+        node.container().wait_healthy(SETTLES_WITHIN)?;
     }
     Ok(())
 }
@@ -108,25 +54,25 @@ pub(crate) fn three() -> Res<()> {
 pub(crate) fn kill_one() -> Res<()> {
     for victim in 0..3usize {
         let connect = by_grpc();
-        let mut ring = Ring::start()?;
-        ring.wait_fully_replicated()?;
-        let gone = ring.nodes.remove(victim);
-        let load = Load::start("kill", &connect, &ring.endpoints(), WRITERS, KEYS);
+        let ring = Ring::containers(4)?;
+        let mut nodes: Vec<Node> = (0..3).map(|index| ring.spawn_node(index)).collect::<Res<_>>()?;
+        nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+        let mut gone = nodes.remove(victim);
+        let load = Load::start("kill", &connect, &endpoints(&nodes), WRITERS, KEYS);
         let_load_run();
         let killed_at = Instant::now();
-        gone.kill()?;
+        gone.container().kill()?;
         let_load_run();
         let through = Instant::now();
         // The new node joins through a survivor, since 10.2.1.3 may be the one that was killed.
-        let known = if victim == 0 { FIRST + 1 } else { FIRST };
-        ring.add(FIRST + 3, known)?;
-        ring.wait_members(3)?;
-        ring.wait_fully_replicated()?;
+        nodes.push(ring.spawn_joining(3, &[nodes[0].ip()])?);
+        wait_members(&nodes)?;
+        nodes.iter().try_for_each(Node::wait_fully_replicated)?;
         let mut report = load.finish()?;
         let gap = report.longest_gap(killed_at, through);
         println!("container {victim} killed: {} writes, longest gap {gap:?}", report.writes());
         ensure(gap <= GAP_MAX, || format!("no write for {gap:?} after container {victim} was killed"))?;
-        report.verify(&connect, &ring.endpoints())?;
+        report.verify(&connect, &endpoints(&nodes))?;
     }
     Ok(())
 }
@@ -134,13 +80,13 @@ pub(crate) fn kill_one() -> Res<()> {
 /// `docker stop`: exit 0 in time, and no call at the others fails.
 pub(crate) fn stop_one() -> Res<()> {
     let connect = by_grpc();
-    let mut ring = Ring::start()?;
-    ring.wait_fully_replicated()?;
-    let gone = ring.nodes.remove(1);
-    let load = Load::start("stop", &connect, &ring.endpoints(), WRITERS, KEYS);
+    let mut nodes = Ring::containers(3)?.spawn_nodes()?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+    let mut gone = nodes.remove(1);
+    let load = Load::start("stop", &connect, &endpoints(&nodes), WRITERS, KEYS);
     let_load_run();
     let requested_at = Instant::now();
-    let code = gone.stop()?;
+    let code = gone.container().stop()?;
     let took = requested_at.elapsed();
     let_load_run();
     let mut report = load.finish()?;
@@ -150,19 +96,19 @@ pub(crate) fn stop_one() -> Res<()> {
     ensure(report.failures.is_empty(), || {
         format!("{} calls failed, the first: {:?}", report.failures.len(), report.failures.first())
     })?;
-    report.verify(&connect, &ring.endpoints())
+    report.verify(&connect, &endpoints(&nodes))
 }
 
 /// The first node's only seed is itself. After a crash it rejoins instead of bootstrapping a second ring.
 pub(crate) fn first_rejoins() -> Res<()> {
-    let mut ring = Ring::start()?;
-    ring.wait_fully_replicated()?;
-    cli::put(&ring.nodes[0].endpoint(), "before", "crash")?;
-    ring.nodes[0].kill()?;
-    ring.nodes[0].restart()?;
-    ring.wait_members(3)?;
-    ring.wait_fully_replicated()?;
-    let endpoint = ring.nodes[0].endpoint();
+    let mut nodes = Ring::containers(3)?.spawn_nodes()?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+    cli::put(&nodes[0].endpoint(), "before", "crash")?;
+    nodes[0].container().kill()?;
+    nodes[0].container().restart()?;
+    wait_members(&nodes)?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+    let endpoint = nodes[0].endpoint();
     let read = until("a read at the first", SETTLES_WITHIN, || cli::get(&endpoint, "before"))?;
     ensure(read == "crash", || format!("the first gives {read:?}"))
 }

@@ -4,9 +4,9 @@ use harness::binary::{kvnode, older_kvnode};
 use harness::grpc::{Grpc, by_grpc};
 use harness::load::{Client, Load, WriteOutcome};
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring_of};
+use harness::process::Node;
 use harness::release::{RELEASE_0_2, Release, previous_program};
-use harness::{Res, cli};
+use harness::{Res, Ring, cli};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest};
@@ -63,7 +63,8 @@ fn typed_values_are_there(to: &Node) -> Res<()> {
 }
 
 fn copies(program: &Path) -> Res<()> {
-    let (source, target) = (start_ring_of(program, 2..5, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
+    let (source, target) =
+        (Ring::processes(3).program(program).start_nodes()?, Ring::processes_from(12, 1).start_nodes()?);
     let (from, to) = (&source[1], &target[0]);
     let (mut at_source, mut at_target) = (Grpc::new(&from.endpoint())?, Grpc::new(&to.endpoint())?);
     for (kind, value) in TYPED {
@@ -199,7 +200,7 @@ fn check_collections(from: &Node, to: &Node) -> Res<()> {
 
 /// Collections, leases and TTLs arrive, are verified by a second run, and follow the source in a third.
 pub(crate) fn everything() -> Res<()> {
-    let (source, target) = (start_ring_of(kvnode()?, 2..5, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
+    let (source, target) = (Ring::processes(3).start_nodes()?, Ring::processes_from(12, 1).start_nodes()?);
     let (from, to) = (&source[1], &target[0]);
     let put =
         |node: &Node, args: &[&str]| cli::json(&[&["put", "--endpoint", &node.endpoint()], args].concat());
@@ -232,8 +233,10 @@ pub(crate) fn everything() -> Res<()> {
 
 /// From an earlier release. Release 0.2 has TTLs but cannot report them, which causes a warning.
 pub(crate) fn last_release() -> Res<()> {
-    let (source, target) =
-        (start_ring_of(&previous_program()?, 2..3, &[])?, start_ring_of(kvnode()?, 12..13, &[])?);
+    let (source, target) = (
+        Ring::processes(1).program(&previous_program()?).start_nodes()?,
+        Ring::processes_from(12, 1).start_nodes()?,
+    );
     let (from, to) = (&source[0], &target[0]);
     populate(from)?;
     let out = cli::run(&["copy", "--from", &from.endpoint(), "--to", &to.endpoint()])?;

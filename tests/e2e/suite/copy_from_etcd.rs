@@ -6,9 +6,9 @@ use harness::address::loopback;
 use harness::binary::scratch;
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
-use harness::process::{bare_command, start_ring};
-use harness::{Res, cli};
-use programs::{Ctl, Etcd, Follower, TIMEOUT};
+use harness::process::bare_command;
+use harness::{Etcd, Res, Ring, cli};
+use programs::{Ctl, Follower, TIMEOUT};
 use proto::etcd::etcdserverpb::PutRequest;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use serde_json::Value;
@@ -71,9 +71,9 @@ fn lock_queue(end: &Ctl) -> Res<String> {
 
 /// A copy follows a busy cluster while both ends lose a server, and the cut-over leaves equal data at higher revisions.
 pub(crate) fn follow() -> Res<()> {
-    let mut etcd = Etcd::cluster(&[12, 13, 14].map(loopback), &[])?;
-    let mut ring = start_ring(3)?;
-    let (stable, survivor) = (etcd[2].address(), ring[2].endpoint());
+    let mut etcd = Etcd::start(&[12, 13, 14].map(loopback), &[])?;
+    let mut ring = Ring::processes(3).start_nodes()?;
+    let (stable, survivor) = (etcd.endpoint(2), ring[2].endpoint());
     let (source, destination) = (Ctl::new(&stable, &[]), Ctl::new(&survivor, &[]));
     let odd =
         [(vec![0xff, 0], vec![0xfe]), (vec![0], Vec::new()), (b"large".to_vec(), vec![b'x'; 1_400_000])];
@@ -82,7 +82,7 @@ pub(crate) fn follow() -> Res<()> {
     for lease in [&leases[2], &leases[0], &leases[1]] {
         source.run(&["put", &format!("lock/{lease}"), "", "--lease", lease])?;
     }
-    let from: Vec<String> = etcd.iter().map(|member| format!("etcd://{}", member.address())).collect();
+    let from: Vec<String> = etcd.client_addrs().iter().map(|member| format!("etcd://{member}")).collect();
     let to: Vec<String> = ring.iter().map(|node| node.endpoint()).collect();
     let copy = Follower::start(&["--from", &from.join(","), "--to", &to.join(",")])?;
 
@@ -107,7 +107,7 @@ pub(crate) fn follow() -> Res<()> {
             };
             source.run(&["del", "--prefix", "old/"])?;
             arrives("deleted")?;
-            etcd[0].kill();
+            etcd.kill(0);
             arrives("without a member")?;
             ring.remove(0).kill()?;
             arrives("without a node")
@@ -144,13 +144,13 @@ fn copy_once(args: &[&str], code: i32) -> Res<Value> {
 
 /// Other data, another writer and compaction each end the copy, and `--overwrite` repairs it.
 pub(crate) fn errors() -> Res<()> {
-    let mut etcd = Etcd::cluster(&[loopback(12)], &[])?.remove(0);
-    let ring = start_ring(1)?;
-    let (from, to) = (format!("etcd://{}", etcd.address()), ring[0].endpoint());
-    let (source, destination) = (Ctl::new(&etcd.address(), &[]), Ctl::new(&to, &[]));
+    let mut etcd = Etcd::start(&[loopback(12)], &[])?;
+    let ring = Ring::processes(1).start_nodes()?;
+    let (from, to) = (format!("etcd://{}", etcd.endpoint(0)), ring[0].endpoint());
+    let (source, destination) = (Ctl::new(&etcd.endpoint(0), &[]), Ctl::new(&to, &[]));
     let ends = ["--from", &from, "--to", &to];
     let overwriting = [&ends[..], &["--overwrite"]].concat();
-    put_all(&etcd.address(), (0..400).map(|n| numbered("k", n)))?;
+    put_all(&etcd.endpoint(0), (0..400).map(|n| numbered("k", n)))?;
 
     destination.run(&["put", "stranger", "x"])?;
     expect_error(&copy_once(&ends, 4)?, "KV-COPY-001", "exists only at the destination")?;
@@ -169,9 +169,9 @@ pub(crate) fn errors() -> Res<()> {
     // The restart breaks the watch, so the copy must resume from a revision that is gone by then.
     let copy = Follower::start(&ends)?;
     copy.signal("STOP")?;
-    etcd.kill();
-    etcd.start()?;
-    put_all(&etcd.address(), (0..3).map(|n| numbered("k", n)))?;
+    etcd.kill(0);
+    etcd.start_missing()?;
+    put_all(&etcd.endpoint(0), (0..3).map(|n| numbered("k", n)))?;
     source.run(&["compact", "404"])?;
     copy.signal("CONT")?;
     expect_error(&copy.result()?, "KV-COL-001", "compacted")?;
@@ -185,7 +185,7 @@ pub(crate) fn errors() -> Res<()> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writes = (0..).take_while(|_| !is_done.load(Ordering::Relaxed)).map(|n| numbered("k", n));
-        let writer = scope.spawn(|| put_all(&etcd.address(), writes));
+        let writer = scope.spawn(|| put_all(&etcd.endpoint(0), writes));
         let busy = until("a writer is noticed", TIMEOUT, || copy_once(&overwriting, 8));
         is_done.store(true, Ordering::Relaxed);
         writer.join().map_err(|_| "the writer panicked")??;
@@ -193,15 +193,15 @@ pub(crate) fn errors() -> Res<()> {
     })?;
     expect_error(&copy_once(&["--from", &format!("etcd://{to}"), "--to", &to], 2)?, "KV-CFG-001", "itself")?;
     let swapped =
-        cli::run(&["copy", "--from", &format!("etcd://{to}"), "--to", &etcd.address(), "--overwrite"])?;
+        cli::run(&["copy", "--from", &format!("etcd://{to}"), "--to", &etcd.endpoint(0), "--overwrite"])?;
     ensure(swapped.code != Some(0) && swapped.stderr.contains("of a kvnode"), || format!("{swapped:?}"))?;
     expect_error(&copy_once(&["--from", &to, "--to", &to, "--follow"], 2)?, "KV-CFG-001", "etcd://")?;
     expect_error(
-        &copy_once(&["--from", &etcd.address(), "--to", &to], 2)?,
+        &copy_once(&["--from", &etcd.endpoint(0), "--to", &to], 2)?,
         "KV-CFG-001",
         &format!("--from {from}"),
     )?;
-    etcd.kill();
+    etcd.kill(0);
     expect_error(&copy_once(&ends, 6)?, "KV-CONN-001", "the source")
 }
 
@@ -235,14 +235,14 @@ fn relay(listener: &TcpListener, target: &str, largest: &Arc<AtomicUsize>) -> st
 /// Many small keys do not make the copy ask for all the large ones that follow them at once.
 pub(crate) fn pages() -> Res<()> {
     const VALUE_BYTES: usize = 100_000;
-    let etcd = Etcd::cluster(&[loopback(12)], &[])?.remove(0);
-    let ring = start_ring(1)?;
+    let etcd = Etcd::start(&[loopback(12)], &[])?;
+    let ring = Ring::processes(1).start_nodes()?;
     let small = (0..2500).map(|n| (format!("/registry/events/{n}").into_bytes(), Vec::new()));
     let large = (0..300).map(|n| (format!("/registry/secrets/{n}").into_bytes(), vec![b'x'; VALUE_BYTES]));
-    put_all(&etcd.address(), small.chain(large))?;
+    put_all(&etcd.endpoint(0), small.chain(large))?;
 
     let listener = TcpListener::bind((loopback(13), 2379)).map_err(|e| e.to_string())?;
-    let (target, largest) = (etcd.address(), Arc::new(AtomicUsize::new(0)));
+    let (target, largest) = (etcd.endpoint(0), Arc::new(AtomicUsize::new(0)));
     let measured = Arc::clone(&largest);
     std::thread::spawn(move || relay(&listener, &target, &measured));
     let (from, to) = (format!("etcd://{}", loopback(13)), ring[0].endpoint());
@@ -277,8 +277,8 @@ pub(crate) fn secured() -> Res<()> {
         "--client-cert-auth",
         "--bcrypt-cost=4",
     ];
-    let mut etcd = Etcd::cluster(&[loopback(12)], &flags)?.remove(0);
-    let url = format!("https://{}", etcd.address());
+    let mut etcd = Etcd::start(&[loopback(12)], &flags)?;
+    let url = format!("https://{}", etcd.endpoint(0));
     let mut source = Ctl::new(&url, &["--cacert", &ca, "--cert", &client_cert, "--key", &client_key]);
     until("etcd is ready", TIMEOUT, || source.run(&["put", "k", "before"]))?;
     for args in [
@@ -295,8 +295,8 @@ pub(crate) fn secured() -> Res<()> {
     }
     source.0.push("--user=root:root".to_owned());
 
-    let ring = start_ring(1)?;
-    let (from, to) = (format!("etcd://{}", etcd.address()), ring[0].endpoint());
+    let ring = Ring::processes(1).start_nodes()?;
+    let (from, to) = (format!("etcd://{}", etcd.endpoint(0)), ring[0].endpoint());
     let mut args = vec!["--from", &from, "--to", &to, "--from-ca-file", &ca];
     let anonymous = cli::run(&[&["copy", "--timeout", "2s"], &args[..]].concat())?;
     ensure(anonymous.code != Some(0) && anonymous.stderr.contains("--from-cert-file"), || {
@@ -309,8 +309,8 @@ pub(crate) fn secured() -> Res<()> {
     args.push(&password);
 
     let copy = Follower::start(&args)?;
-    etcd.kill();
-    etcd.start()?;
+    etcd.kill(0);
+    etcd.start_missing()?;
     let lease = until("etcd is ready again", TIMEOUT, || source.grant("600"))?;
     source.run(&["put", "k", "after", "--lease", &lease])?;
     let destination = Ctl::new(&to, &[]);

@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use harness::daemon::output;
-use harness::faults::HOST;
+use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::{Res, cli, http};
@@ -18,7 +18,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Why these tests cannot run here, if so. `program` is the command that prints the version of the software under test.
 pub(crate) fn missing(program: &[&str]) -> Option<String> {
     let fails = |words: &[&str]| output(Command::new(words.first()?).args(&words[1..])).err();
-    fails(&["dig", "-v"]).or_else(|| fails(program)).or_else(harness::faults::missing)
+    fails(&["dig", "-v"]).or_else(|| fails(program)).or_else(harness::network::missing)
 }
 
 /// The status and the sorted data of the answer records, as `dig` prints them.

@@ -1,14 +1,14 @@
 //! DNS and Consul's stale reads on a node that has lost its quorum.
 
 use crate::dns::{PORT, TIMEOUT, expect, query, register};
-use harness::binary::kvnode;
 use harness::daemon::Daemon;
-use harness::faults::{Fault, HOST, NODES, Ring, add_namespace, cut_off, reconnect};
+use harness::network::{HOST, cut_off, reconnect};
 use harness::poll::{ensure, until};
 use harness::process::{CLIENT_PORT, Node, bare_command};
-use harness::{Res, http};
+use harness::ring::NODES;
+use harness::ring::faults::Fault;
+use harness::{Res, Ring, http};
 use std::net::{Ipv4Addr, UdpSocket};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 const WEB: &str = "web.service.kvnode A";
@@ -70,7 +70,7 @@ fn wait_current(node: Ipv4Addr) -> Res<()> {
 
 /// The survivor leads the services, so it expires their leases as soon as it has a quorum again.
 pub(crate) fn two_of_three() -> Res<()> {
-    let mut ring = Ring::start(&["--dns-listen", &format!("{{ip}}:{PORT}")])?;
+    let mut ring = Ring::namespaces(3)?.flags(&["--dns-listen", &format!("{{ip}}:{PORT}")]).start()?;
     let leader = get(ring.ip(0), "/v1/status/leader")?.1;
     let index = (0..NODES)
         .find(|i| leader.contains(&format!("{}:", ring.ip(*i))))
@@ -107,20 +107,13 @@ pub(crate) fn two_of_three() -> Res<()> {
 
 /// A node without a replica of the services is cut off for longer than `--dns-stale-max`.
 pub(crate) fn one_of_seven() -> Res<()> {
-    let ips: Vec<Ipv4Addr> = (2..9).map(|last| Ipv4Addr::new(10, 77, 0, last)).collect();
-    let (program, first, mut nodes) = (kvnode()?.to_string_lossy(), ips[0].to_string(), Vec::new());
-    for (index, ip) in ips.iter().enumerate() {
-        let (name, address, dns) = (format!("node{index}"), ip.to_string(), format!("{ip}:{PORT}"));
-        add_namespace(&name, *ip)?;
-        let args =
-            ["netns", "exec", &name, &program, "--listen", &address, "--join", &first, "--dns-listen", &dns];
-        nodes.push(Node::start_program(Path::new("ip"), *ip, &args, &[("KVNODE_DNS_STALE_MAX", "8s")])?);
-    }
+    let ring = Ring::namespaces(7)?.seeds(1).flags(&["--dns-listen", &format!("{{ip}}:{PORT}")]);
+    let mut nodes = ring.env(&[("KVNODE_DNS_STALE_MAX", "8s")]).spawn_nodes()?;
     for node in &mut nodes {
         until("the ring forms", TIMEOUT, || node.wait_ready())?;
-        node.wait_members(ips.len(), TIMEOUT)?;
+        node.wait_members(7, TIMEOUT)?;
     }
-    let peers = get(ips[0], "/v1/status/peers")?.1;
+    let peers = get(nodes[0].ip(), "/v1/status/peers")?.1;
     let (replicas, others): (Vec<&Node>, Vec<&Node>) =
         nodes.iter().partition(|n| peers.contains(&format!("{}:", n.ip())));
     ensure(replicas.len() == 3, || format!("the replicas are {peers}"))?;

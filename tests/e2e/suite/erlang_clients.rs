@@ -1,8 +1,9 @@
 //! The Erlang interface with Debian's `erl` and JInterface. Both use fixed ports, so each case has a private network.
 
+use harness::daemon::output;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, start_ring_with};
-use harness::{Res, binary, cli, machines};
+use harness::process::{Node, READY_WITHIN};
+use harness::{Res, Ring, binary, cli, machines};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, Stdio};
 
@@ -14,13 +15,14 @@ const CLIENT_ONLY: &str = "-name client@127.0.0.1 -start_epmd false -dist_listen
 
 /// Why these cases cannot run here, if they cannot.
 pub(crate) fn missing() -> Option<String> {
-    let lacks =
-        |program, flag| !Command::new(program).arg(flag).output().is_ok_and(|out| out.status.success());
-    let lacks_any =
-        lacks("erl", "-version") || lacks("javac", "-version") || !std::path::Path::new(JINTERFACE).exists();
-    let packages =
-        lacks_any.then(|| "install erlang-base, erlang-jinterface and default-jdk-headless".to_owned());
-    packages.or_else(machines::network_missing)
+    output(Command::new("erl").arg("-version")).err().or_else(machines::network_missing)
+}
+
+/// The same for the client in Java.
+pub(crate) fn java_missing() -> Option<String> {
+    let library =
+        || (!std::path::Path::new(JINTERFACE).exists()).then(|| "install erlang-jinterface".to_owned());
+    output(Command::new("javac").arg("-version")).err().or_else(library).or_else(missing)
 }
 
 fn source(path: &str) -> String {
@@ -53,7 +55,7 @@ fn name(node: &Node) -> String {
 
 /// Every function, on a lone node. Then the example, and what the other interfaces see.
 pub(crate) fn functions() -> Res<()> {
-    let mut node = start_ring_with(1, &[ON, ("KVNODE_VALUE_BYTES_MAX", "1MiB")])?.remove(0);
+    let mut node = Ring::processes(1).env(&[ON, ("KVNODE_VALUE_BYTES_MAX", "1MiB")]).start_node()?;
     scenario("functions", CLIENT_ONLY, DEFAULT_COOKIE, &[&name(&node)])?;
     let object = cli::json(&["get", "--endpoint", &node.endpoint(), "object"])?;
     ensure(object["value"] == serde_json::json!({ "a": [1, "two"], "b": null }), || {
@@ -68,7 +70,7 @@ pub(crate) fn functions() -> Res<()> {
 
 /// Concurrent transactions, then the loss of one node and of the quorum.
 pub(crate) fn ring() -> Res<()> {
-    let nodes = start_ring_with(3, &[ON, ("KVNODE_OPERATION_DEADLINE", "2s")])?;
+    let nodes = Ring::processes(3).env(&[ON, ("KVNODE_OPERATION_DEADLINE", "2s")]).start_nodes()?;
     let args: Vec<String> = nodes.iter().flat_map(|node| [name(node), node.pid().to_string()]).collect();
     scenario("ring", CLIENT_ONLY, DEFAULT_COOKIE, &args.iter().map(String::as_str).collect::<Vec<_>>())
 }

@@ -4,8 +4,8 @@ use dht::Core;
 use harness::address::loopback;
 use harness::erlang::{ERLANG_PORT, call, connect};
 use harness::poll::ensure;
-use harness::process::{Node, start_ring_with};
-use harness::{Res, cli};
+use harness::process::Node;
+use harness::{Res, Ring, cli};
 use messages::{Effect, Failure, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Time};
 use runtime::event_loop::{self, Clock, LoopSetup};
@@ -55,7 +55,7 @@ fn read(stream: &mut TcpStream, key: &str) -> Res<Vec<u8>> {
 fn lone_node(limits: &[(&str, &str)]) -> Res<(Node, TcpStream)> {
     let env =
         [("KVNODE_ERLANG_LISTEN", "{ip}"), ("KVNODE_ERLANG_COOKIE", COOKIE), ("KVNODE_ERLANG_EPMD", "0")];
-    let node = start_ring_with(1, &[&env, limits].concat())?.remove(0);
+    let node = Ring::processes(1).env(&[&env, limits].concat()).start_node()?;
     let stream = connect((node.ip(), ERLANG_PORT).into(), COOKIE)?;
     Ok((node, stream))
 }

@@ -3,8 +3,8 @@
 use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
-use harness::{Res, cli};
+use harness::process::Node;
+use harness::{Res, Ring, cli};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -98,7 +98,7 @@ impl Ctl {
 
 /// Runs the common `etcdctl` commands against one ring.
 pub(crate) fn commands() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let ctl = Ctl::for_nodes(&nodes);
     for (key, value) in [("a/1", "one"), ("a/2", "two"), ("b", "three")] {
         ctl.expect(&["put", key, value], "OK\n")?;
@@ -145,7 +145,7 @@ pub(crate) fn commands() -> Res<()> {
 
 /// A watch, a lock and writes survive a killed node, and a lock is released when its holder dies.
 pub(crate) fn kill_one() -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     let ctl = Ctl::for_nodes(&nodes);
     let watch = ctl.begin("watch", &["watch", "--prefix", "w/"])?;
     // The only sign that a watch has started is its first event.

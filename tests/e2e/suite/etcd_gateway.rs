@@ -1,13 +1,11 @@
 //! etcd's JSON gateway, used as Patroni uses it: a leader key that expires with its lease.
 
-use harness::address::loopback;
-use harness::http::{Response, get, open, post};
+use harness::http::{OpenResponse, get, open, post};
 use harness::poll::{ensure, until};
-use harness::process::{Node, bare_command, start_ring};
-use harness::{Res, binary};
+use harness::process::{Node, bare_command};
+use harness::{Etcd, Res, Ring, binary};
 use serde_json::{Value as Json, json};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// `/leader`, `one` and `two` in base64.
@@ -43,13 +41,13 @@ fn campaign(node: &Node, name: &str, lease: &Json) -> Res<Json> {
 }
 
 /// A watch of the leader's key from a revision on.
-fn watch(at: SocketAddr, revision: &Json) -> Res<Response> {
+fn watch(at: SocketAddr, revision: &Json) -> Res<OpenResponse> {
     let body = json!({ "create_request": { "key": LEADER, "start_revision": revision } }).to_string();
     open(at, "/v3/watch", Some(&body), TIMEOUT)
 }
 
 /// Reads until all of `expected` has arrived, in this order.
-fn expect_in_stream(stream: &mut Response, expected: &[&str]) -> Res<()> {
+fn expect_in_stream(stream: &mut OpenResponse, expected: &[&str]) -> Res<()> {
     let mut received = String::new();
     loop {
         let rest =
@@ -69,7 +67,7 @@ fn expect_in_stream(stream: &mut Response, expected: &[&str]) -> Res<()> {
 }
 
 pub(crate) fn leader() -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     let (first, second) = (&nodes[0], &nodes[1]);
     let version = parsed(&get(first.client_addr(), "/version")?.1)?;
     ensure(version["etcdcluster"] == "3.5.0", || format!("/version says {version}"))?;
@@ -114,47 +112,14 @@ pub(crate) fn leader() -> Res<()> {
     ensure(won["succeeded"] == true, || format!("the key was gone, and the answer was {won}"))
 }
 
-/// A member of a real etcd cluster. Dropping it kills the process.
-struct EtcdMember {
-    child: Child,
-    url: String,
-}
-
-impl Drop for EtcdMember {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Starts an empty etcd cluster with one member at the address of each node.
-fn start_etcd(nodes: &[Node]) -> Res<Vec<EtcdMember>> {
-    let cluster: Vec<String> = nodes.iter().map(|n| format!("{0}=http://{0}:2380", n.ip())).collect();
-    let data = binary::scratch("etcd-data")?;
-    // Data from an earlier run would be compared, too.
-    std::fs::remove_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
-    let mut members = Vec::new();
-    for ip in nodes.iter().map(|n| n.ip().to_string()) {
-        let (url, peer) = (format!("http://{ip}:2379"), format!("http://{ip}:2380"));
-        let mut command = Command::new("etcd");
-        command
-            .args(["--name", &ip, "--initial-cluster", &cluster.join(",")])
-            .arg("--data-dir")
-            .arg(data.join(&ip));
-        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        let child =
-            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map_err(|e| format!("etcd: {e}"))?;
-        members.push(EtcdMember { child, url });
-    }
-    for node in nodes {
-        until("etcd is healthy", TIMEOUT, || match get(SocketAddr::from((node.ip(), 2379)), "/health")? {
-            (200, _) => Ok(()),
-            other => Err(format!("/health says {other:?}")),
-        })?;
-    }
-    Ok(members)
+fn start_etcd(nodes: &[Node]) -> Res<Etcd> {
+    let etcd = Etcd::start(&nodes.iter().map(Node::ip).collect::<Vec<_>>(), &[])?;
+    etcd.wait_healthy().map(|()| etcd)
+}
+
+fn etcd_url(etcd: &Etcd) -> String {
+    format!("http://{}", etcd.endpoint(0))
 }
 
 fn url(node: &Node) -> String {
@@ -169,19 +134,18 @@ fn run_script(name: &str, args: &[&str]) -> Res<()> {
 
 /// The same random calls to Debian's etcd and to a ring.
 pub(crate) fn compared() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let etcd = start_etcd(&nodes[..1])?;
-    run_script("etcd_compared.py", &[&etcd[0].url, &url(&nodes[1]), "500", "1"])
+    run_script("etcd_compared.py", &[&etcd_url(&etcd), &url(&nodes[1]), "500", "1"])
 }
 
 /// The same calls to an etcd member and to a node, each of which has lost its two peers.
 pub(crate) fn compared_without_quorum() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let etcd = start_etcd(&nodes)?;
-    let peers =
-        [etcd[1].child.id(), etcd[2].child.id(), nodes[1].pid(), nodes[2].pid()].map(|pid| pid.to_string());
-    let own = url(&nodes[0]);
-    let mut args = vec!["quorum", &etcd[0].url, &own];
+    let peers = [etcd.pids()[1], etcd.pids()[2], nodes[1].pid(), nodes[2].pid()].map(|pid| pid.to_string());
+    let (theirs, own) = (etcd_url(&etcd), url(&nodes[0]));
+    let mut args = vec!["quorum", &theirs, &own];
     args.extend(peers.iter().map(String::as_str));
     run_script("etcd_scenarios.py", &args)
 }
@@ -199,14 +163,10 @@ pub(crate) fn compared_with_users() -> Res<()> {
         ensure(added.status.success(), || format!("kvnode user add: {added:?}"))?;
         users.push(format!("{}={}", args[0], String::from_utf8_lossy(&added.stdout).trim()));
     }
-    let ip = loopback(2);
-    let address = ip.to_string();
-    let mut nodes =
-        [Node::start_with(ip, &["--listen", &address, "--join", &address, "--users", &path], &[])?];
-    nodes[0].wait_ready()?;
+    let nodes = Ring::processes(1).flags(&["--users", &path]).start_nodes()?;
     let etcd = start_etcd(&nodes)?;
-    let own = url(&nodes[0]);
-    let mut args = vec!["users", &etcd[0].url, &own];
+    let (theirs, own) = (etcd_url(&etcd), url(&nodes[0]));
+    let mut args = vec!["users", &theirs, &own];
     args.extend(users.iter().map(String::as_str));
     let compared = run_script("etcd_scenarios.py", &args);
     std::fs::remove_file(&file).map_err(|e| format!("{path}: {e}"))?;

@@ -1,9 +1,8 @@
 //! Unmodified etcd clients: their own test suites, and a service discovery library.
 
-use harness::Res;
 use harness::binary::{kvnode, scratch, workspace};
-use harness::process::start_ring;
 use harness::python::{self, Packages, interpreter};
+use harness::{Res, Ring};
 use std::path::Path;
 use std::process::Command;
 
@@ -65,7 +64,7 @@ fn unpacked(python: &Path, dir: &Path, name: &str, version: &str) -> Res<std::pa
 }
 
 pub(crate) fn clients() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let at = format!("http://{}", nodes[1].endpoint());
     let (python, dir) = (interpreter(CLIENTS)?, scratch("etcd-suites")?);
     let pytest = |folder: &Path| {

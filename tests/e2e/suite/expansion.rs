@@ -1,10 +1,10 @@
 //! Requests and values that are small on the wire and huge when decoded, sent to every interface of a node with little memory.
 
 use crate::memory::{CONTAINER_KIB, LIMIT, peak_kib};
-use harness::Res;
 use harness::grpc::Grpc;
 use harness::poll::ensure;
-use harness::process::{Node, start_ring_with};
+use harness::process::Node;
+use harness::{Res, Ring};
 use proto::v1::Value;
 use proto::v1::value::Kind;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -80,9 +80,9 @@ fn within_bound(node: &Node, after: &str) -> Res<()> {
 }
 
 fn small_node() -> Res<Node> {
-    let mut nodes =
-        start_ring_with(1, &[("KVNODE_MAX_MEMORY", LIMIT), ("KVNODE_JSONRPC_BYTES_MAX", "16MiB")])?;
-    nodes.pop().ok_or_else(|| "no node was started".to_owned())
+    Ring::processes(1)
+        .env(&[("KVNODE_MAX_MEMORY", LIMIT), ("KVNODE_JSONRPC_BYTES_MAX", "16MiB")])
+        .start_node()
 }
 
 /// A request over a count limit gets that limit's error, and any other that does not fit into memory is refused for that.

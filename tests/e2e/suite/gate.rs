@@ -1,40 +1,31 @@
-//! The system tests that every change must pass: one for each feature and protocol. `.ci/full` runs the others.
+//! The system tests that every change must pass. `.ci/full` runs the others.
 //!
-//! The quick cases always run. They cover gRPC, usage errors, rejoining and the users file.
+//! With the gate's chaos runs, they have a budget of four minutes on two cores. The previous release may be an unoptimised
+//! and dynamically linked build, so none of them puts it into a container.
 
+/// The beginnings of their names. They start in this order, so the long ones come first.
 pub(crate) const CASES: &[&str] = &[
-    // Protocols, with their real clients.
+    "overlay::a_join_restarts_and_a_cut_lose_nothing",
+    "manual::",
+    "compatibility::",
+    // Each protocol, with its real client or against its original.
     "languages::the_python_examples_survive_the_loss_of_their_node",
     "scalaris::the_suites_of_its_clients_pass",
     "erlang::erl_calls_every_function",
     "etcd::random_calls_are_answered_as_etcd_does",
-    "etcd::its_command_line_works_unchanged",
-    "etcd::key_spaces_are_kept_apart",
-    "kube_apiserver::restarts_of_nodes_cause_no_error",
-    "consul::random_calls_on_keys_are_answered_as_consul_does",
-    "consul::random_calls_on_services_are_answered_as_consul_does",
     "consul::requests_are_answered_as_consul_does",
-    "dns::answers_continue_with_two_of_three_nodes_down",
-    "browser::the_dashboard_works_end_to_end",
-    // The ring.
-    "life_cycle::every_interface_works_from_bootstrap_to_restore",
-    "processes::a_ring_grows_to_nine_and_shrinks_to_one",
-    "memory::values_that_do_not_fit_are_refused_in_time",
-    "backlog::large_writes_behind_a_paused_node_block_nothing",
-    "leases::time_without_a_quorum_does_not_count",
-    "stale_reads::a_lone_survivor_answers",
-    // Operations.
-    "backup::etcd_snapshots_of_this_and_the_previous_release_are_restored",
-    "copy_command::collections_leases_and_ttls_are_copied",
-    "copy_from_etcd::the_source_has_tls_and_users",
+    "dns::a_large_service_is_served_over_pipelined_tcp",
+    // These take seconds.
+    "rejoin::a_restarted_first_node_starts_no_second_ring",
+    "usage_errors::",
+    "users_file::",
+    "processes::a_lone_node_answers_without_any_setting",
+    "processes::listen_address_wins_over_the_image",
+    "processes::the_wildcard_address_is_dual_stack",
+    "erlang::the_store_is_shared_and_calls_are_bounded",
+    "erlang::an_unknown_outcome_is_never_an_abort",
+    "scalaris::the_example_transfers_atomically",
+    "status_counts::collections_and_leases_are_counted",
+    "watches::end_when_their_ring_is_dissolved",
     "monitoring::alert_rules_fire_when_they_should",
-    "observability::command_line_and_dashboard_agree",
-    "manual::the_examples_run_as_written",
-    // Deployments.
-    "overlay::a_join_restarts_and_a_cut_lose_nothing",
-    "containers::compose_makes_a_durable_ring_with_tls",
-    "container_discovery::compose_registers_labelled_containers",
-    "manual::the_production_guide_runs_as_written",
-    "kubernetes::the_manifest_fits_its_schemas_and_a_node",
-    "archive::it_is_reproducible_and_runs",
 ];

@@ -12,10 +12,10 @@ pub(crate) mod server;
 pub(crate) mod workload;
 
 use harness::daemon::output;
-use harness::faults::{self, Fault, Ring};
 use harness::poll::{ensure, until};
 use harness::release::{Release, previous_program};
-use harness::{Res, binary};
+use harness::ring::faults::Fault;
+use harness::{Res, Ring, binary, network};
 use serde_json::{Value, json};
 use server::{ApiServer, Read, START_TIMEOUT, TIMEOUT, call, list};
 use std::collections::BTreeSet;
@@ -34,11 +34,11 @@ const FAULT_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn missing() -> Option<String> {
     let absent = |program: &&str| output(Command::new(program).arg("--version")).err();
-    ["kube-apiserver", "curl"].iter().find_map(absent).or_else(faults::missing)
+    ["kube-apiserver", "curl"].iter().find_map(absent).or_else(network::missing)
 }
 
 fn secured_ring() -> Res<Ring> {
-    let mut ring = Ring::prepare(&[])?;
+    let mut ring = Ring::namespaces(3)?.prepare()?;
     ring.secure()?;
     server::create_credentials(&ring)?;
     Ok(ring)

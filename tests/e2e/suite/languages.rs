@@ -3,9 +3,9 @@
 use harness::binary::{kvnode, scratch, workspace};
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
+use harness::process::Node;
 use harness::python::{GRPC, interpreter};
-use harness::{Res, cli};
+use harness::{Res, Ring, cli};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -119,7 +119,7 @@ fn run_cli(endpoint: &str, args: &[&str]) -> Res<String> {
 }
 
 fn run_examples(example: Example<'_>) -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     let all = nodes.iter().map(Node::endpoint).collect::<Vec<_>>().join(",");
     let survivor = nodes[2].endpoint();
     nodes[2].wait_fully_replicated()?;

@@ -20,10 +20,9 @@ use crate::kube_apiserver::workload::{History, Workload};
 use api_load::ApiLoad;
 use cluster::{Cluster, Store};
 use fault::LastingFault;
-use harness::Res;
 use harness::daemon::output;
-use harness::faults::Ring;
 use harness::poll::ensure;
+use harness::{Res, Ring};
 use probes::{Probes, REQUEST_TIMEOUT};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -70,7 +69,7 @@ fn select<T: Copy + ToString>(choices: &[T], words: &mut Vec<&str>) -> Vec<T> {
 }
 
 fn run(stores: &[Store], sizes: &[usize], faults: &[LastingFault]) -> Res<()> {
-    let mut ring = Ring::prepare_for(sizes.iter().copied().max().unwrap_or(0), &[])?;
+    let mut ring = Ring::namespaces(sizes.iter().copied().max().unwrap_or(0))?.prepare()?;
     ring.secure()?;
     server::create_credentials(&ring)?;
     let (mut rows, mut problems) = (Vec::new(), Vec::new());

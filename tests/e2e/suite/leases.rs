@@ -1,9 +1,9 @@
 //! Under lasting faults, a lease ends neither early nor unboundedly late.
 
-use harness::Res;
 use harness::direct::Direct;
-use harness::faults::{Fault, Ring};
 use harness::poll::{ensure, until};
+use harness::ring::faults::Fault;
+use harness::{Res, Ring};
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use std::thread::sleep;
@@ -40,7 +40,7 @@ async fn keep_renewing(client: Direct, id: i64) {
 /// Both followers are paused for longer than the TTL. The lease outlasts that, and expires once its renewals stop.
 pub(crate) fn lost_quorum() -> Res<()> {
     const TTL: Duration = Duration::from_secs(4);
-    let (ring, runtime) = (Ring::start(&[])?, Runtime::new().map_err(|e| e.to_string())?);
+    let (ring, runtime) = (Ring::namespaces(3)?.start()?, Runtime::new().map_err(|e| e.to_string())?);
     let replicas = ring.replicas("etcd")?;
     let client = Direct::new(ring.client([replicas[0]]), CALL_TIMEOUT);
     let is_held = || Ok::<_, String>(runtime.block_on(client.etcd_get(KEY))?.is_some());
@@ -62,7 +62,7 @@ pub(crate) fn lost_quorum() -> Res<()> {
 pub(crate) fn crash_loop() -> Res<()> {
     const TTL: Duration = Duration::from_secs(6);
     const UPTIME: Duration = Duration::from_secs(3);
-    let (mut ring, runtime) = (Ring::prepare(&[])?, Runtime::new().map_err(|e| e.to_string())?);
+    let (mut ring, runtime) = (Ring::namespaces(3)?.prepare()?, Runtime::new().map_err(|e| e.to_string())?);
     ring.use_data_dirs();
     ring.start_missing()?;
     let replicas = ring.replicas("etcd")?;

@@ -15,10 +15,11 @@ mod writers;
 
 use crate::dns::{self, PORT};
 use client::{Client, Value};
-use harness::faults::{self, CA_FILE, Fault, Ring};
 use harness::poll::{ensure, until};
 use harness::release::previous_program;
-use harness::{Res, binary, cli};
+use harness::ring::faults::Fault;
+use harness::ring::secured::CA_FILE;
+use harness::{Res, Ring, binary, cli, network};
 use observers::{COOKIE, Observers, SERVICE, Tokens};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -92,7 +93,7 @@ impl Life {
         let erlang = ["--erlang-listen", "{ip}", "--erlang-cookie", COOKIE, "--erlang-user", "erlang"];
         let flags =
             [&erlang[..], &["--dns-listen", &dns, "--zone", "{zone}", "--replace-after", "5s"]].concat();
-        let mut ring = Ring::prepare_for(NODES_MAX, &flags)?;
+        let mut ring = Ring::namespaces(NODES_MAX)?.flags(&flags).prepare()?;
         ring.secure()?;
         ring.use_data_dirs();
         ring.add_user("erlang", &["--write", "erlang/"])?;
@@ -183,9 +184,9 @@ impl Life {
         let replicas = self.ring.replicas("etcd")?;
         let (leader, follower) = (self.ring.ip(replicas[0]), self.ring.ip(replicas[1]));
         let others: Vec<usize> = all.iter().copied().filter(|index| *index != replicas[0]).collect();
-        let reconnect = |_: &mut Ring| faults::reconnect();
-        self.fault("a blocked peer port", clients, &others, |_| faults::block_inbound(leader), reconnect)?;
-        self.fault("a broken link", clients, &all, |_| faults::cut_link(leader, follower), reconnect)?;
+        let reconnect = |_: &mut Ring| network::reconnect();
+        self.fault("a blocked peer port", clients, &others, |_| network::block_inbound(leader), reconnect)?;
+        self.fault("a broken link", clients, &all, |_| network::cut_link(leader, follower), reconnect)?;
         let kill_zone =
             |ring: &mut Ring| [0, 3].into_iter().try_for_each(|index| ring.inject(Fault::Kill, index));
         self.fault("the loss of a zone", clients, &[1, 2, 4], kill_zone, |_| Ok(()))?;

@@ -1,14 +1,14 @@
 //! End-to-end tests with real processes, containers and clients.
 //!
-//! A plain `cargo test` runs the `quick` cases against the debug build. The others are system tests, which run when
-//! `WIRE_TEST_BINARY` names a static release build, as it does under `cargo xtask test`. What this machine cannot run is
-//! listed as ignored, and named with its reason at the end.
+//! `cargo xtask test` runs them against a static release build, or the one that `WIRE_TEST_BINARY` names. What this machine
+//! cannot run is listed as ignored, and named with its reason at the end.
 
 mod archive;
 mod backlog;
 mod backup;
 mod browser;
 mod clocks;
+mod compatibility;
 mod connections;
 mod consul;
 mod container_discovery;
@@ -59,8 +59,8 @@ mod watches;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
 use harness::release::{RELEASE_0_3, Release};
-use harness::{binary, docker, faults, machines, release};
-use runner::{Case, case, concurrent, quick};
+use harness::{binary, docker, machines, network, release};
+use runner::{Case, case, concurrent};
 use std::process::ExitCode;
 
 /// What a case needs that a machine may not have.
@@ -90,8 +90,10 @@ enum Need {
     Dns(&'static [&'static str]),
     /// The same as `Dns`, and `curl`.
     Consul(&'static [&'static str]),
-    /// A private network, `erl`, a JDK and JInterface.
+    /// A private network and `erl`.
     Erlang,
+    /// The same, with a JDK and JInterface.
+    Java,
     /// Machines with systemd.
     Systemd,
     /// Machines with systemd, and the program of the last release.
@@ -136,6 +138,8 @@ enum Need {
     Older,
     /// The program of the last release.
     Previous,
+    /// The same, from 0.3 on.
+    DurablePrevious,
     /// That program, a request for the long upgrade cases, and something else.
     UpgradePath(&'static Need),
 }
@@ -155,6 +159,7 @@ impl Need {
                 | Need::Dns(_)
                 | Need::Consul(_)
                 | Need::Erlang
+                | Need::Java
                 | Need::Engines
                 | Need::Systemd
                 | Need::SystemdAndPrevious
@@ -171,15 +176,19 @@ impl Need {
 }
 
 const CASES: &[Case] = &[
-    quick("processes::a_lone_node_answers_without_any_setting", processes::lone, Need::Nothing),
-    quick("processes::listen_address_wins_over_the_image", processes::listen_address_wins, Need::Nothing),
-    quick("processes::the_wildcard_address_is_dual_stack", processes::both_families, Need::Nothing),
-    quick("processes::a_write_is_readable_at_every_node", processes::three, Need::Nothing),
+    concurrent("processes::a_lone_node_answers_without_any_setting", processes::lone, Need::Nothing),
+    concurrent(
+        "processes::listen_address_wins_over_the_image",
+        processes::listen_address_wins,
+        Need::Nothing,
+    ),
+    concurrent("processes::the_wildcard_address_is_dual_stack", processes::both_families, Need::Nothing),
+    concurrent("processes::a_write_is_readable_at_every_node", processes::three, Need::Nothing),
     case("processes::a_ring_grows_to_nine_and_shrinks_to_one", processes::grow_and_shrink, Need::Nothing),
     case("processes::writes_continue_when_any_node_is_killed", processes::kill_one, Need::Nothing),
     case("processes::a_graceful_leave_fails_no_call", processes::leave_one, Need::Nothing),
     case("processes::a_ready_node_holds_its_replicas", processes::ready_with_data, Need::Nothing),
-    quick("processes::the_first_node_rejoins_after_a_crash", processes::first_rejoins, Need::Nothing),
+    concurrent("processes::the_first_node_rejoins_after_a_crash", processes::first_rejoins, Need::Nothing),
     case("placement::joins_and_leaves_keep_the_ring_balanced", placement::joins_and_leaves, Need::Nothing),
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
@@ -188,42 +197,54 @@ const CASES: &[Case] = &[
     case("expansion::repeated_reads_stay_within_the_memory", expansion::repeated_reads, Need::Nothing),
     case("expansion::freed_values_do_not_stay_resident", expansion::refused_values, Need::Nothing),
     case("clocks::nothing_expires_early_when_clocks_jump", clocks::nothing_expires_early, Need::Clocks),
-    quick(
+    concurrent(
         "rejoin::a_restarted_first_node_starts_no_second_ring",
         rejoin::a_restarted_first_node,
         Need::Nothing,
     ),
     case("rejoin::a_new_first_node_serves_clients_that_connect_early", rejoin::early_clients, Need::Nothing),
-    quick("usage_errors::a_port_that_is_taken", usage_errors::port_taken, Need::Nothing),
-    quick("usage_errors::an_address_of_another_machine", usage_errors::foreign_address, Need::Nothing),
-    quick("usage_errors::a_host_that_does_not_resolve", usage_errors::unresolvable_host, Need::Nothing),
-    quick("usage_errors::a_seed_that_is_not_a_kvnode", usage_errors::host_of_another_kind, Need::Nothing),
-    quick("usage_errors::another_replication_factor", usage_errors::other_replication_factor, Need::Nothing),
-    quick("usage_errors::a_key_that_is_too_long", usage_errors::key_too_long, Need::Nothing),
-    quick("usage_errors::a_value_that_is_too_long", usage_errors::value_too_long, Need::Nothing),
-    quick("usage_errors::two_rings_with_data", usage_errors::two_rings_with_data, Need::Nothing),
-    quick(
+    concurrent("usage_errors::a_port_that_is_taken", usage_errors::port_taken, Need::Nothing),
+    concurrent("usage_errors::an_address_of_another_machine", usage_errors::foreign_address, Need::Nothing),
+    concurrent("usage_errors::a_host_that_does_not_resolve", usage_errors::unresolvable_host, Need::Nothing),
+    concurrent(
+        "usage_errors::a_seed_that_is_not_a_kvnode",
+        usage_errors::host_of_another_kind,
+        Need::Nothing,
+    ),
+    concurrent(
+        "usage_errors::another_replication_factor",
+        usage_errors::other_replication_factor,
+        Need::Nothing,
+    ),
+    concurrent("usage_errors::a_key_that_is_too_long", usage_errors::key_too_long, Need::Nothing),
+    concurrent("usage_errors::a_value_that_is_too_long", usage_errors::value_too_long, Need::Nothing),
+    concurrent("usage_errors::two_rings_with_data", usage_errors::two_rings_with_data, Need::Nothing),
+    concurrent(
         "usage_errors::a_flag_or_variable_that_does_not_exist",
         usage_errors::unknown_setting,
         Need::Nothing,
     ),
-    quick("usage_errors::a_key_that_is_not_there", usage_errors::missing_key, Need::Nothing),
-    quick("usage_errors::malformed_requests", malformed::garbage, Need::Nothing),
-    quick(
+    concurrent("usage_errors::a_key_that_is_not_there", usage_errors::missing_key, Need::Nothing),
+    concurrent("usage_errors::malformed_requests", malformed::garbage, Need::Nothing),
+    concurrent(
         "erlang::the_store_is_shared_and_calls_are_bounded",
         erlang_frames::one_store_and_limits,
         Need::Nothing,
     ),
-    quick("erlang::an_unknown_outcome_is_never_an_abort", erlang_frames::unknown_outcomes, Need::Nothing),
+    concurrent(
+        "erlang::an_unknown_outcome_is_never_an_abort",
+        erlang_frames::unknown_outcomes,
+        Need::Nothing,
+    ),
     concurrent("erlang::erl_calls_every_function", erlang_clients::functions, Need::Erlang),
     concurrent("erlang::transactions_outlive_a_node", erlang_clients::ring, Need::Erlang),
     concurrent("erlang::the_cookie_has_a_users_permissions", erlang_clients::permissions, Need::Erlang),
-    concurrent("erlang::java_finds_the_node_through_epmd", erlang_clients::epmd_and_java, Need::Erlang),
-    quick("scalaris::json_rpc_and_grpc_share_one_store", scalaris::one_store, Need::Nothing),
+    concurrent("erlang::java_finds_the_node_through_epmd", erlang_clients::epmd_and_java, Need::Java),
+    concurrent("scalaris::json_rpc_and_grpc_share_one_store", scalaris::one_store, Need::Nothing),
     concurrent("scalaris::virtual_nodes_are_added_and_removed", scalaris::virtual_nodes, Need::Nothing),
     concurrent("scalaris::the_suites_of_its_clients_pass", scalaris::clients, Need::Nothing),
     concurrent("scalaris::shutdown_vm_stops_the_process", scalaris::shutdown_vm, Need::Nothing),
-    quick("scalaris::the_example_transfers_atomically", scalaris::example, Need::Nothing),
+    concurrent("scalaris::the_example_transfers_atomically", scalaris::example, Need::Nothing),
     concurrent("scalaris::the_grpc_example_transfers_atomically", scalaris::grpc_example, Need::Python),
     concurrent(
         "languages::the_python_examples_survive_the_loss_of_their_node",
@@ -232,11 +253,11 @@ const CASES: &[Case] = &[
     ),
     // It compiles gRPC, which would starve other cases.
     case("languages::the_go_examples_survive_the_loss_of_their_node", languages::go, Need::Go),
-    quick("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),
+    concurrent("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),
     concurrent("reflection::a_client_discovers_the_api", reflection::learns, Need::Python),
     case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
     concurrent("observability::an_idle_ring_writes_no_log", observability::quiet, Need::Nothing),
-    quick(
+    concurrent(
         "observability::the_log_on_the_dashboard_names_no_key",
         observability::log_names_no_key,
         Need::Nothing,
@@ -250,10 +271,14 @@ const CASES: &[Case] = &[
     case("observability::quorum_loss_is_reported_and_recovered", observability::lost_majority, Need::Nothing),
     case("observability::the_reported_fault_tolerance_holds", observability::fault_tolerance, Need::Nothing),
     case("observability::the_dashboard_scales_to_a_thousand_nodes", observability::large_ring, Need::Nothing),
-    quick("manual::links_and_anchors_resolve", manual::references::links, Need::Nothing),
-    quick("manual::only_the_version_table_names_commits", manual::references::commit_hashes, Need::Nothing),
-    quick("manual::commands_and_flags_exist", manual::commands::exist, Need::Nothing),
-    quick("manual::every_example_is_run_or_excluded", manual::examples::are_marked, Need::Nothing),
+    concurrent("manual::links_and_anchors_resolve", manual::references::links, Need::Nothing),
+    concurrent(
+        "manual::only_the_version_table_names_commits",
+        manual::references::commit_hashes,
+        Need::Nothing,
+    ),
+    concurrent("manual::commands_and_flags_exist", manual::commands::exist, Need::Nothing),
+    concurrent("manual::every_example_is_run_or_excluded", manual::examples::are_marked, Need::Nothing),
     concurrent("manual::the_examples_run_as_written", manual::examples::guides, Need::Manual),
     concurrent("manual::the_production_guide_runs_as_written", manual::examples::production, Need::Manual),
     concurrent(
@@ -261,7 +286,7 @@ const CASES: &[Case] = &[
         watches::previous_release_recreated,
         Need::Previous,
     ),
-    quick("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
+    concurrent("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
     concurrent("dns::a_wildcard_socket_replies_from_the_queried_address", dns::wildcard, Need::Dns(&[])),
     concurrent("dns::a_large_service_is_served_over_pipelined_tcp", dns::large_service, Need::Dns(&[])),
     concurrent("dns::unbound_resolves_through_faults", resolvers::unbound, Need::Dns(&["unbound", "-V"])),
@@ -350,15 +375,20 @@ const CASES: &[Case] = &[
         copy_command::last_release,
         Need::Previous,
     ),
-    quick(
+    concurrent("compatibility::scripts_keep_working", compatibility::script, Need::DurablePrevious),
+    concurrent(
         "status_counts::collections_and_leases_are_counted",
         status_counts::collections_and_leases,
         Need::Nothing,
     ),
     concurrent("status_counts::refused_writes_are_a_finding", status_counts::refused_writes, Need::Nothing),
-    quick("users_file::an_edit_keeps_owner_and_symlink", users_file::keeps_owner_and_symlink, Need::Nothing),
-    quick("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
-    quick("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
+    concurrent(
+        "users_file::an_edit_keeps_owner_and_symlink",
+        users_file::keeps_owner_and_symlink,
+        Need::Nothing,
+    ),
+    concurrent("users_file::concurrent_edits_are_all_kept", users_file::concurrent_edits, Need::Nothing),
+    concurrent("users_file::streams_and_status_follow_it", users_file::streams_and_findings, Need::Nothing),
     case("browser::the_dashboard_works_end_to_end", browser::dashboard, Need::Browser),
     case("browser::an_outage_is_explained_and_views_are_stale", browser::outage, Need::Browser),
     case("browser::cross_site_requests_fail_and_a_login_persists", browser::csrf_and_login, Need::Browser),
@@ -373,7 +403,7 @@ const CASES: &[Case] = &[
     concurrent("etcd::its_command_line_works_unchanged", etcd::commands, Need::Etcdctl),
     concurrent("etcd::key_spaces_are_kept_apart", etcd::key_spaces, Need::Etcdctl),
     case("etcd::watches_locks_and_writes_outlive_a_node", etcd::kill_one, Need::Etcdctl),
-    quick("etcd::leader_election_works_over_the_json_gateway", etcd_gateway::leader, Need::Nothing),
+    concurrent("etcd::leader_election_works_over_the_json_gateway", etcd_gateway::leader, Need::Nothing),
     concurrent("etcd::random_calls_are_answered_as_etcd_does", etcd_gateway::compared, Need::Etcd),
     case("etcd::without_a_quorum_it_answers_as_etcd_does", etcd_gateway::compared_without_quorum, Need::Etcd),
     concurrent("etcd::users_are_answered_as_etcd_does", etcd_gateway::compared_with_users, Need::Etcd),
@@ -461,7 +491,7 @@ const CASES: &[Case] = &[
     case("multi_host::nine_nodes_lose_any_one_of_three_hosts", multi_host::nine_nodes, Need::Engines),
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
     case("multi_host::both_ways_work_with_tls_and_users", multi_host::secured, Need::Engines),
-    case("overlay::a_join_restarts_and_a_cut_lose_nothing", overlay::short, Need::Engines),
+    concurrent("overlay::a_join_restarts_and_a_cut_lose_nothing", overlay::short, Need::Engines),
     case("overlay::memory_only_nodes_outlast_long_cuts", overlay::memory_only, Need::Engines),
     case("overlay::durable_nodes_outlast_long_cuts_and_packet_loss", overlay::durable, Need::Engines),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
@@ -494,8 +524,8 @@ fn unmet(need: Need) -> Option<String> {
         Need::Clocks => clocks::missing(),
         Need::Network => machines::network_missing(),
         Need::FileSystems => file_systems::missing(),
-        Need::Faults => faults::missing(),
-        Need::FaultsAndRelease(release) => faults::missing().or_else(|| release::missing(release)),
+        Need::Faults => network::missing(),
+        Need::FaultsAndRelease(release) => network::missing().or_else(|| release::missing(release)),
         Need::Engine => docker::missing(),
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),
@@ -503,6 +533,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Dns(program) => dns::missing(program),
         Need::Consul(program) => dns::missing(program).or_else(|| dns::missing(&["curl", "--version"])),
         Need::Erlang => erlang_clients::missing(),
+        Need::Java => erlang_clients::java_missing(),
         Need::Systemd => machines::systemd_missing(),
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
@@ -531,6 +562,7 @@ fn unmet(need: Need) -> Option<String> {
         }
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => release::previous_program().err(),
+        Need::DurablePrevious => release::durable_missing(),
         Need::UpgradePath(need) => upgrade_paths::missing().or_else(|| unmet(*need)),
     }
 }

@@ -1,9 +1,8 @@
 //! Malformed bytes sent to both ports of a node, which must keep serving.
 
-use harness::grpc;
 use harness::poll::ensure;
-use harness::process::{OVERLAY_PORT, start_ring};
-use harness::{Res, cli};
+use harness::process::OVERLAY_PORT;
+use harness::{Res, Ring, cli, grpc};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -50,7 +49,7 @@ fn send(to: SocketAddr, bytes: &[u8]) -> Res<()> {
 }
 
 pub(crate) fn garbage() -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     cli::put(&nodes[0].endpoint(), "kept", "whole")?;
     let mut cases = vec![broken_http2(), broken_call(), noise(), vec![0; 4096], vec![0xff; 4096]];
     cases.push(b"GET / HTTP/1.1\r\n".to_vec());

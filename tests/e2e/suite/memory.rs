@@ -1,9 +1,9 @@
 //! Nodes with a small memory limit while clients write more than fits.
 
-use harness::Res;
 use harness::grpc::Grpc;
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring_with};
+use harness::process::Node;
+use harness::{Res, Ring};
 use proto::v1::Value;
 use proto::v1::value::Kind;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ fn write(client: usize, endpoints: &[String]) -> Res<(Vec<String>, u32)> {
 /// Six clients write 8 MiB values to three nodes and continue after the memory is full. Reads and deletes
 /// still work, and deleting frees memory.
 pub(crate) fn small_containers() -> Res<()> {
-    let nodes = start_ring_with(3, &[("KVNODE_MAX_MEMORY", LIMIT)])?;
+    let nodes = Ring::processes(3).env(&[("KVNODE_MAX_MEMORY", LIMIT)]).start_nodes()?;
     let endpoints: Vec<String> = nodes.iter().map(Node::endpoint).collect();
     let done: Vec<Res<(Vec<String>, u32)>> = std::thread::scope(|s| {
         let clients: Vec<_> =

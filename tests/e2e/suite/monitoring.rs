@@ -4,7 +4,7 @@ use harness::address::loopback;
 use harness::binary::{scratch, workspace};
 use harness::poll::until;
 use harness::process::Node;
-use harness::{Res, cli, http};
+use harness::{Res, Ring, cli, http};
 use serde_json::Value as Json;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -103,7 +103,10 @@ pub(crate) fn panels() -> Res<()> {
     let dashboard: Json = serde_json::from_str(&text).map_err(|e| format!("the dashboard: {e}"))?;
     // No collector listens there, so spans are dropped. That must show in the metrics and harm nothing.
     let collector = format!("http://{}:4317", loopback(8));
-    let nodes = durable_ring(&[("KVNODE_OTLP_ENDPOINT", collector.as_str())])?;
+    let ring = Ring::processes(3).seeds(3).env(&[("KVNODE_OTLP_ENDPOINT", &collector)]);
+    // With data directories, the panels about disks have data too.
+    let nodes =
+        ring.flags(&["--data-dir", &scratch("data")?.join("{ip}").to_string_lossy()]).start_nodes()?;
     let prometheus = Prometheus::start(&nodes, &scratch("prometheus")?)?;
     let work = || -> Res<()> {
         for node in &nodes {
@@ -144,19 +147,4 @@ pub(crate) fn panels() -> Res<()> {
     })?;
     println!("{count} expressions of {} panels have data", panels.len());
     Ok(())
-}
-
-/// Three nodes with data directories, so that the panels about disks have data too.
-fn durable_ring(env: &[(&str, &str)]) -> Res<Vec<Node>> {
-    let ips = [2, 3, 4].map(loopback);
-    let join = ips.map(|ip| ip.to_string()).join(",");
-    let mut nodes = Vec::new();
-    for ip in ips {
-        let (listen, directory) = (ip.to_string(), scratch(&format!("data-{ip}"))?);
-        let args = ["--listen", &listen, "--join", &join, "--data-dir", &directory.to_string_lossy()];
-        nodes.push(Node::start_with(ip, &args, env)?);
-    }
-    nodes.iter_mut().try_for_each(Node::wait_ready)?;
-    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
-    Ok(nodes)
 }

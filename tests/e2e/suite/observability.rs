@@ -3,8 +3,8 @@
 use harness::address::loopback;
 use harness::binary::scratch;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, start_ring};
-use harness::{Res, cli, http, large_ring};
+use harness::process::{Node, READY_WITHIN};
+use harness::{Res, Ring, cli, http, large_ring};
 use serde_json::{Value as Json, json};
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -29,7 +29,7 @@ const FIRST_BYTES_MAX: usize = 1 << 20;
 
 /// An idle node may log at most one line a minute. Anything more frequent shows within a few seconds.
 pub(crate) fn quiet() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let logs = || nodes.iter().map(Node::log).collect::<Vec<_>>();
     let mut output = String::new();
     for _ in 0..WATCHES {
@@ -140,7 +140,7 @@ fn words(json: &Json, out: &mut Vec<String>) {
 
 /// Every command agrees with the dashboard, in every output format.
 pub(crate) fn outputs_agree() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     for i in 0..KEYS {
         cli::put(&nodes[0].endpoint(), &format!("key {i}"), "value")?;
     }
@@ -213,12 +213,7 @@ fn wait_tolerated(node: &Node, n: u64) -> Res<()> {
 }
 
 fn start(n: u8, factor: &str) -> Res<Vec<Node>> {
-    let mut nodes = Vec::new();
-    for last in 2..2 + n {
-        let (ip, first) = (loopback(last).to_string(), loopback(2).to_string());
-        let args = ["--listen", &ip, "--join", &first, "--replication-factor", factor];
-        nodes.push(Node::start_with(loopback(last), &args, &[])?);
-    }
+    let mut nodes = Ring::processes(n.into()).flags(&["--replication-factor", factor]).spawn_nodes()?;
     nodes.iter_mut().try_for_each(Node::wait_ready)?;
     nodes.iter().try_for_each(|node| node.wait_members(usize::from(n), READY_WITHIN))?;
     Ok(nodes)

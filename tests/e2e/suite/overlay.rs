@@ -16,8 +16,9 @@ use harness::docker::SUBNET;
 use harness::links::{Cut, Link, Links};
 use harness::machines::Machine;
 use harness::poll::{ensure, until};
-use harness::process::CLIENT_PORT;
-use harness::{Res, binary, grpc, http};
+use harness::process::{CLIENT_PORT, Node};
+use harness::ring::builder::Builder;
+use harness::{Res, Ring, binary, grpc};
 use ledger::{Writer, wait_for_progress};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
@@ -77,8 +78,12 @@ fn run(plan: &Plan) -> Res<()> {
         .run(&[&create[..], &["--subnet", SUBNET, "--ip-range", ENGINES_RANGE, "far"]].concat())?;
     let links = Links::emulate(plan.link, &site.machines, &site.machines)?;
     let runtime = Runtime::new().map_err(|e| e.to_string())?;
+    let disk: &[&str] =
+        if plan.is_durable { &["--volume", "/data", "--env", "KVNODE_DATA_DIR=/data"] } else { &[] };
+    let ring =
+        Ring::overlay(&HOSTS.map(|host| &site.machines[host]), &[&["--network", "far"], disk].concat());
     let overlay = Overlay { plan, hosts: &site.machines, links, runtime, began };
-    let result = overlay.live();
+    let result = overlay.live(&ring);
     result.and(overlay.save_logs())
 }
 
@@ -113,35 +118,35 @@ struct Overlay<'a> {
 }
 
 impl Overlay<'_> {
-    fn live(&self) -> Res<()> {
+    fn live(&self, ring: &Builder) -> Res<()> {
         self.report("the hosts share a network");
-        (0..3).try_for_each(|node| self.create(node))?;
-        self.wait_whole(3)?;
+        let mut nodes = (0..3).map(|node| ring.spawn_node(node)).collect::<Res<Vec<_>>>()?;
+        self.wait_whole(&nodes)?;
         let kv = self.client(0..HOSTS.len(), PATIENT)?;
         self.fill(&kv)?;
         let roaming = Writer::start("roaming", kv.clone(), &self.runtime);
         let mut local: Vec<Writer> = (0..3).map(|node| self.writer_at(node)).collect::<Res<_>>()?;
         self.report("three nodes have the data");
 
-        self.create(3)?;
-        self.wait_whole(HOSTS.len())?;
+        nodes.push(ring.spawn_node(3)?);
+        self.wait_whole(&nodes)?;
         local.push(self.writer_at(3)?);
         self.report("a fourth node has joined");
 
         // Like an orchestrator, this waits only until the restarted node is ready.
-        for node in 0..HOSTS.len() {
-            self.host(node).run(&["docker", "stop", &address(node)])?;
-            self.start(node)?;
-            until("the restarted node is ready", SETTLES_WITHIN, || self.is_ready(node))?;
-            self.report(&format!("{} has restarted", address(node)));
+        for node in &mut nodes {
+            node.container().stop()?;
+            node.container().restart()?;
+            until("the restarted node is ready", SETTLES_WITHIN, || node.check_ready())?;
+            self.report(&format!("{} has restarted", node.ip()));
         }
-        self.wait_whole(HOSTS.len())?;
+        self.wait_whole(&nodes)?;
         wait_for_progress(local.iter().chain([&roaming]))?;
         roaming.ledger.last_error().map_or(Ok(()), |e| Err(format!("a transaction failed: {e:?}")))?;
 
         for host in self.plan.cut_hosts {
             self.cut_off(*host, &local)?;
-            self.wait_whole(HOSTS.len())?;
+            self.wait_whole(&nodes)?;
             wait_for_progress(local.iter().chain([&roaming]))?;
             self.report("the host is back");
         }
@@ -222,39 +227,15 @@ impl Overlay<'_> {
         Ok(Writer::start(&format!("at-{}", address(node)), self.client([node], IMPATIENT)?, &self.runtime))
     }
 
-    fn create(&self, node: usize) -> Res<()> {
-        let (ip, first, port) = (address(node), address(0), self.client_addr(node).port());
-        let disk = if self.plan.is_durable { "--volume /data --env KVNODE_DATA_DIR=/data" } else { "" };
-        let create = format!(
-            "docker create --name {ip} --network far --ip {ip} --publish {port}:{CLIENT_PORT} \
-             --env KVNODE_ZONE=$(hostname) {disk} kvnode --listen {ip} --join {first}"
-        );
-        self.host(node).run(&["sh", "-c", &create])?;
-        self.start(node)
-    }
-
-    /// The swarm frees a stopped container's address only after a moment.
-    fn start(&self, node: usize) -> Res<()> {
-        until("the container starts", SETTLES_WITHIN, || {
-            self.host(node).run(&["docker", "start", &address(node)])
-        })
-        .map(drop)
-    }
-
-    fn is_ready(&self, node: usize) -> Res<()> {
-        let (status, body) = http::get(self.client_addr(node), "/readyz?verbose")?;
-        ensure(status == 200, || body)
-    }
-
-    /// Waits until this many nodes are ready, and each reports that the ring can lose a host.
-    fn wait_whole(&self, size: usize) -> Res<()> {
+    /// Waits until the nodes are ready, and each reports that the ring can lose a host.
+    fn wait_whole(&self, nodes: &[Node]) -> Res<()> {
         until("the ring can lose a host", 2 * SETTLES_WITHIN, || {
-            (0..size).try_for_each(|node| {
-                self.is_ready(node).map_err(|e| format!("{}: {e}", address(node)))?;
-                let status = grpc::status(&self.client_addr(node).to_string())?;
+            nodes.iter().try_for_each(|node| {
+                node.check_ready().map_err(|e| format!("{}: {e}", node.ip()))?;
+                let status = grpc::status(&node.endpoint())?;
                 let is_spread =
                     status.zones.as_ref().is_some_and(|zones| zones.tolerated_failures == Some(1));
-                let has_all = usize::try_from(status.members_alive) == Ok(size);
+                let has_all = usize::try_from(status.members_alive) == Ok(nodes.len());
                 ensure(is_spread && has_all && status.fully_replicated, || format!("{status:?}"))
             })
         })

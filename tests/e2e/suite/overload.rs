@@ -1,11 +1,11 @@
 //! Work and data that are within every limit, but more than a node can take at once.
 
 use client::{Client, Data, Patch, Value};
-use harness::faults::{Fault, Ring};
 use harness::grpc::Grpc;
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
-use harness::{Res, http};
+use harness::process::Node;
+use harness::ring::faults::Fault;
+use harness::{Res, Ring, http};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -33,7 +33,7 @@ pub(crate) fn patches() -> Res<()> {
     const LENGTH: usize = 2_000_000;
     /// Three nodes that share two cores with the test are slower than the promised second.
     const READ_TIME_MAX: Duration = Duration::from_secs(3);
-    let (nodes, runtime) = (start_ring(3)?, Runtime::new().map_err(text)?);
+    let (nodes, runtime) = (Ring::processes(3).start_nodes()?, Runtime::new().map_err(text)?);
     let kv = runtime.block_on(Client::connect(nodes.iter().map(Node::endpoint))).map_err(text)?;
     let list = Value::encode(&Data::List(vec![Data::Int(1.into()); LENGTH]));
     runtime.block_on(kv.put("list", list)).map_err(text)?;
@@ -77,7 +77,9 @@ pub(crate) fn replacement() -> Res<()> {
     /// Each node holds half of them.
     const KEYS: usize = 2600;
     const WATCHED: Duration = Duration::from_secs(8);
-    let mut ring = Ring::prepare_for(6, &["--max-memory", &LIMIT_BYTES.to_string(), "--zone", "{zone}"])?;
+    let mut ring = Ring::namespaces(6)?
+        .flags(&["--max-memory", &LIMIT_BYTES.to_string(), "--zone", "{zone}"])
+        .prepare()?;
     ring.start_missing()?;
     let runtime = Runtime::new().map_err(text)?;
     let kv = runtime.block_on(ring.client(0..5).connect()).map_err(text)?;

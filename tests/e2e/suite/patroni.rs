@@ -2,10 +2,12 @@
 
 pub(crate) mod instance;
 
-use harness::Res;
 use harness::daemon::Daemon;
-use harness::faults::{CA_FILE, Fault, NODES, Ring};
 use harness::poll::{ensure, until};
+use harness::ring::NODES;
+use harness::ring::faults::Fault;
+use harness::ring::secured::CA_FILE;
+use harness::{Res, Ring};
 use instance::{FIRST, Instance, SECOND, TIMEOUT, TTL_SECONDS};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -60,7 +62,7 @@ fn wait_for_renewals(primary: &Daemon) -> Res<()> {
 
 /// Faults of the node that the primary uses cause no failover. The death of the primary does, and loses no row.
 pub(crate) fn faults() -> Res<()> {
-    let mut ring = Ring::prepare(&[])?;
+    let mut ring = Ring::namespaces(3)?.prepare()?;
     ring.secure()?;
     let token = ring.add_user("patroni", &["--write", "etcd"])?;
     ring.start_missing()?;

@@ -3,8 +3,8 @@
 use crate::deployment::SETTLES_WITHIN;
 use harness::address::loopback;
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
-use harness::{Res, binary, cli, grpc};
+use harness::process::Node;
+use harness::{Res, Ring, binary, cli, grpc};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn snapshots_received(nodes: &[Node]) -> Res<u64> {
 
 /// Starts with eight nodes; one joins, three leave, and one joins.
 pub(crate) fn joins_and_leaves() -> Res<()> {
-    let mut nodes = start_ring(8)?;
+    let mut nodes = Ring::processes(8).start_nodes()?;
     cli::put(&nodes[0].endpoint(), "greeting", "hello")?;
     let mut counts = settled(&nodes)?;
     let (mut moved, mut least) = (0, 0);
@@ -75,14 +75,11 @@ pub(crate) fn joins_and_leaves() -> Res<()> {
 
 /// Grows twenty collections evenly on three nodes of 12 MiB and three of 24 MiB, until a write is refused.
 pub(crate) fn large_collections() -> Res<()> {
-    let start = |(last, limit): (u8, &str)| {
-        let (ip, first) = (loopback(last).to_string(), loopback(2).to_string());
-        // A small maximum value keeps the memory that is reserved for requests small.
-        let args = ["--listen", &ip, "--join", &first, "--max-memory", limit, "--value-bytes-max", "100KiB"];
-        Node::start_with(loopback(last), &args, &[])
-    };
+    // A small maximum value keeps the memory that is reserved for requests small.
+    let ring = |limit| Ring::processes(6).flags(&["--max-memory", limit, "--value-bytes-max", "100KiB"]);
+    let start = |(index, limit)| ring(limit).spawn_node(index);
     let mut nodes =
-        (2..8).zip(["12MiB", "24MiB"].into_iter().cycle()).map(start).collect::<Res<Vec<Node>>>()?;
+        (0..6).zip(["12MiB", "24MiB"].into_iter().cycle()).map(start).collect::<Res<Vec<Node>>>()?;
     nodes.iter_mut().try_for_each(Node::wait_ready)?;
     nodes.iter().try_for_each(|node| node.wait_members(6, SETTLES_WITHIN))?;
     let file = binary::scratch("values")?.join("80k");

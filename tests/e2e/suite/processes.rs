@@ -4,8 +4,8 @@ use harness::address::loopback;
 use harness::grpc::{Grpc, by_grpc, text};
 use harness::load::Load;
 use harness::poll::{ensure, until};
-use harness::process::{Node, READY_WITHIN, ensure_free, start_ring};
-use harness::{Res, cli, http};
+use harness::process::{Node, READY_WITHIN, ensure_free};
+use harness::{Res, Ring, cli, http};
 use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -22,12 +22,12 @@ const GAP_MAX: Duration = Duration::from_secs(2);
 /// A new node must have received 64 MiB within this time, even on a loaded machine.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
+pub(crate) fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     nodes.into_iter().map(Node::endpoint).collect()
 }
 
 /// How long the load runs undisturbed before and after a test's action.
-fn let_load_run() {
+pub(crate) fn let_load_run() {
     sleep(Duration::from_secs(2));
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn both_families() -> Res<()> {
 
 /// Rolling replacement: once the new node is ready, the next one may be killed.
 pub(crate) fn ready_with_data() -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     let value = "x".repeat(1 << 20);
     let kv = Grpc::new(&nodes[0].endpoint())?;
     for i in 0..64 {
@@ -95,7 +95,7 @@ pub(crate) fn ready_with_data() -> Res<()> {
 /// One write, read at each of the others; then the time until three fresh processes took their first write.
 pub(crate) fn three() -> Res<()> {
     let started = Instant::now();
-    let nodes: Vec<Node> = (2..5).map(|last| Node::start(loopback(last), loopback(2))).collect::<Res<_>>()?;
+    let nodes = Ring::processes(3).spawn_nodes()?;
     until("the first write", READY_WITHIN, || cli::put(&nodes[1].endpoint(), "first", "write"))?;
     let took = started.elapsed();
     println!("three processes: first write after {took:?}");
@@ -120,7 +120,7 @@ pub(crate) fn three() -> Res<()> {
 /// 1 to 9 nodes and back to 1 under load: nothing lost.
 pub(crate) fn grow_and_shrink() -> Res<()> {
     let connect = by_grpc();
-    let mut nodes = start_ring(1)?;
+    let mut nodes = Ring::processes(1).start_nodes()?;
     let load = Load::start("grow", &connect, &endpoints(&nodes), WRITERS, KEYS);
     for last in 3..11u8 {
         let mut node = Node::start(loopback(last), loopback(2))?;
@@ -154,7 +154,7 @@ pub(crate) fn grow_and_shrink() -> Res<()> {
 pub(crate) fn kill_one() -> Res<()> {
     for victim in 0..3usize {
         let connect = by_grpc();
-        let mut nodes = start_ring(3)?;
+        let mut nodes = Ring::processes(3).start_nodes()?;
         let survivors: Vec<String> =
             endpoints(nodes.iter().enumerate().filter(|(i, _)| *i != victim).map(|(_, n)| n));
         let load = Load::start("kill", &connect, &survivors, WRITERS, KEYS);
@@ -182,7 +182,7 @@ pub(crate) fn kill_one() -> Res<()> {
 /// The first node's only seed is itself. After a crash it rejoins, and never serves from a ring that it
 /// bootstrapped in the meantime.
 pub(crate) fn first_rejoins() -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     cli::put(&nodes[1].endpoint(), "before", "crash")?;
     let ip = nodes[0].ip();
     nodes.remove(0).kill()?;
@@ -211,7 +211,7 @@ pub(crate) fn first_rejoins() -> Res<()> {
 /// SIGTERM: exit 0 in time, and no call at the others fails.
 pub(crate) fn leave_one() -> Res<()> {
     let connect = by_grpc();
-    let mut nodes = start_ring(4)?;
+    let mut nodes = Ring::processes(4).start_nodes()?;
     let others = endpoints(&nodes[1..]);
     let load = Load::start("leave", &connect, &others, WRITERS, KEYS);
     let_load_run();

@@ -5,9 +5,10 @@
 use crate::dns::{PORT, TIMEOUT, dig, expect, expect_count, pipeline, register};
 use harness::binary::workspace;
 use harness::daemon::Daemon;
-use harness::faults::{Fault, NODES, Ring};
 use harness::poll::{ensure, until};
-use harness::{Res, cli, http};
+use harness::ring::NODES;
+use harness::ring::faults::Fault;
+use harness::{Res, Ring, cli, http};
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::process::Command;
@@ -60,7 +61,7 @@ frontend web
 ";
 
 fn start_ring() -> Res<Ring> {
-    Ring::start(&["--dns-listen", &format!("{{ip}}:{PORT}")])
+    Ring::namespaces(3)?.flags(&["--dns-listen", &format!("{{ip}}:{PORT}")]).start()
 }
 
 /// Writes `base` and the manual's configuration for `program` to a file, and returns its path.

@@ -6,10 +6,9 @@
 //! 3. Prerequisites are checked, and Python packages installed, before the first case starts.
 
 use crate::{Need, gate, unmet};
-use harness::{Res, binary, machines};
+use harness::{Res, binary, machines, scope};
 use libtest_mimic::{Arguments, Failed, Trial};
 use std::fs::File;
-use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::{PoisonError, RwLock};
 use std::time::Instant;
@@ -24,36 +23,23 @@ pub(crate) struct Case {
     name: &'static str,
     run: fn() -> Res<()>,
     needs: Need,
-    class: Class,
-}
-
-/// In the order in which they run. The quick cases fill the time until the longest concurrent one ends.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
-    Concurrent,
-    Quick,
-    Exclusive,
+    is_exclusive: bool,
 }
 
 /// A system test that runs alone, because it uses a fixed address, needs the CPU, or asserts a time or a memory size.
 pub(crate) const fn case(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
-    Case { name, run, needs, class: Class::Exclusive }
+    Case { name, run, needs, is_exclusive: true }
 }
 
 /// A system test that mostly waits, and runs beside others.
 pub(crate) const fn concurrent(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
-    Case { name, run, needs, class: Class::Concurrent }
-}
-
-/// A test that takes seconds with a debug build, and runs beside others. A plain `cargo test` runs only these.
-pub(crate) const fn quick(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
-    Case { name, run, needs, class: Class::Quick }
+    Case { name, run, needs, is_exclusive: false }
 }
 
 impl Case {
     fn run_scheduled(&self) -> Res<()> {
         static MACHINE: RwLock<()> = RwLock::new(());
-        if self.class == Class::Exclusive {
+        if self.is_exclusive {
             let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
             self.run_in_child()
         } else {
@@ -63,7 +49,7 @@ impl Case {
     }
 
     fn run_in_child(&self) -> Res<()> {
-        let program = binary::given().map_or_else(|| binary::debug_kvnode().map(PathBuf::from), Ok)?;
+        let program = binary::kvnode()?;
         let scratch = binary::empty_scratch(&self.name.replace("::", "/"))?;
         // A pipe would stay open as long as any process that the case left behind.
         let path = scratch.join("output.log");
@@ -118,13 +104,17 @@ fn unrunnable<'a>(cases: impl IntoIterator<Item = &'a Case>) -> Vec<(&'static st
     cases.into_iter().filter_map(|c| Some((c.name, reason(c.needs)?))).collect()
 }
 
-/// The cases of this run: all of them, or the quick ones and those of the gate.
+/// The cases of this run, in the order in which they start.
 fn in_scope(cases: &[Case]) -> Vec<&Case> {
-    for name in gate::CASES {
-        assert!(cases.iter().any(|c| c.name == *name), "the gate names {name}, which is no test");
+    let mut gate = Vec::new();
+    for prefix in gate::CASES {
+        let before = gate.len();
+        gate.extend(cases.iter().filter(|c| c.name.starts_with(prefix)));
+        assert!(gate.len() > before, "the gate names {prefix}, which is no test");
     }
-    let is_in_gate = |c: &Case| c.class == Class::Quick || gate::CASES.contains(&c.name);
-    cases.iter().filter(|c| !binary::is_gate() || is_in_gate(c)).collect()
+    let mut cases = if scope::is_gate() { gate } else { cases.iter().collect() };
+    cases.sort_by_key(|c| c.is_exclusive);
+    scope::shard(cases)
 }
 
 fn run_suite(cases: &'static [Case]) -> ExitCode {
@@ -133,23 +123,16 @@ fn run_suite(cases: &'static [Case]) -> ExitCode {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     arguments.test_threads.get_or_insert(cores + 1);
 
-    let mut cases = in_scope(cases);
-    cases.sort_by_key(|c| c.class);
+    let cases = in_scope(cases);
     let trial = |c: &'static Case| Trial::test(c.name, move || c.run_scheduled().map_err(Failed::from));
     let selected = cases.iter().copied().filter(|c| !arguments.list && !arguments.is_filtered_out(&trial(c)));
-    let (runnable, system): (Vec<&Case>, Vec<&Case>) =
-        selected.partition(|c| c.class == Class::Quick || binary::given().is_some());
-    let skipped = unrunnable(runnable);
+    let skipped = unrunnable(selected);
 
-    let is_ignored =
-        |name| system.iter().any(|c| c.name == name) || skipped.iter().any(|(other, _)| *other == name);
+    let is_ignored = |name| skipped.iter().any(|(other, _)| *other == name);
     let trials = cases.iter().map(|c| trial(c).with_ignored_flag(is_ignored(c.name)));
     let conclusion = libtest_mimic::run(&arguments, trials.collect());
     for (name, reason) in skipped {
         println!("skipped: {name}: {reason}");
-    }
-    if !system.is_empty() {
-        println!("skipped: {} tests: {}", system.len(), binary::SYSTEM_TESTS_HINT);
     }
     conclusion.exit_code()
 }

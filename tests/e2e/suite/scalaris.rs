@@ -4,8 +4,8 @@ use crate::scalaris_clients::{self, ClientFlavor, EmulatedClient};
 use harness::grpc::Grpc;
 use harness::load::Client;
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
-use harness::{Res, binary, http, python};
+use harness::process::Node;
+use harness::{Res, Ring, binary, http, python};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::thread;
@@ -36,7 +36,7 @@ fn listed(result: &str, name: &str) -> Vec<String> {
 
 /// JSON-RPC and gRPC share one store at every node, and transactions are atomic.
 pub(crate) fn one_store() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let [a, b, c] = nodes.as_slice() else { return Err("three nodes".to_owned()) };
     expect(a, "tx", "write", r#"["from-json",{"type":"as_is","value":"text"}]"#, OK)?;
     let seen = Grpc::new(&b.endpoint())?.get("from-json")?;
@@ -101,7 +101,7 @@ fn increments(node: &Node) -> Res<usize> {
 
 /// Nodes are added, shut down and killed in a process; the data stays.
 pub(crate) fn virtual_nodes() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let [a, b, _] = nodes.as_slice() else { return Err("three nodes".to_owned()) };
     expect(a, "tx", "write", r#"["kept",{"type":"as_is","value":7}]"#, OK)?;
     let added = call(b, "vm", "add_nodes", "[3]")?;
@@ -131,7 +131,7 @@ pub(crate) fn virtual_nodes() -> Res<()> {
 /// Runs the suites of Scalaris' clients against one node, as Scalaris' makefile does, and again after adding
 /// and removing virtual nodes. Then repeats this against three processes, connecting round-robin.
 pub(crate) fn clients() -> Res<()> {
-    let mut lone = start_ring(1)?.pop().ok_or("one node")?;
+    let mut lone = Ring::processes(1).start_node()?;
     let addrs = [lone.client_addr()];
     let cases = scalaris_clients::run_suites(&addrs)?;
     ensure(cases > 25, || format!("only {cases} cases"))?;
@@ -141,7 +141,7 @@ pub(crate) fn clients() -> Res<()> {
     expect(&lone, "vm", "kill_vm", "[]", OK)?;
     let (status, _) = lone.wait_exit(Duration::from_secs(5))?;
     ensure(status.code() == Some(137), || format!("it ended with {status}"))?;
-    let three = start_ring(3)?;
+    let three = Ring::processes(3).start_nodes()?;
     let addrs: Vec<_> = three.iter().map(Node::client_addr).collect();
     scalaris_clients::run_suites(&addrs)?;
     nodes_of_a_process(&addrs)?;
@@ -190,7 +190,7 @@ fn nodes_of_a_process(addrs: &[SocketAddr]) -> Res<()> {
 
 /// A process that a client shuts down hands over, with all its nodes, and ends with 0.
 pub(crate) fn shutdown_vm() -> Res<()> {
-    let mut nodes = start_ring(3)?;
+    let mut nodes = Ring::processes(3).start_nodes()?;
     let Some(mut last) = nodes.pop() else { return Err("three nodes".to_owned()) };
     call(&last, "vm", "add_nodes", "[1]")?;
     expect(&last, "tx", "write", r#"["kept",{"type":"as_is","value":7}]"#, OK)?;
@@ -203,7 +203,7 @@ pub(crate) fn shutdown_vm() -> Res<()> {
 
 /// The gRPC script for new users.
 pub(crate) fn grpc_example() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let Some(node) = nodes.last() else { return Err("three nodes".to_owned()) };
     let script = binary::workspace().join("examples").join("grpc_transaction.py");
     let printed = python::run(&python::interpreter(python::GRPC)?, &script, &[&node.endpoint()])?;
@@ -212,7 +212,7 @@ pub(crate) fn grpc_example() -> Res<()> {
 
 /// The script for new users that needs nothing but Python, at two nodes.
 pub(crate) fn example() -> Res<()> {
-    let nodes = start_ring(3)?;
+    let nodes = Ring::processes(3).start_nodes()?;
     let script = binary::workspace().join("examples").join("jsonrpc_transaction.py");
     let mut runs = Vec::new();
     for node in nodes.iter().take(2) {

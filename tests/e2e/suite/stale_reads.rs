@@ -1,11 +1,10 @@
 //! Stale reads without a quorum, through the command line and `etcdctl`. Each prints how long it took.
 
-use harness::address::loopback;
 use harness::binary::scratch;
 use harness::daemon::output;
 use harness::poll::{ensure, until};
-use harness::process::{Node, start_ring};
-use harness::{Res, cli};
+use harness::process::Node;
+use harness::{Res, Ring, cli};
 use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -100,19 +99,10 @@ fn expect_answers(node: &Node) -> Res<Option<u64>> {
 
 /// Two of three durable nodes hang, then all three are killed, and one returns alone.
 pub(crate) fn two_of_three_down() -> Res<()> {
-    let join = [2, 3, 4].map(|last| loopback(last).to_string()).join(",");
-    let dir = scratch("stale")?;
-    let start = |last: u8| {
-        let (ip, dir) = (loopback(last), dir.join(last.to_string()));
-        Node::start_with(
-            ip,
-            &["--listen", &ip.to_string(), "--join", &join, "--data-dir", &dir.to_string_lossy()],
-            &[],
-        )
-    };
-    let mut nodes = [start(2)?, start(3)?, start(4)?];
-    nodes.iter_mut().try_for_each(|node| node.wait_ready().and_then(|()| node.wait_fully_replicated()))?;
-    let [survivor, others @ ..] = &nodes;
+    let dir = scratch("stale")?.join("{index}");
+    let ring = Ring::processes(3).seeds(3).flags(&["--data-dir", &dir.to_string_lossy()]);
+    let nodes = ring.start_nodes()?;
+    let (survivor, others) = (&nodes[0], &nodes[1..]);
     cli::put(&others[0].endpoint(), "k", "v")?;
     etcdctl(&others[0], &["put", "k", "v"])?;
     wait_replicated(survivor, &["k".to_owned()])?;
@@ -139,12 +129,12 @@ pub(crate) fn two_of_three_down() -> Res<()> {
     }
 
     drop(nodes);
-    let alone = start(2)?;
+    let alone = ring.spawn_node(0)?;
     until("it has loaded its data", SETTLED_WITHIN, || json(&alone, &["get", "k", "--stale"]))?;
     let age = expect_answers(&alone)?;
     ensure(age.is_none(), || format!("the age is {age:?} after a restart"))?;
     expect_error(&alone, &["get", "k", "--max-age", "1h"], "KV-OP-005")?;
-    let _second = start(3)?;
+    let _second = ring.spawn_node(1)?;
     wait_replicated(&alone, &["k".to_owned()])
 }
 
@@ -156,7 +146,7 @@ fn holds(node: &Node, key: &str) -> Res<bool> {
 
 /// A node of seven loses all its peers. It answers for its own replicas, and is unavailable for the other keys.
 pub(crate) fn one_of_seven_cut_off() -> Res<()> {
-    let nodes = start_ring(7)?;
+    let nodes = Ring::processes(7).start_nodes()?;
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key/{n}")).collect();
     nodes.iter().try_for_each(|node| {
         node.wait_members(7, SETTLED_WITHIN).and_then(|()| node.wait_fully_replicated())

@@ -1,12 +1,12 @@
 //! `status`, `members` and the metrics report all data, and writes that were refused.
 
 use harness::poll::{ensure, until};
-use harness::process::{READY_WITHIN, start_ring, start_ring_with};
-use harness::{Res, binary, cli, http};
+use harness::process::READY_WITHIN;
+use harness::{Res, Ring, binary, cli, http};
 
 /// Keys of a collection and leases are counted, also by the refusal that guards the last node.
 pub(crate) fn collections_and_leases() -> Res<()> {
-    let nodes = start_ring(1)?;
+    let nodes = Ring::processes(1).start_nodes()?;
     let endpoint = nodes[0].endpoint();
     cli::json(&["put", "a", "v", "--collection", "etcd", "--endpoint", &endpoint])?;
     cli::json(&["put", "b", "v", "--collection", "jobs", "--ttl", "1h", "--endpoint", &endpoint])?;
@@ -24,7 +24,7 @@ pub(crate) fn collections_and_leases() -> Res<()> {
 
 /// Writes are refused well below `--max-memory`, and `status` says so.
 pub(crate) fn refused_writes() -> Res<()> {
-    let nodes = start_ring_with(1, &[("KVNODE_MAX_MEMORY", "20MiB")])?;
+    let nodes = Ring::processes(1).env(&[("KVNODE_MAX_MEMORY", "20MiB")]).start_nodes()?;
     let endpoint = nodes[0].endpoint();
     let file = binary::scratch("values")?.join("200k");
     std::fs::write(&file, vec![b'v'; 200_000]).map_err(|e| format!("{}: {e}", file.display()))?;

@@ -4,8 +4,8 @@ use harness::address::loopback;
 use harness::grpc::{self, Grpc};
 use harness::load::Client;
 use harness::poll::{ensure, until};
-use harness::process::{CLIENT_PORT, Node, OVERLAY_PORT, start_ring};
-use harness::{Res, cli, http};
+use harness::process::{CLIENT_PORT, Node, OVERLAY_PORT};
+use harness::{Res, Ring, cli, http};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
@@ -82,7 +82,7 @@ pub(crate) fn host_of_another_kind() -> Res<()> {
 }
 
 pub(crate) fn other_replication_factor() -> Res<()> {
-    let nodes = start_ring(1)?;
+    let nodes = Ring::processes(1).start_nodes()?;
     let (ip, join) = (loopback(3).to_string(), loopback(2).to_string());
     let args = ["--listen", &ip, "--join", &join, "--replication-factor", "5"];
     let mut node = Node::start_with(loopback(3), &args, &[])?;
@@ -94,7 +94,7 @@ pub(crate) fn other_replication_factor() -> Res<()> {
 }
 
 pub(crate) fn key_too_long() -> Res<()> {
-    let nodes = start_ring(1)?;
+    let nodes = Ring::processes(1).start_nodes()?;
     let key = "k".repeat((64 << 10) + 1);
     let out = cli::run(&["put", "--endpoint", &nodes[0].endpoint(), &key, "v"])?;
     ensure(!matches!(out.code, Some(0 | 1) | None), || format!("put ended with {:?}", out.code))?;
@@ -102,7 +102,7 @@ pub(crate) fn key_too_long() -> Res<()> {
 }
 
 pub(crate) fn value_too_long() -> Res<()> {
-    let nodes = start_ring(1)?;
+    let nodes = Ring::processes(1).start_nodes()?;
     let mut client = Grpc::new(&nodes[0].endpoint())?;
     client.put_value("key", grpc::text("kept")).map_err(|s| s.to_string())?;
     let long = "v".repeat((16 << 20) + 1);
@@ -185,7 +185,7 @@ pub(crate) fn unknown_setting() -> Res<()> {
 }
 
 pub(crate) fn missing_key() -> Res<()> {
-    let nodes = start_ring(1)?;
+    let nodes = Ring::processes(1).start_nodes()?;
     for format in ["plain", "json"] {
         let out = cli::run(&["get", "--endpoint", &nodes[0].endpoint(), "nobody-wrote-this", "-o", format])?;
         ensure(out.code == Some(3), || format!("get ended with {:?}: {}", out.code, out.stderr))?;

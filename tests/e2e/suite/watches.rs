@@ -2,13 +2,14 @@
 
 use harness::address::loopback;
 use harness::binary::scratch;
+use harness::daemon::signal;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, bare_command};
 use harness::release::previous_program;
-use harness::{Res, cli, grpc};
+use harness::{Res, Ring, cli, grpc};
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Child;
 
 /// A running `kvnode watch` of the collection `config`.
 struct Watcher {
@@ -35,8 +36,7 @@ impl Watcher {
     }
 
     fn signal(&self, name: &str) -> Res<()> {
-        let status = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
-        ensure(status.map_err(|e| e.to_string())?.success(), || format!("cannot send {name} to the watch"))
+        signal(name, &[self.child.id()])
     }
 
     fn ends_in_another_ring(mut self) -> Res<()> {
@@ -65,23 +65,19 @@ fn put(node: &Node, token: &str) -> Res<()> {
 pub(crate) fn previous_release_recreated() -> Res<()> {
     let users = scratch("watches")?.join("users.toml");
     let _ = std::fs::remove_file(&users);
-    let (users, ip) = (users.display().to_string(), loopback(2).to_string());
+    let users = users.display().to_string();
     let token =
         cli::run(&["user", "--users", &users, "add", "app", "--read", "config", "--write", "config"])?.stdout;
     for (token, flags) in [("", &[][..]), (token.as_str(), &["--users", users.as_str()])] {
-        let args = [&["--listen", ip.as_str()], flags].concat();
-        let start = || -> Res<Node> {
-            let mut node = Node::start_program(&previous_program()?, loopback(2), &args, &[])?;
-            node.wait_ready().map(|()| node)
-        };
-        let node = start()?;
+        let ring = Ring::processes(1).seeds(0).program(&previous_program()?).flags(flags);
+        let node = ring.start_node()?;
         let watcher = Watcher::start(&node, token)?;
         put(&node, token)?;
         watcher.prints("put k v")?;
         // The new ring passes the watch's revision first, so that only its id tells it apart.
         watcher.signal("STOP")?;
         node.kill()?;
-        let recreated = start()?;
+        let recreated = ring.start_node()?;
         (0..2).try_for_each(|_| put(&recreated, token))?;
         watcher.signal("CONT")?;
         watcher.ends_in_another_ring()?;

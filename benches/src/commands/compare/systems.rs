@@ -4,16 +4,15 @@ use super::scenarios::Setup;
 use super::{BASELINE, KVNODE, Settings};
 use crate::commands::echo;
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers, preload};
-use benches::etcd_cluster::EtcdCluster;
 use benches::report::{Figures, measure};
 use benches::usage::resident_bytes;
-use benches::{erlang_rpc, etcd_load, routed, secure};
+use benches::{erlang_rpc, etcd_cluster, etcd_load, routed, secure};
 use client::Client;
-use harness::Res;
 use harness::address::loopback;
 use harness::binary::{kvnode, scratch};
 use harness::daemon::Daemon;
-use harness::process::{Node, start_ring_of};
+use harness::process::Node;
+use harness::{Etcd, Res, Ring};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -46,7 +45,7 @@ impl BenchTarget {
 }
 
 /// A ring that holds all keys.
-pub(super) struct Ring {
+pub(super) struct FilledRing {
     pub(super) system: &'static str,
     pub(super) nodes: Vec<Node>,
     pub(super) target: BenchTarget,
@@ -56,13 +55,13 @@ pub(super) struct Ring {
     pub(super) filled_bytes: u64,
 }
 
-impl Ring {
+impl FilledRing {
     async fn fill(
         system: &'static str,
         nodes: Vec<Node>,
         shape: LoadShape,
         tls: Option<&Files>,
-    ) -> Res<Ring> {
+    ) -> Res<FilledRing> {
         let (addrs, config) = (nodes.iter().map(Node::client_addr).collect(), tls.map(secure::config));
         let servers = Servers::connect(addrs, shape.connections, config.transpose()?).await?;
         let pids: Vec<u32> = nodes.iter().map(Node::pid).collect();
@@ -75,7 +74,14 @@ impl Ring {
         let client = client.connect().await.map_err(|e| e.to_string())?;
         closed_loop::run(BenchWorkload::Write, shape, &servers, WARM_UP).await;
         routed::run(BenchWorkload::Write, shape, &client, WARM_UP).await;
-        Ok(Ring { system, nodes, target: BenchTarget { servers, pids }, client, empty_bytes, filled_bytes })
+        Ok(FilledRing {
+            system,
+            nodes,
+            target: BenchTarget { servers, pids },
+            client,
+            empty_bytes,
+            filled_bytes,
+        })
     }
 
     pub(super) async fn measure_routed(
@@ -92,9 +98,9 @@ impl Ring {
 /// Everything that the selected scenarios need. Dropping it kills the processes.
 pub(super) struct Systems {
     pub(super) echo: BenchTarget,
-    pub(super) rings: Vec<Ring>,
+    pub(super) rings: Vec<FilledRing>,
     pub(super) etcd: Option<BenchTarget>,
-    _processes: (Daemon, Option<EtcdCluster>),
+    _processes: (Daemon, Option<Etcd>),
 }
 
 impl Systems {
@@ -117,15 +123,16 @@ impl Systems {
                 let env = environment(system, files.as_ref());
                 let env: Vec<(&str, &str)> =
                     env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-                let nodes = start_ring_of(program, first..first + size, &env)?;
-                rings.push(runtime.block_on(Ring::fill(system, nodes, shape, files.as_ref()))?);
+                let nodes =
+                    Ring::processes_from(first, size.into()).program(program).env(&env).start_nodes()?;
+                rings.push(runtime.block_on(FilledRing::fill(system, nodes, shape, files.as_ref()))?);
                 first += size;
             }
         }
 
         let has_etcd =
             !settings.no_etcd && !settings.tls && settings.scenarios().any(|s| s.on_etcd().is_some());
-        let cluster = has_etcd.then(|| EtcdCluster::start(Path::new("/dev/shm"))).transpose()?;
+        let cluster = has_etcd.then(|| etcd_cluster(Path::new("/dev/shm"))).transpose()?;
         let mut etcd = None;
         if let Some(cluster) = &cluster {
             let servers = runtime.block_on(etcd_load::fill(cluster.client_addrs(), shape))?;

@@ -3,13 +3,14 @@
 use super::values::Values;
 use benches::closed_loop::Servers;
 use benches::{etcd_calls, key_text};
-use harness::Res;
-use harness::binary::{empty_scratch, kvnode};
+use harness::binary::empty_scratch;
 use harness::daemon::Daemon;
+use harness::etcd::EtcdPlan;
 use harness::machines::Machine;
+use harness::place::Place;
 use harness::poll::{ensure, until};
 use harness::process::CLIENT_PORT;
-use harness::{grpc, http};
+use harness::{Res, Ring, grpc, http};
 use proto::etcd::etcdserverpb as etcd;
 use proto::v1;
 use std::net::SocketAddr;
@@ -173,29 +174,19 @@ impl<'a> Cluster<'a> {
     }
 
     fn kvnode_command(&self, index: usize) -> Res<Command> {
-        let founders: Vec<String> = self.machines[..JOINER].iter().map(Machine::address).collect();
-        let mut command = self.machines[index].command(kvnode()?);
-        command.args(["--listen", &self.machines[index].address(), "--join", &founders.join(",")]);
-        command.args(["--etcd-request-bytes-max", REQUEST_BYTES_MAX]);
-        Ok(command)
+        let founders: Vec<_> = self.machines[..JOINER].iter().map(Machine::ip).collect();
+        let ring = Ring::in_places(self.machines.iter().map(Place::of).collect());
+        ring.flags(&["--etcd-request-bytes-max", REQUEST_BYTES_MAX]).node_command(index, &founders)
     }
 
     fn etcd_command(&self, index: usize) -> Command {
-        let machine = &self.machines[index];
         let (members, state) =
             if index < JOINER { (&self.machines[..JOINER], "new") } else { (self.machines, "existing") };
-        let members: Vec<String> = members.iter().map(|m| format!("{}={}", m.ip(), peer_url(m))).collect();
-        let (peer, client) = (peer_url(machine), format!("http://{}", self.addr(index)));
-        let mut command = machine.command("etcd");
-        command
-            .args(["--name", &machine.address()])
-            .args(["--initial-cluster", &members.join(","), "--initial-cluster-state", state])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--max-request-bytes", REQUEST_BYTES_MAX])
-            // Otherwise it refuses a new member in its first five seconds.
-            .arg("--strict-reconfig-check=false");
-        command
+        let places: Vec<Place> = members.iter().map(Place::of).collect();
+        let flags = ["--initial-cluster-state", state, "--max-request-bytes", REQUEST_BYTES_MAX];
+        // Otherwise it refuses a new member in its first five seconds.
+        let plan = EtcdPlan::new(&places, &[&flags[..], &["--strict-reconfig-check=false"]].concat());
+        EtcdPlan { client_port: CLIENT_PORT, ..plan }.member_command(index)
     }
 }
 

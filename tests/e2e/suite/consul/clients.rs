@@ -3,10 +3,13 @@
 use crate::dns::TIMEOUT;
 use harness::binary::workspace;
 use harness::daemon::{Daemon, output};
-use harness::faults::{CA_FILE, Fault, HOST, NODES, Ring};
+use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::process::bare_command;
-use harness::{Res, http};
+use harness::ring::NODES;
+use harness::ring::faults::Fault;
+use harness::ring::secured::CA_FILE;
+use harness::{Res, Ring, http};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -30,7 +33,7 @@ struct Setup {
 
 impl Setup {
     fn start() -> Res<Setup> {
-        let mut ring = Ring::prepare(&[])?;
+        let mut ring = Ring::namespaces(3)?.prepare()?;
         ring.secure()?;
         let (reader, writer) = (
             ring.add_user("reader", &["--read", "services"])?,

@@ -4,8 +4,9 @@ use super::site::Site;
 use crate::dns::TIMEOUT;
 use harness::Res;
 use harness::daemon::{Daemon, output};
-use harness::faults::{Fault, NODES};
 use harness::poll::{ensure, until};
+use harness::ring::NODES;
+use harness::ring::faults::Fault;
 use std::path::Path;
 
 const EXPORT_FILE: &str = "/run/export.json";

@@ -2,7 +2,7 @@
 
 use crate::dns::{PORT, TIMEOUT, dig};
 use harness::daemon::{Daemon, output};
-use harness::faults::HOST;
+use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::{Res, cli};

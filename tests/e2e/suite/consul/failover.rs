@@ -3,8 +3,8 @@
 use super::site::{Site, write};
 use harness::Res;
 use harness::daemon::Daemon;
-use harness::faults::Fault;
 use harness::poll::{ensure, until};
+use harness::ring::faults::Fault;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;

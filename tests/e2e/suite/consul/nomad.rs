@@ -4,7 +4,7 @@ use super::site::{Site, curl, write};
 use crate::dns::TIMEOUT;
 use harness::Res;
 use harness::daemon::{Daemon, output};
-use harness::faults::HOST;
+use harness::network::HOST;
 use harness::poll::{ensure, until};
 use std::process::Command;
 

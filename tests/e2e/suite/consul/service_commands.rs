@@ -4,8 +4,9 @@ use super::site::Site;
 use crate::dns::TIMEOUT;
 use harness::Res;
 use harness::daemon::{Daemon, output};
-use harness::faults::{HOST, NODES};
+use harness::network::HOST;
 use harness::poll::{ensure, until};
+use harness::ring::NODES;
 
 pub(crate) fn run() -> Res<()> {
     let site = Site::start(&["--collection services --read '' --write web/"])?;

@@ -1,11 +1,11 @@
 //! A durable ring with TLS and users, set up for Consul's clients as the manual says.
 
 use crate::dns::TIMEOUT;
-use harness::Res;
 use harness::binary::workspace;
 use harness::daemon::output;
-use harness::faults::{CA_FILE, Ring};
 use harness::poll::{ensure, until};
+use harness::ring::secured::CA_FILE;
+use harness::{Res, Ring};
 use serde_json::Value as Json;
 use std::process::Command;
 
@@ -24,7 +24,7 @@ pub(super) struct Site {
 impl Site {
     /// `grants` are the client's permissions, as the flags for each collection.
     pub(super) fn start(grants: &[&str]) -> Res<Site> {
-        let mut ring = Ring::prepare(&[])?;
+        let mut ring = Ring::namespaces(3)?.prepare()?;
         ring.use_data_dirs();
         ring.secure()?;
         let mut grants = grants

@@ -4,7 +4,7 @@ use super::failover::{self, Pair};
 use super::site::{Site, curl, write};
 use crate::dns::TIMEOUT;
 use harness::daemon::Daemon;
-use harness::faults::HOST;
+use harness::network::HOST;
 use harness::poll::until;
 use harness::{Res, http};
 use serde_json::{Value as Json, json};

@@ -1,67 +1,14 @@
-//! etcd, etcdctl and a `kvnode copy` that follows, as processes.
+//! etcdctl and a `kvnode copy` that follows, as processes.
 
 use harness::Res;
-use harness::binary::scratch;
-use harness::daemon::{Daemon, output};
+use harness::daemon::{Daemon, output, signal};
 use harness::poll::{ensure, until};
 use harness::process::bare_command;
 use serde_json::Value;
-use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// One member of an etcd cluster. It is killed when dropped.
-pub(crate) struct Etcd {
-    command: Command,
-    daemon: Option<Daemon>,
-    ip: Ipv4Addr,
-}
-
-impl Etcd {
-    /// Starts a new cluster. It serves TLS if `flags` has `--cert-file`.
-    pub(crate) fn cluster(ips: &[Ipv4Addr], flags: &[&str]) -> Res<Vec<Etcd>> {
-        let data = scratch("etcd-data")?;
-        std::fs::remove_dir_all(&data).map_err(|e| format!("cannot empty {}: {e}", data.display()))?;
-        let members: Vec<String> = ips.iter().map(|ip| format!("{ip}=http://{ip}:2380")).collect();
-        let scheme = if flags.contains(&"--cert-file") { "https" } else { "http" };
-        let mut cluster = Vec::new();
-        for &ip in ips {
-            let (url, peer) = (format!("{scheme}://{ip}:2379"), format!("http://{ip}:2380"));
-            let mut command = Command::new("etcd");
-            command.args(["--name", &ip.to_string(), "--initial-cluster", &members.join(",")]).args(flags);
-            command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command
-                .arg("--data-dir")
-                .arg(data.join(ip.to_string()))
-                .env("no_proxy", "*")
-                .env("NO_PROXY", "*");
-            let mut member = Etcd { command, daemon: None, ip };
-            member.start()?;
-            cluster.push(member);
-        }
-        Ok(cluster)
-    }
-
-    /// Starts it with the data that it had.
-    pub(crate) fn start(&mut self) -> Res<()> {
-        let daemon = self.daemon.insert(Daemon::start("etcd", &mut self.command)?);
-        until("etcd listens", TIMEOUT, || {
-            TcpStream::connect((self.ip, 2379)).map_err(|e| daemon.explain(&e.to_string()))
-        })
-        .map(drop)
-    }
-
-    pub(crate) fn kill(&mut self) {
-        self.daemon = None;
-    }
-
-    pub(crate) fn address(&self) -> String {
-        format!("{}:2379", self.ip)
-    }
-}
 
 /// etcdctl with its connection flags.
 pub(crate) struct Ctl(pub(crate) Vec<String>);
@@ -120,7 +67,7 @@ impl Follower {
     }
 
     pub(crate) fn signal(&self, name: &str) -> Res<()> {
-        output(Command::new("kill").args(["-s", name, &self.0.pid().to_string()])).map(drop)
+        signal(name, &[self.0.pid()])
     }
 
     /// Waits until it ends, and returns its result or its error.

@@ -4,9 +4,9 @@
 use super::server::{self, Api, ApiServer, Read, START_TIMEOUT, TIMEOUT, USER};
 use super::workload::{CONFIG_MAPS, History, Workload};
 use harness::daemon::output;
-use harness::faults::{CA_FILE, Certificate, Ring};
 use harness::poll::{ensure, until};
-use harness::{Res, binary};
+use harness::ring::secured::{CA_FILE, Certificate};
+use harness::{Res, Ring, binary};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
@@ -75,7 +75,7 @@ fn version(object: &Value) -> Res<u64> {
 
 pub(crate) fn four_control_planes() -> Res<()> {
     let listeners = OVERRIDES.map(|(_, port, name)| format!("--etcd-listen={{ip}}:{port}={name}"));
-    let mut ring = Ring::prepare(&listeners.each_ref().map(String::as_str))?;
+    let mut ring = Ring::namespaces(3)?.flags(&listeners.each_ref().map(String::as_str)).prepare()?;
     ring.secure()?;
     server::create_credentials(&ring)?;
     ring.grant(USER, &["--write", "events", "--write", "leases"])?;

@@ -5,8 +5,9 @@ use super::server::USER;
 use harness::Res;
 use harness::binary::scratch;
 use harness::daemon::output;
-use harness::faults::{CA_FILE, Certificate, HOST};
+use harness::network::HOST;
 use harness::poll::ensure;
+use harness::ring::secured::{CA_FILE, Certificate};
 use serde_json::json;
 use std::process::Command;
 

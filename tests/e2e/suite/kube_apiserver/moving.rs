@@ -3,11 +3,12 @@
 use super::secured_ring;
 use super::server::{ApiServer, START_TIMEOUT, TIMEOUT, call, curl};
 use super::workload::{CONFIG_MAPS, History, Workload};
-use crate::copy_from_etcd::programs::{Etcd, Follower};
-use harness::Res;
+use crate::copy_from_etcd::programs::Follower;
 use harness::daemon::output;
-use harness::faults::{CA_FILE, Certificate, HOST};
+use harness::network::HOST;
 use harness::poll::ensure;
+use harness::ring::secured::{CA_FILE, Certificate};
+use harness::{Etcd, Res};
 use serde_json::{Value, json};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
@@ -26,8 +27,8 @@ pub(crate) fn from_etcd() -> Res<()> {
     let (serving, client) = (Certificate::named("etcd"), Certificate::named("copier"));
     let tls =
         ["--cert-file", &serving.cert_file, "--key-file", &serving.key_file, "--trusted-ca-file", CA_FILE];
-    let etcd = Etcd::cluster(&[HOST], &[&tls[..], &["--client-cert-auth"]].concat())?.remove(0);
-    let server = ApiServer::start_on(&[etcd.address()], START_TIMEOUT)?;
+    let etcd = Etcd::start(&[HOST], &[&tls[..], &["--client-cert-auth"]].concat())?;
+    let server = ApiServer::start_on(&[etcd.endpoint(0)], START_TIMEOUT)?;
     let map = json!({ "metadata": { "name": "settings" }, "data": { "colour": "blue" } });
     // An event has a lease.
     let event = json!({ "metadata": { "name": "moving" }, "involvedObject": { "namespace": "default" } });
@@ -38,7 +39,7 @@ pub(crate) fn from_etcd() -> Res<()> {
 
     let history = &mut History::default();
     let workload = Workload::start("before", TIMEOUT)?;
-    let (from, to) = (format!("etcd://{}", etcd.address()), ring.endpoints().join(","));
+    let (from, to) = (format!("etcd://{}", etcd.endpoint(0)), ring.endpoints().join(","));
     let ends =
         ["--from", &from, "--to", &to, "--ca-file", CA_FILE, "--token", &token, "--from-ca-file", CA_FILE];
     let identity = ["--from-cert-file", &client.cert_file, "--from-key-file", &client.key_file];

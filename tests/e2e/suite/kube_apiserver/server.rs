@@ -1,9 +1,10 @@
 //! The kube-apiserver process, and calls to its API through curl.
 
-use harness::Res;
 use harness::daemon::{Daemon, output};
-use harness::faults::{CA_FILE, Certificate, HOST, Ring};
+use harness::network::HOST;
 use harness::poll::until;
+use harness::ring::secured::{CA_FILE, Certificate};
+use harness::{Res, Ring};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -2,9 +2,8 @@
 
 use crate::kube_apiserver::server::{self, ApiServer, TIMEOUT};
 use harness::daemon::{Daemon, output};
-use harness::faults::Ring;
 use harness::poll::{ensure, until};
-use harness::{Res, binary};
+use harness::{Res, Ring, binary};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -78,7 +77,7 @@ fn install() -> Res<()> {
 
 /// With one pod down, neither a new image nor the script stops another. A good image then reaches all pods, one at a time.
 pub(crate) fn keeps_a_quorum() -> Res<()> {
-    let mut ring = Ring::prepare_for(1, &[])?;
+    let mut ring = Ring::namespaces(1)?.prepare()?;
     ring.secure()?;
     server::create_credentials(&ring)?;
     ring.start_missing()?;

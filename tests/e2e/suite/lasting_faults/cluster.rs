@@ -4,10 +4,11 @@ use super::probes::REQUEST_TIMEOUT;
 use client::Client;
 use harness::daemon::{Daemon, output};
 use harness::direct::Direct;
-use harness::faults::{CA_FILE, Certificate, Ring, namespace};
+use harness::etcd::EtcdPlan;
 use harness::poll::{ensure, until};
-use harness::process::OVERLAY_PORT;
-use harness::{Res, binary};
+use harness::process::{CLIENT_PORT, OVERLAY_PORT};
+use harness::ring::secured::{CA_FILE, Certificate};
+use harness::{Res, Ring};
 use proto::etcd::etcdserverpb::MoveLeaderRequest;
 use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::fmt;
@@ -41,7 +42,7 @@ impl fmt::Display for Store {
 /// A running cluster. Its members are killed, and their disks discarded, when it is dropped.
 pub(super) struct Cluster<'a> {
     pub(super) store: Store,
-    /// Provides the network and the credentials. It runs no nodes itself.
+    /// Provides the network, the credentials and kvnode's command. It runs no nodes itself.
     pub(super) ring: &'a Ring,
     pub(super) runtime: Runtime,
     /// The member that suffers the faults.
@@ -112,42 +113,24 @@ impl<'a> Cluster<'a> {
 
     /// Starts a member with the data that it has.
     pub(super) fn spawn(&mut self, index: usize) -> Res<()> {
-        let ring = self.ring;
-        let all = |entry: &dyn Fn(usize) -> String| (0..ring.size()).map(entry).collect::<Vec<_>>().join(",");
-        // `ip netns exec` replaces itself with the program, so signals reach the member.
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &namespace(index)]);
-        match self.store {
+        let places = self.ring.places();
+        let mut command = match self.store {
             Store::Kvnode => {
-                let ip = |index| ring.ip(index).to_string();
-                command.arg(binary::kvnode()?).args(["--listen", &ip(index), "--join", &all(&ip)]);
-                command.args(ring.flags(index)).args(["--replace-after", REPLACE_AFTER]);
+                let seeds: Vec<_> = places.iter().map(|place| place.ip()).collect();
+                self.ring
+                    .builder()
+                    .clone()
+                    .flags(&["--replace-after", REPLACE_AFTER])
+                    .node_command(index, &seeds)?
             }
             Store::Etcd => {
                 let Certificate { cert_file, key_file } = Certificate::named("node");
-                let peer = |index| format!("http://{}:{OVERLAY_PORT}", ring.ip(index));
-                let (members, url) =
-                    (all(&|i| format!("{i}={}", peer(i))), format!("https://{}", ring.endpoint(index)));
-                command.args(["etcd", "--name", &index.to_string(), "--initial-cluster", &members]);
-                command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-                command.args([
-                    "--listen-peer-urls",
-                    &peer(index),
-                    "--initial-advertise-peer-urls",
-                    &peer(index),
-                ]);
-                command.args([
-                    "--cert-file",
-                    &cert_file,
-                    "--key-file",
-                    &key_file,
-                    "--trusted-ca-file",
-                    CA_FILE,
-                ]);
+                let tls = ["--cert-file", &cert_file, "--key-file", &key_file, "--trusted-ca-file", CA_FILE];
                 // Pre-vote is the default from etcd 3.5 on.
-                command.args(["--client-cert-auth", "--pre-vote"]).env("no_proxy", "*").env("NO_PROXY", "*");
+                let plan = EtcdPlan::new(places, &[&tls[..], &["--client-cert-auth", "--pre-vote"]].concat());
+                EtcdPlan { client_port: CLIENT_PORT, peer_port: OVERLAY_PORT, ..plan }.member_command(index)
             }
-        }
+        };
         command.arg("--data-dir").arg(data_dir(index));
         self.members[index] = Some(Daemon::start(&format!("{}-{index}", self.store), &mut command)?);
         Ok(())

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, data_dir, disk};
 use harness::daemon::{Daemon, output};
 use harness::poll::ensure;
-use harness::{Res, faults};
+use harness::{Res, network};
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::Command;
@@ -82,9 +82,9 @@ impl LastingFault {
         let [ip, other_ip] = [victim, cluster.follower].map(|index| cluster.ring.ip(index));
         let applied = match self {
             LastingFault::Paused => signal(cluster, "STOP").map(|()| Applied::Pause),
-            LastingFault::Inbound => faults::block_inbound(ip).map(|()| Applied::Filter),
-            LastingFault::Outbound => faults::block_outbound(ip).map(|()| Applied::Filter),
-            LastingFault::Link => faults::cut_link(ip, other_ip).map(|()| Applied::Filter),
+            LastingFault::Inbound => network::block_inbound(ip).map(|()| Applied::Filter),
+            LastingFault::Outbound => network::block_outbound(ip).map(|()| Applied::Filter),
+            LastingFault::Link => network::cut_link(ip, other_ip).map(|()| Applied::Filter),
             LastingFault::StalledDisk => stall_syncs(&cluster.pid(victim)?).map(Applied::Tracer),
             LastingFault::FullDisk => fill(disk(victim).join("ballast")).map(Applied::Ballast),
             LastingFault::Dead => {
@@ -107,8 +107,8 @@ impl Applied {
         match self {
             Applied::Pause => signal(cluster, "CONT"),
             Applied::Filter => {
-                ensure(faults::has_dropped_packets()?, || "no packet was dropped".to_owned())?;
-                faults::reconnect()
+                ensure(network::has_dropped_packets()?, || "no packet was dropped".to_owned())?;
+                network::reconnect()
             }
             // The member continues when its tracer is killed.
             Applied::Tracer(tracer) => {

@@ -5,13 +5,13 @@
 use super::writers::{COUNTER, LOG_KEY};
 use super::{TIMEOUT, text};
 use client::Client;
-use harness::Res;
 use harness::daemon::output;
 use harness::direct::Direct;
 use harness::erlang::{ERLANG_PORT, call, connect};
-use harness::faults::{CA_FILE, Ring};
 use harness::poll::{ensure, until};
 use harness::process::CLIENT_PORT;
+use harness::ring::secured::CA_FILE;
+use harness::{Res, Ring};
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};

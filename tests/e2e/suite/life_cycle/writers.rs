@@ -9,10 +9,9 @@
 use super::observers::COOKIE;
 use super::{TIMEOUT, text};
 use client::{Answer, Client, Data, Edit, Lease, Operation, Value};
-use harness::Res;
 use harness::erlang::{ERLANG_PORT, call, connect};
-use harness::faults::Ring;
 use harness::poll::{ensure, until};
+use harness::{Res, Ring};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use scalaris::erlang::term::Writer;

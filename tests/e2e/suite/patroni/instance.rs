@@ -3,10 +3,10 @@
 //! Patroni comes from PyPI. PostgreSQL's programs are taken from `PATH`, or from Debian's `/usr/lib/postgresql`.
 
 use harness::daemon::{Daemon, output};
-use harness::faults::{self, HOST};
+use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::python::{Packages, interpreter};
-use harness::{Res, http};
+use harness::{Res, http, network};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,7 +27,7 @@ const UNSHARE: [&str; 7] =
 pub(crate) fn missing() -> Option<String> {
     postgres_dir()
         .err()
-        .or_else(faults::missing)
+        .or_else(network::missing)
         .or_else(|| output(Command::new("unshare").args(UNSHARE).arg("true")).err())
         .or_else(|| interpreter(PATRONI).err())
 }
