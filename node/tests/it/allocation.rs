@@ -35,6 +35,7 @@ fn nested(numbers: &[u8], content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn grpc_requests_allocate_within_the_bound() {
     let null = [7 << 3, 0];
     let in_list = |value: &[u8]| field(1, value);
@@ -69,7 +70,7 @@ fn grpc_requests_allocate_within_the_bound() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn json_allocates_within_the_bound() {
     let page = Page::ALL.iter().position(|(_, page)| *page == Page::Tx).expect("the page of transactions");
     let page = char::from(u8::try_from(page).expect("there are few"));
@@ -151,6 +152,7 @@ fn wal_records_allocate_within_the_bound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_files_allocate_within_the_bound() {
     for bytes in BYTES {
         for (before, part, after) in [
@@ -187,7 +189,7 @@ fn attempt(txn: Txn) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn erlang_terms_allocate_within_the_bound() {
     let header =
         |tag: u8, count: usize| [&[tag][..], &u32::try_from(count).expect("short").to_be_bytes()].concat();

@@ -1,11 +1,13 @@
 //! `status`, the health checks and the metrics tell the truth about lasting faults.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::faulty::{Fault, FaultyNode};
 use crate::common::folder::run;
+use crate::common::http_get;
 use crate::common::launch::{self, Requests, kvnode, wait};
-use crate::common::{FakeNode, fake_node, http1};
 use harness::process::Node;
 use messages::api::{Impairment, LinkStatus, NodeStatus, TransferStatus};
+use messages::{Reply, Request};
 use ring::{NodeId, NodeRef, PartitionId};
 use serde_json::Value as Json;
 use std::net::SocketAddr;
@@ -14,20 +16,20 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-type Fault = fn(&mut NodeStatus);
+type StatusChange = fn(&mut NodeStatus);
 
 fn member(last: u8) -> NodeRef {
     NodeRef { id: NodeId(last.into()), addr: SocketAddr::from(([10, 0, 0, last], 14195)) }
 }
 
-async fn cli(node: &FakeNode, args: &[&str]) -> (Option<i32>, String) {
+async fn cli(node: &FaultyNode, args: &[&str]) -> (Option<i32>, String) {
     let mut command = kvnode();
     command.args(args).env("KVNODE_ENDPOINT", node.addr.to_string());
     tokio::task::spawn_blocking(move || run(&mut command)).await.unwrap()
 }
 
 /// Waits until `/readyz` and the gRPC health check both give this answer.
-async fn wait_readiness(node: &FakeNode, is_ready: bool, case: &str) {
+async fn wait_readiness(node: &FaultyNode, is_ready: bool, case: &str) {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", node.addr))
         .unwrap()
         .connect()
@@ -37,19 +39,19 @@ async fn wait_readiness(node: &FakeNode, is_ready: bool, case: &str) {
     let expected = if is_ready { (200, ServingStatus::Serving) } else { (503, ServingStatus::NotServing) };
     for _ in 0..600 {
         let serving = health.check(HealthCheckRequest::default()).await.unwrap().get_ref().status();
-        if (http1::get(node.addr, "/readyz").await.status, serving) == expected {
+        if (http_get(node.addr, "/readyz").await.status, serving) == expected {
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    panic!("{case}: {}", http1::get(node.addr, "/readyz?verbose").await.body);
+    panic!("{case}: {}", http_get(node.addr, "/readyz?verbose").await.body);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_lasting_fault_is_a_finding_a_json_field_and_a_metric() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     assert_eq!(cli(&node, &["status"]).await.0, Some(0));
-    let cases: [(Fault, &str, &str, &str); 9] = [
+    let cases: [(StatusChange, &str, &str, &str); 9] = [
         (
             |s| s.availability.stuck.push((PartitionId(7), member(2))),
             "7 (led by 10.0.0.2:14195)",
@@ -106,7 +108,7 @@ async fn every_lasting_fault_is_a_finding_a_json_field_and_a_metric() {
         ),
     ];
     for (fault, finding, field, metric) in cases {
-        *node.fault.lock().unwrap() = fault;
+        node.report(fault);
         let (code, text) = cli(&node, &["status"]).await;
         assert!(code == Some(8) && text.contains(finding), "{text}");
         assert!(text.starts_with("1 node, 3 replicas, can lose 0 nodes\n"), "{text}");
@@ -116,15 +118,16 @@ async fn every_lasting_fault_is_a_finding_a_json_field_and_a_metric() {
             "{field}: {json}"
         );
         assert!(
-            http1::get(node.addr, "/metrics").await.body.contains(&format!("\nkvnode_{metric}\n")),
+            http_get(node.addr, "/metrics").await.body.contains(&format!("\nkvnode_{metric}\n")),
             "{metric}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_is_unready_only_if_it_serves_less_than_others_or_lacks_its_replicas() {
-    let cases: [(&str, Fault, bool); 11] = [
+    let cases: [(&str, StatusChange, bool); 11] = [
         ("a stuck partition", |s| s.availability.stuck.push((PartitionId(7), member(2))), true),
         (
             "unclaimed replicas",
@@ -159,21 +162,19 @@ async fn a_node_is_unready_only_if_it_serves_less_than_others_or_lacks_its_repli
             true,
         ),
     ];
+    let node = FaultyNode::start().await;
     for (case, fault, is_ready) in cases {
-        let node = fake_node().await;
+        node.report(|_| ());
         wait_readiness(&node, true, case).await;
         // A node that is in no ring forgets that it once had its replicas.
-        *node.fault.lock().unwrap() = |s| s.phase = messages::api::Phase::Joining;
+        node.report(|s| s.phase = messages::api::Phase::Joining);
         wait_readiness(&node, false, case).await;
-        *node.fault.lock().unwrap() = fault;
+        node.report(fault);
         wait_readiness(&node, is_ready, case).await;
-        node.stop.cancel();
     }
 }
 
 fn add_transfer(s: &mut NodeStatus, is_outrun: bool) {
-    // The fake node lists only the members that refuse replicas.
-    s.availability.replicas_refused.push((member(2), 1));
     s.links.push(LinkStatus {
         peer: member(2),
         round_trip: Some(Duration::from_micros(80_050)),
@@ -193,11 +194,12 @@ fn add_transfer(s: &mut NodeStatus, is_outrun: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn links_and_transfers_are_in_members_and_the_metrics() {
-    let node = fake_node().await;
-    *node.fault.lock().unwrap() = |s| add_transfer(s, false);
+    let node = FaultyNode::start().await;
+    node.report_member(member(2));
+    node.report(|s| add_transfer(s, false));
     let links = cli(&node, &["members", "--links"]).await.1;
     let row: Vec<&str> = links.lines().skip(1).flat_map(str::split_whitespace).collect();
-    assert_eq!(row.join(" "), "10.0.0.2:14195 80.05ms 2MiB/s 4KiB 9MiB 3 8MiB 25MiB 13s");
+    assert_eq!(row.join(" "), "10.0.0.2:14195 80.05ms 2097152/s 4096 9437184 3 8388608 26214400 13s");
     let piped = cli(&node, &["members"]).await.1;
     assert!(piped.lines().count() == 3 && !piped.contains("BACKLOG"), "{piped}");
     let json: Json = serde_json::from_str(&cli(&node, &["members", "-o", "json"]).await.1).unwrap();
@@ -206,18 +208,19 @@ async fn links_and_transfers_are_in_members_and_the_metrics() {
         receiver["link"]["backlog_bytes"] == 4096 && receiver["transfer"]["remaining_seconds"] == 13,
         "{json}"
     );
-    let metrics = http1::get(node.addr, "/metrics").await.body;
+    let metrics = http_get(node.addr, "/metrics").await.body;
     for (name, value) in [("link_backlog_bytes", "4096"), ("transfer_remaining_seconds", "12.5")] {
         assert!(metrics.contains(&format!("kvnode_{name}{{node=\"10.0.0.2:14195\"}} {value}\n")), "{name}");
     }
 
     let finding = "writes are faster than the transfer of replicas to 10.0.0.2:14195 (25MiB left)";
     assert!(!cli(&node, &["status"]).await.1.contains(finding));
-    *node.fault.lock().unwrap() = |s| add_transfer(s, true);
+    node.report(|s| add_transfer(s, true));
     assert!(cli(&node, &["status"]).await.1.contains(finding));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_stays_ready_when_the_partition_of_its_probe_has_no_quorum() {
     let nodes = launch::ring::<4>();
     let metric =
@@ -246,8 +249,12 @@ fn a_node_stays_ready_when_the_partition_of_its_probe_has_no_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leave_whose_replicas_do_not_fit_fails_and_the_node_stays_ready() {
-    let node = fake_node().await;
-    *node.fault.lock().unwrap() = |s| s.availability.replicas_refused.push((member(2), 9));
+    let node = FaultyNode::start().await;
+    node.report(|s| s.availability.replicas_refused.push((member(2), 9)));
+    node.report_member(member(2));
+    node.inject(|request| {
+        matches!(request, Request::Leave).then_some(Fault::Reply(Reply::Left { is_clean: false }))
+    });
     let (code, text) = cli(&node, &["leave", "--timeout", "20s"]).await;
     assert!(
         code == Some(4) && text.contains("KV-NODE-008") && text.contains("10.0.0.2:14195 has no room for 9"),

@@ -16,6 +16,7 @@ pub(crate) struct Background {
 }
 
 impl Background {
+    /// `command` is the arguments of `env`.
     pub(crate) fn start(endpoints: &str, command: &[&str]) -> Background {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -24,9 +25,8 @@ impl Background {
         fs::create_dir_all(&directory).unwrap();
         let programs = Path::new(env!("CARGO_BIN_EXE_kvnode")).parent().unwrap();
         let output = File::create(directory.join("output")).unwrap();
-        // A signal that the test runner ignores would stay ignored.
         let mut process = Command::new("env");
-        process.arg("--default-signal").args(command).current_dir(&directory).env_clear();
+        process.args(command).current_dir(&directory).env_clear();
         process
             .env("PATH", format!("{}:/usr/bin:/bin", programs.display()))
             .env("KVNODE_ENDPOINT", endpoints);
@@ -53,8 +53,7 @@ impl Background {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("sh").args(["-c", "kill -$0 $1", name, &pid]).status().unwrap().success());
+        harness::daemon::signal(name, &[self.child.id()]).unwrap();
     }
 
     pub(crate) fn is_running(&mut self) -> bool {

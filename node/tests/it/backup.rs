@@ -79,6 +79,7 @@ async fn lease(node: &Node, collection: &str, lease: i64) -> v1::Lease {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn everything_is_restored_into_a_ring_of_another_size() {
     let folder = Folder::new("backup-round-trip");
     let (file, again) = (path(&folder, "ring.backup"), path(&folder, "again.backup"));

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::folder::{Folder, run};
-use crate::common::http1;
 use crate::common::http2::{self, DATA, END_STREAM, HEADERS, PING, SETTINGS, frame, literal};
 use crate::common::launch::{self, Requests, wait};
 use harness::address::address;
+use harness::http::Headers;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use proto::v1::DeleteRequest;
@@ -43,6 +43,7 @@ fn exchange(socket: &mut TcpStream, bytes: &[u8]) -> Vec<http2::Frame> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tiny_frames_take_little_memory_on_every_kind_of_route() {
     let node = launch::node();
     let renewal = http2::message(1, 0, &LeaseKeepAliveRequest { id: 1 });
@@ -61,7 +62,7 @@ fn tiny_frames_take_little_memory_on_every_kind_of_route() {
     let byte = frame(DATA, 0, 1, b"\0");
     let body = [byte.repeat(10_000), [byte, frame(0xf0, 0, 0, &[0; 8000])].concat().repeat(2000)].concat();
     // The first call of etcd's API enables its fast path.
-    http1::block_on(http1::post(node.client_addr(), "/v3/kv/range", &[], r#"{"key":"aw=="}"#));
+    node.http("POST", "/v3/kv/range", &[], r#"{"key":"aw=="}"#);
     let mut open = Vec::new();
     for (route, head) in routes {
         let before = node.resident_mib().unwrap();
@@ -139,12 +140,12 @@ fn calls_are_refused_while_small_unread_responses_fill_the_quota() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_response_that_does_not_fit_is_refused_with_an_error_status() {
     let (node, folder) = (launch::node_with(&["--max-memory", "6MiB"]), Folder::new("responses"));
     let file = folder.path("input").display().to_string();
-    let assert_refused = |method, path, headers: http1::Headers<'_>, body| {
-        let response = http1::block_on(http1::request(node.client_addr(), method, path, headers, body));
-        let response = response.unwrap_or_else(|e| panic!("{path}: {e}"));
+    let assert_refused = |method, path, headers: Headers<'_>, body| {
+        let response = node.http(method, path, headers, body);
         assert!(
             response.status == 507 && response.body.contains("KV-REQ-008"),
             "{path}: {}",
@@ -170,6 +171,7 @@ fn a_response_that_does_not_fit_is_refused_with_an_error_status() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_command_line_refuses_json_whose_tree_exceeds_its_memory() {
     let folder = Folder::new("trees");
     let (objects, operations) = (format!("[{}0]", r#"{"":0},"#.repeat(2_000_000)), folder.path("operations"));

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::folder::{ExitAndOutput, Folder, curl, run};
-use crate::common::launch::wait_for;
+use crate::common::launch::{wait, wait_for};
 use harness::address::address;
 use harness::process::Node;
 use std::fs;
@@ -70,6 +70,7 @@ fn wait_log(node: &Node, cause: &str) {
 }
 
 #[test]
+#[ignore = "needs curl and openssl"]
 fn older_clients_and_other_key_formats_are_accepted() {
     let (folder, node) = start("accepted");
     let url = format!("https://{}/livez", node.endpoint());
@@ -151,7 +152,10 @@ fn pem_files_load_as_editors_and_windows_save_them() {
 #[tokio::test]
 async fn a_tls_client_that_half_closes_gets_its_response() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let (folder, node) = start("half-close");
+    let ip = address();
+    let folder = Folder::of_ring("half-close", &[ip]);
+    let node = folder.spawn(ip, ip, Some("mutual"), &[]);
+    wait("it serves", || put(&folder, &node, "ca", "alice").0 == Some(0));
     let name = node.ip().to_string();
     let [ca, certificate, key] = ["ca.pem", "alice.pem", "alice-key.pem"].map(|name| Some(folder.path(name)));
     let config = tls::Files { ca, certificate, key }.load().unwrap().to_server(&[]).unwrap();
@@ -188,6 +192,7 @@ async fn a_tls_client_that_half_closes_gets_its_response() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_rejected_certificate_is_explained_on_both_sides() {
     let (folder, node) = start("rejected");
     let leaf = format!("{P256} {LEAF}");
@@ -238,6 +243,7 @@ fn a_rejected_certificate_is_explained_on_both_sides() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn an_unusable_file_is_named_at_startup() {
     let folder = Folder::new("unusable");
     issue(&folder, "ca", "", P256);

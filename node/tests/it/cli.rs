@@ -1,8 +1,11 @@
-//! The command line, run as a process against a fake node.
+//! The command line, run as a process against a node with injected failures.
 
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{DEAD_KEY, FakeNode, LOST_KEY, fake_node};
+use crate::common::faulty::{DEAD_KEY, Fault, FaultyNode, LOST_KEY};
+use crate::common::http_post;
+use crate::common::launch::{self, eventually};
+use messages::{Failure, Reply, Request};
 use std::io::Write;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,7 +16,12 @@ struct CommandOutput {
     err: String,
 }
 
-async fn kvnode(node: Option<&FakeNode>, env: &[(&str, &str)], args: &[&str], stdin: &[u8]) -> CommandOutput {
+async fn kvnode(
+    node: Option<&FaultyNode>,
+    env: &[(&str, &str)],
+    args: &[&str],
+    stdin: &[u8],
+) -> CommandOutput {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvnode"));
     command.args(args).env_clear().envs(env.iter().copied());
     if let Some(node) = node {
@@ -34,23 +42,27 @@ async fn kvnode(node: Option<&FakeNode>, env: &[(&str, &str)], args: &[&str], st
     }
 }
 
-async fn on(node: &FakeNode, args: &[&str]) -> CommandOutput {
+async fn on(node: &FaultyNode, args: &[&str]) -> CommandOutput {
     kvnode(Some(node), &[], args, b"").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_written_read_and_removed() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let r = on(&node, &["put", "k", "hello"]).await;
     assert_eq!((r.code, r.out.as_str()), (0, ""), "{}", r.err);
     let r = on(&node, &["get", "k"]).await;
     assert_eq!((r.code, r.out.as_str()), (0, "hello\n"));
+    // A ring with an older member does not report TTLs.
+    node.inject(|request| {
+        matches!(request, Request::Keys(_))
+            .then_some(Fault::Reply(Reply::Failed(Failure::UpgradeNotFinished)))
+    });
     let r = on(&node, &["get", "k", "-o", "json"]).await;
-    // Like a ring with an older member, the fake node does not report TTLs.
-    assert_eq!(
-        r.out,
-        "{\"key\":\"k\",\"ttl_milliseconds\":null,\"type\":\"string\",\"value\":\"hello\",\"version\":1}\n"
-    );
+    let kv = client::Client::connect([node.addr.to_string()]).await.unwrap();
+    let version = kv.get("k").await.unwrap().unwrap().version;
+    let fields = r#""key":"k","ttl_milliseconds":null,"type":"string","value":"hello""#;
+    assert_eq!(r.out, format!("{{{fields},\"version\":{version}}}\n"));
     let r = on(&node, &["get", "k", "-o", "table"]).await;
     assert!(r.out.starts_with("KEY  VERSION  TYPE"), "{}", r.out);
     assert_eq!(on(&node, &["cas", "k", "hello", "bye"]).await.code, 0);
@@ -66,7 +78,7 @@ async fn keys_are_written_read_and_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_have_types() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     on(&node, &["put", "j", "--json", "{\"a\": [1, 2.5, null, 12345678901234567890123]}"]).await;
     let r = on(&node, &["get", "j"]).await;
     assert_eq!(r.out, "{\"a\":[1,2.5,null,12345678901234567890123]}\n");
@@ -84,7 +96,7 @@ async fn values_have_types() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_string_is_not_a_number_and_the_error_suggests_json() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     on(&node, &["put", "c", "5"]).await;
     let r = on(&node, &["incr", "c"]).await;
     assert!(r.code == 4 && r.err.contains("--json"), "{}", r.err);
@@ -98,7 +110,7 @@ async fn a_string_is_not_a_number_and_the_error_suggests_json() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_from_a_file_can_be_compared_and_keeps_its_bytes() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let put = async |bytes: &[u8]| kvnode(Some(&node), &[], &["put", "state", "--file", "-"], bytes).await;
     put(b"open").await;
     assert_eq!(on(&node, &["cas", "state", "shut", "closed"]).await.code, 4);
@@ -112,7 +124,7 @@ async fn a_value_from_a_file_can_be_compared_and_keeps_its_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_files_may_have_a_bom_or_utf16_and_invalid_utf8_is_rejected() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let put =
         async |bytes: &[u8]| kvnode(Some(&node), &[], &["put", "j", "--json", "--file", "-"], bytes).await;
     let text = "{\"ort\": \"Köln\"}\r\n";
@@ -136,7 +148,7 @@ async fn json_files_may_have_a_bom_or_utf16_and_invalid_utf8_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_distinguish_missing_keys_from_null_and_accept_any_key_and_value() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     on(&node, &["put", "null", "--json", "null"]).await;
     let r = on(&node, &["txn", "get null", "get none"]).await;
     assert_eq!(r.out, "null\tnull\nnone\tnot found\n", "{}", r.err);
@@ -158,7 +170,7 @@ async fn transactions_distinguish_missing_keys_from_null_and_accept_any_key_and_
 #[tokio::test(flavor = "multi_thread")]
 async fn flag_like_values_are_accepted_and_non_utf8_arguments_are_rejected() {
     use std::os::unix::ffi::OsStrExt;
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     assert_eq!(on(&node, &["put", "k", "-h"]).await.code, 0);
     assert_eq!(on(&node, &["get", "k"]).await.out, "-h\n");
     assert!(on(&node, &["put", "--help"]).await.out.contains("Usage"));
@@ -172,7 +184,7 @@ async fn flag_like_values_are_accepted_and_non_utf8_arguments_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn environment_variables_are_trimmed_and_unquoted() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let at = format!("\"{}\" \r", node.addr);
     let env = [("KVNODE_ENDPOINT", at.as_str()), ("KVNODE_TIMEOUT", " 5s\r"), ("KVNODE_OUTPUT", "json ")];
     let r = kvnode(None, &env, &["put", "k", "v"], b"").await;
@@ -204,7 +216,7 @@ async fn a_server_with_too_low_ulimits_fails_at_startup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn zero_durations_are_rejected_and_command_aliases_work() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     assert_eq!(on(&node, &["set", "k", "v"]).await.code, 0);
     for args in [["put", "k", "w", "--ttl", "0"].as_slice(), &["get", "k", "--timeout", "0s"]] {
         let r = on(&node, args).await;
@@ -216,7 +228,7 @@ async fn zero_durations_are_rejected_and_command_aliases_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_error_is_json_when_asked_for() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     for (args, code, exit) in [
         (vec!["get", "missing", "-o", "json"], "KV-KEY-001", 3),
         (vec!["-o", "json", "put", LOST_KEY, "x"], "KV-OP-002", 5),
@@ -265,7 +277,7 @@ async fn a_port_that_does_not_speak_grpc_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ring_is_shown() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let r = on(&node, &["status"]).await;
     assert_eq!(r.code, 0, "{}", r.err);
     assert!(r.out.starts_with("1 node, 3 replicas, can lose 0 nodes\n"), "{}", r.out);
@@ -276,21 +288,16 @@ async fn the_ring_is_shown() {
         let r = on(&node, &[what, "-o", "json"]).await;
         serde_json::from_str::<serde_json::Value>(&r.out).unwrap();
     }
-    for _ in 0..20 {
-        if on(&node, &["healthcheck"]).await.code == 0 {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
-    assert_eq!(on(&node, &["healthcheck"]).await.code, 0);
+    eventually("it is ready", async || on(&node, &["healthcheck"]).await.code == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_but_the_last_can_leave() {
-    let ring = crate::common::in_process_ring::ring().await;
+    let ring = launch::ring::<3>();
     let at = async |i: usize, args: &[&str]| {
-        kvnode(None, &[("KVNODE_ENDPOINT", &ring.clients[i])], args, b"").await
+        kvnode(None, &[("KVNODE_ENDPOINT", &ring[i].endpoint())], args, b"").await
     };
+    assert_eq!(at(0, &["put", "k", "1"]).await.code, 0);
     for i in [0, 1] {
         let r = at(i, &["leave"]).await;
         assert_eq!(r.code, 0, "{}", r.err);
@@ -307,15 +314,14 @@ async fn every_node_but_the_last_can_leave() {
         r.err
     );
     let json = [("content-type", "application/json")];
-    let response =
-        crate::common::http1::post(ring.clients[2].parse().unwrap(), "/ui/api/leave", &json, "{}").await;
+    let response = http_post(ring[2].client_addr(), "/ui/api/leave", &json, "{}").await;
     assert!(response.status == 409 && response.body.contains("KV-NODE-008"), "{response:?}");
-    assert_eq!(at(2, &["get", "ready"]).await.out, "1\n", "it still serves");
+    assert_eq!(at(2, &["get", "k"]).await.out, "1\n", "it still serves");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_benchmark_reports_operation_counts() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let args = ["bench", "--clients", "4", "--duration", "300ms", "--keys", "50", "-o", "json"];
     let r = on(&node, &args).await;
     assert_eq!(r.code, 0, "{}", r.err);
@@ -347,7 +353,7 @@ async fn settings_show_their_origin_and_invalid_ones_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_endpoint_flag_works_before_or_after_the_command() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let at = node.addr.to_string();
     let r = kvnode(None, &[], &["--endpoint", &at, "put", "k", "v"], b"").await;
     assert_eq!(r.code, 0, "{}", r.err);
@@ -362,7 +368,7 @@ async fn the_endpoint_flag_works_before_or_after_the_command() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_that_is_taken_for_a_flag_gets_an_error_that_names_the_separator() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     for (line, fix) in [
         ("put k --json", "put all flags first and '--' before it"),
         ("put k --ttl", "put all flags first and '--' before it"),

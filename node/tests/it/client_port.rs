@@ -2,9 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{fake_node, fake_node_profiled, http_exchange, http1, thread_cpu_time};
+use crate::common::faulty::{FaultyNode, thread_cpu_time};
+use crate::common::http_get;
+use crate::common::http2::{call, frame};
+use crate::common::launch::eventually;
 use bytes::Bytes;
 use client::{Client, Data, Value};
+use futures_util::future::join_all;
 use messages::api::Phase;
 use proto::client_api::value_to_wire;
 use std::net::SocketAddr;
@@ -15,10 +19,18 @@ use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
+/// Sends the bytes of a request that closes the connection, and returns those of the response.
+async fn http_exchange(addr: SocketAddr, request: String) -> String {
+    let (mut stream, mut answer) = (TcpStream::connect(addr).await.unwrap(), String::new());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.read_to_string(&mut answer).await.unwrap();
+    answer
+}
+
 #[tokio::test]
 async fn load_balancer_probes_work_with_any_method_and_http_version() {
-    let node = fake_node().await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let node = FaultyNode::start().await;
+    eventually("it is ready", async || http_get(node.addr, "/readyz").await.status == 200).await;
     for (request, expected) in [
         ("OPTIONS / HTTP/1.0", "200"),
         ("OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close", "200"),
@@ -34,14 +46,15 @@ async fn load_balancer_probes_work_with_any_method_and_http_version() {
             assert!(answer.ends_with("\r\n\r\n"), "a body after HEAD: {answer}");
         }
     }
-    *node.phase.lock().unwrap() = Phase::Leaving;
+    node.report(|s| s.phase = Phase::Leaving);
     let answer = http_exchange(node.addr, "OPTIONS /readyz HTTP/1.0\r\n\r\n".to_owned()).await;
     assert!(answer.starts_with("HTTP/1.0 503"), "{answer}");
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_request_is_cancelled_when_its_client_disconnects() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let body = r#"{"method":"wait_for_ring_size","params":[999,120000],"id":0}"#;
     let length = body.len();
     let request = format!("POST /jsonrpc.yaws HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}");
@@ -55,7 +68,7 @@ async fn a_request_is_cancelled_when_its_client_disconnects() {
 
 #[tokio::test]
 async fn grpc_health_is_reported_per_service() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let channel = Endpoint::from_shared(format!("http://{}", node.addr)).unwrap().connect().await.unwrap();
     let health = HealthClient::new(channel);
     let serving = |service: &'static str| {
@@ -66,27 +79,16 @@ async fn grpc_health_is_reported_per_service() {
         }
     };
     let services = ["", "kvnode.v1.Kv", "kvnode.v1.Transactions", "kvnode.v1.Cluster"];
-    for (phase, expected) in [(Phase::Member, [true; 4]), (Phase::Leaving, [false, false, false, true])] {
-        *node.phase.lock().unwrap() = phase;
-        let mut left = 100;
-        loop {
-            let mut found = Vec::new();
-            for service in services {
-                found.push(serving(service).await);
-            }
-            if found == expected {
-                break;
-            }
-            left -= 1;
-            assert!(left > 0, "{phase:?}: {found:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
+    let states = async || join_all(services.map(serving)).await;
+    eventually("all services serve", async || states().await == [true; 4]).await;
+    node.report(|s| s.phase = Phase::Leaving);
+    eventually("only the cluster service serves", async || states().await == [false, false, false, true])
+        .await;
 }
 
 #[tokio::test]
 async fn a_client_that_sends_its_whole_body_first_still_gets_the_error() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let body = vec![b' '; 48 << 20];
     let whole = format!("Content-Length: {}", body.len());
     for (line, length, code) in [
@@ -124,41 +126,19 @@ fn grpc(method: &str, addr: SocketAddr) -> http::Request<()> {
         .unwrap()
 }
 
-/// A frame of HTTP/2.
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut out = u32::try_from(payload.len()).unwrap().to_be_bytes()[1..].to_vec();
-    out.extend_from_slice(&[kind, flags]);
-    out.extend_from_slice(&stream.to_be_bytes());
-    out.extend_from_slice(payload);
-    out
-}
-
-/// The HEADERS frame of a Get call, using HPACK's static table and literals.
-fn head(stream: u32) -> Vec<u8> {
-    let mut block = vec![0x83, 0x86];
-    for (name, value) in
-        [(&[0x04][..], "/kvnode.v1.Kv/Get"), (&[0x01], "x"), (&[0x0f, 0x10], "application/grpc")]
-    {
-        block.extend_from_slice(name);
-        block.push(u8::try_from(value.len()).unwrap());
-        block.extend_from_slice(value.as_bytes());
-    }
-    frame(1, 4, stream, &block)
-}
-
 /// Everything arrives at once, as it does after the client or the server was paused.
 #[tokio::test]
 async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let mut s = TcpStream::connect(node.addr).await.unwrap();
     let mut all = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     all.extend(frame(4, 0, 0, &[]));
     for stream in (1..1000).step_by(2) {
-        all.extend(head(stream));
+        all.extend(call(stream, "/kvnode.v1.Kv/Get"));
         // CANCEL
         all.extend(frame(3, 0, stream, &[0, 0, 0, 8]));
     }
-    all.extend(head(1001));
+    all.extend(call(1001, "/kvnode.v1.Kv/Get"));
     all.extend(frame(0, 1, 1001, &[0, 0, 0, 0, 3, 10, 1, b'k']));
     s.write_all(&all).await.unwrap();
     loop {
@@ -176,7 +156,7 @@ async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
 /// A fragmented message is reassembled, and a compressed one is rejected as gRPC specifies.
 #[tokio::test]
 async fn fragmented_messages_are_accepted_and_compressed_ones_rejected() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let socket = TcpStream::connect(node.addr).await.unwrap();
     let (calls, connection) = h2::client::handshake(socket).await.unwrap();
     let driving = tokio::spawn(connection);
@@ -204,9 +184,9 @@ async fn fragmented_messages_are_accepted_and_compressed_ones_rejected() {
 
 /// Measures only the CPU time of the event loop's thread, so a busy machine does not matter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn expensive_requests_do_not_block_small_writes() {
-    let node = fake_node_profiled().await;
+    let node = FaultyNode::start().await;
     // An unoptimised build takes seconds to convert the list, which may exceed the default deadline.
     let connect = || Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120)).connect();
     let kv = connect().await.unwrap();
@@ -233,7 +213,7 @@ async fn expensive_requests_do_not_block_small_writes() {
                 http_exchange(node.addr, format!("{}{}\r\n\r\n{read}", post("tx"), read.len())).await;
             assert!(answer.len() > 200_000, "{}", answer.len());
             for page in ["/", "/metrics", "/readyz?verbose"] {
-                assert!(!http1::get(node.addr, page).await.body.is_empty());
+                assert!(!http_get(node.addr, page).await.body.is_empty());
             }
         }
     };
@@ -247,6 +227,6 @@ async fn expensive_requests_do_not_block_small_writes() {
         () = long => {}
         () = writing => {}
     }
-    let longest = node.busy.longest();
+    let longest = node.longest_step();
     assert!(longest * 4 < conversion, "{longest:?} at once, where one conversion takes {conversion:?}");
 }

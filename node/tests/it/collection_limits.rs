@@ -16,6 +16,7 @@ const KEYS: u64 = 70;
 const VALUE_BYTES: usize = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn huge_ranges_and_unread_watches_use_bounded_memory() {
     let node = launch::node();
     let kv = Client::connect([node.endpoint()]).await.unwrap();

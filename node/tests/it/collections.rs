@@ -18,6 +18,7 @@ fn code(e: &Error) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_watch_fails_over_and_delivers_each_revision_once() {
     let mut nodes = Vec::from(launch::ring::<3>());
     let (watcher, writer) = (client(&nodes).await, client(&nodes[1..]).await);
@@ -183,6 +184,7 @@ fn killing_a_lock_holder_releases_the_lock_and_stops_its_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_ends_when_its_lock_is_lost() {
     let node = launch::node();
     let file = std::env::temp_dir().join(format!("kvnode-lost-lock-{}", std::process::id()));
@@ -222,6 +224,7 @@ fn the_command_line_lists_watches_and_writes_with_a_ttl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_is_found_while_it_is_healthy_and_its_owner_runs() {
     let node = launch::node();
     // The node itself serves as the health endpoint: the path selects success or failure.

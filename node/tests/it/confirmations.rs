@@ -4,6 +4,7 @@ use crate::common::folder::{Folder, on_terminal, run};
 use crate::common::launch::{self, kvnode};
 
 #[test]
+#[ignore = "needs script"]
 fn commands_that_discard_tokens_or_history_name_them_and_ask_on_a_terminal() {
     let (node, folder) = (launch::node(), Folder::new("confirmations"));
     let file = folder.path("users.toml").display().to_string();

@@ -1,11 +1,14 @@
 //! What real clients do to a connection: bursts, cancellations, odd authorities and half-closes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::http2::{self, END_STREAM, RST_STREAM, literal};
+use crate::common::http2::{self, DATA, END_STREAM, RST_STREAM, WINDOW_UPDATE, literal};
 use crate::common::launch::{self, wait};
+use bytes::BytesMut;
 use harness::process::Node;
-use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, PutRequest};
+use prost::Message;
+use proto::etcd::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest};
 use proto::etcd::v3lockpb::LockRequest;
+use proto::framing::take_message;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
@@ -36,13 +39,14 @@ fn response(node: &Node, request: &str) -> String {
 
 /// A client may end a request with an empty DATA frame, and `h2` charges for the frame before it.
 #[test]
+#[ignore = "slow"]
 fn all_streams_on_offer_can_be_opened_at_once() {
     let node = launch::node();
     let mut burst = http2::preface();
     for stream in (1..).step_by(2).take(4096) {
         burst.extend(http2::call(stream, PUT));
         burst.extend(http2::message(stream, 0, &put()));
-        burst.extend(http2::frame(http2::DATA, END_STREAM, stream, &[]));
+        burst.extend(http2::frame(DATA, END_STREAM, stream, &[]));
     }
     http2::read_messages(&mut http2::send(node.ip(), &burst), 4096);
 }
@@ -54,17 +58,32 @@ fn a_burst_of_small_messages_on_one_stream_is_served() {
     // Acknowledging the node's SETTINGS opens the larger stream window.
     let ack = http2::frame(http2::SETTINGS, 1, 0, &[]);
     let mut burst = [http2::preface(), ack, http2::call(1, "/etcdserverpb.Lease/LeaseKeepAlive")].concat();
-    for id in 0..20_000 {
-        burst.extend(http2::message(1, 0, &LeaseKeepAliveRequest { id: i64::MAX - id }));
+    let ids = (0..20_000).map(|n| i64::MAX - n);
+    for id in ids.clone() {
+        burst.extend(http2::message(1, 0, &LeaseKeepAliveRequest { id }));
     }
     // The responses wait for stream window, so the requests pile up in the node.
     burst.extend([http2::call(3, PUT), http2::message(3, END_STREAM, &put())].concat());
     let mut socket = http2::send(node.ip(), &burst);
-    while http2::read_messages(&mut socket, 1) != [3] {}
+    let (mut received, mut renewed) = (BytesMut::new(), Vec::new());
+    while renewed.len() < 20_000 {
+        let frame = http2::read_frame(&mut socket).unwrap_or_else(|| panic!("{} renewals", renewed.len()));
+        match (frame.kind, frame.stream) {
+            (DATA, 1) => received.extend_from_slice(&frame.payload),
+            // The put was sent last, so the node has read the whole burst.
+            (DATA, 3) => socket.write_all(&http2::frame(WINDOW_UPDATE, 0, 1, &[1, 0, 0, 0])).unwrap(),
+            _ => {}
+        }
+        while let Some(message) = take_message(&mut received) {
+            renewed.push(LeaseKeepAliveResponse::decode(message).unwrap().id);
+        }
+    }
+    assert!(ids.eq(renewed), "each renewal is answered once, and in order");
 }
 
 /// The calls of a busy client that timed out while the node was paused.
 #[test]
+#[ignore = "slow"]
 fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
     let node = launch::node();
     let mut backlog = http2::preface();

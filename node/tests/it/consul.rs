@@ -6,17 +6,16 @@ mod keys;
 mod registration;
 
 use crate::common::folder::Folder;
-use crate::common::http1::{self, Headers, Response};
 use crate::common::launch::{self, Requests, kvnode, wait, wait_for};
-use harness::address::address;
+use harness::address::addresses;
+use harness::http::{Headers, Response};
 use harness::process::Node;
 use serde_json::json;
-use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
 fn request(node: &Node, method: &str, path: &str, headers: Headers<'_>) -> Response {
-    http1::block_on(http1::request(node.client_addr(), method, path, headers, "")).unwrap()
+    node.http(method, path, headers, "")
 }
 
 fn get(node: &Node, path: &str) -> Response {
@@ -25,16 +24,6 @@ fn get(node: &Node, path: &str) -> Response {
 
 fn index(response: &Response) -> u64 {
     response.header("x-consul-index").parse().unwrap_or_else(|_| panic!("{response:?}"))
-}
-
-fn durable_node(folder: &Folder, ips: [Ipv4Addr; 3], i: usize) -> Node {
-    launch::spawn_program(folder.kvnode(), ips[i], &ips, &["--data-dir", &format!("data-{i}")])
-}
-
-fn durable_ring(folder: &Folder, ips: [Ipv4Addr; 3]) -> [Node; 3] {
-    let nodes = [0, 1, 2].map(|i| durable_node(folder, ips, i)).map(launch::ready);
-    launch::wait_fully_replicated(&nodes);
-    nodes
 }
 
 fn edit(node: &Node, args: &[&str]) {
@@ -75,6 +64,7 @@ fn a_blocking_query_ends_with_a_change_of_its_service_or_at_its_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
     let dir = std::env::temp_dir().join(format!("kvnode-consul-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
@@ -107,6 +97,7 @@ fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_request_without_a_quorum_is_answered_from_a_replica() {
     let [first, second, third] = launch::ring();
     wait("the ring tolerates a failure", || {
@@ -141,10 +132,11 @@ fn the_index_does_not_go_backwards_at_a_node_that_has_loaded_the_catalog_earlier
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
     let folder = Folder::new("consul-restart");
-    let ips = [address(), address(), address()];
-    let [first, second, third] = durable_ring(&folder, ips);
+    let ring = folder.durable_nodes(&addresses::<3>());
+    let [first, second, third] = ring.start_nodes().unwrap().try_into().unwrap();
     // Each write now needs the first node's vote, with which it logs the decisions before it. The catalog needs both collections,
     // and in a new ring a replica that has logged no decision answers no stale read.
     drop(second);
@@ -156,7 +148,7 @@ fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
         });
     }
     drop((third, first));
-    let first = durable_node(&folder, ips, 0);
+    let first = ring.spawn_node(0).unwrap();
     let stale = wait_for("it answers", || {
         let response = first.http_get("/v1/catalog/services?stale").ok_or("no response")?;
         if response.status == 200 { Ok(response) } else { Err(response.body) }

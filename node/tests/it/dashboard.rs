@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::folder::Folder;
-use crate::common::http1::{self, Headers};
-use crate::common::launch::{self, kvnode};
+use crate::common::launch::{self, Requests, kvnode};
+use harness::http::Headers;
 use harness::process::Node;
 use serde_json::{Value as Json, json};
 
@@ -13,7 +13,7 @@ struct Page<'a>(&'a Node, Headers<'a>);
 impl Page<'_> {
     fn post(&self, path: &str, body: Json) -> (u16, String) {
         let headers = [self.1, &[("content-type", "application/json")]].concat();
-        let response = http1::block_on(http1::post(self.0.client_addr(), path, &headers, &body.to_string()));
+        let response = self.0.http("POST", path, &headers, &body.to_string());
         (response.status, response.body)
     }
 
@@ -167,6 +167,7 @@ fn a_user_sees_only_what_it_may_read_and_revokes_only_what_it_may_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_quorum_a_page_gets_labelled_stale_data() {
     let [node, second, third] = launch::ring();
     let page = Page(&node, &[]);
@@ -182,7 +183,6 @@ fn without_a_quorum_a_page_gets_labelled_stale_data() {
         ("collections/services", "/services/0"),
     ];
     for key in [&["get", "web/127.0.0.1:80"][..], &["get", "web/127.0.0.1:80", "--collection", "services"]] {
-        use launch::Requests;
         launch::wait("the replica has the key", || node.run_cli(&[key, &["--stale"]].concat()).0 == Some(0));
     }
     drop((second, third));
@@ -193,6 +193,7 @@ fn without_a_quorum_a_page_gets_labelled_stale_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_keys_make_pages_shorter_instead_of_larger() {
     let node = launch::node();
     let page = Page(&node, &[]);
@@ -235,8 +236,7 @@ fn a_large_value_is_cut_off_and_a_huge_integer_is_not_converted_to_decimal() {
 
 /// The value of a series on `/metrics`, and the whole page.
 fn scrape(page: &Page<'_>, series: &str) -> (Option<f64>, String) {
-    let response =
-        http1::block_on(http1::request(page.0.client_addr(), "GET", "/metrics", page.1, "")).unwrap();
+    let response = page.0.http("GET", "/metrics", page.1, "");
     assert_eq!(response.status, 200, "{}", response.body);
     let value =
         response.body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
@@ -291,6 +291,7 @@ fn only_an_administrator_changes_a_collection_and_only_a_monitor_scrapes_its_nam
 }
 
 #[test]
+#[ignore = "slow"]
 fn metrics_keep_the_collections_with_a_quota_and_the_largest_and_count_the_rest() {
     let node = launch::node();
     let page = Page(&node, &[]);

@@ -7,7 +7,7 @@ mod loading;
 mod process;
 
 use crate::common::folder::{Folder, TLS_FLAGS, run};
-use crate::common::launch::wait_for;
+use crate::common::launch::{Requests, wait_for};
 use client::{Client, Edit, Span, Value};
 use harness::address::{address, addresses};
 use process::Process;
@@ -48,12 +48,13 @@ async fn check_samples(node: &Process<'_>, revision: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
     let folder = Folder::new("lone");
     let node = Process::spawn(&folder, "a", address(), &[], &[]);
     node.wait_ready();
     let add = r#"{"jsonrpc":"2.0","id":0,"method":"add_nodes","params":[2]}"#;
-    let added = node.page("/api/vm.yaws", &["-H", "Content-Type: application/json", "-d", add]);
+    let added = node.node.http("POST", "/api/vm.yaws", &[], add).body;
     let members = node.ok(&["members", "-o", "json"]);
     assert_eq!(members.matches(r#""kind":"gateway""#).count(), 2, "{added}\n{members}");
     let (code, output) = node.cli(&["leave"]);
@@ -69,7 +70,7 @@ fn a_lone_node_keeps_its_data_and_its_virtual_nodes_hold_none() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
     let (folder, [first, second, third]) = (Folder::new("killed"), addresses());
     let ring = Process::ring(&folder, [first, second, third]);
@@ -96,7 +97,7 @@ fn a_killed_ring_returns_at_swapped_and_at_new_addresses() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn sigterm_keeps_a_member_and_leave_ends_it() {
     let (folder, at) = (Folder::new("stop"), addresses());
     let ring = Process::ring(&folder, at);
@@ -147,6 +148,7 @@ fn the_last_durable_node_leaves_its_data_to_a_memory_only_node_only_if_forced() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wiped_node_that_starts_first_creates_no_second_ring() {
     let (folder, at) = (Folder::new("wiped"), addresses::<3>());
     let first = Process::spawn(&folder, "a", at[0], &at, &["--create"]);
@@ -166,6 +168,7 @@ fn a_wiped_node_that_starts_first_creates_no_second_ring() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_ring_with_tls_and_users_survives_being_killed_and_is_administered() {
     let at = addresses::<3>();
     let folder = Folder::of_ring("durable-tls", &at);

@@ -51,6 +51,7 @@ fn wait_members(folder: &Folder, node: &Node, n: usize, scheme: &str) {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn mutual_tls_serves_every_client_and_rejects_those_without_a_certificate() {
     let [ips @ .., stranger] = addresses::<4>();
     let folder = Folder::of_ring("clients", &ips);
@@ -118,7 +119,7 @@ fn mutual_tls_serves_every_client_and_rejects_those_without_a_certificate() {
 /// The first rolling restart adds certificates and users, including `anonymous`. The second disables
 /// plaintext. Finally `anonymous` is removed, which leaves only authenticated clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
     let ips = addresses::<3>();
     let folder = Folder::of_ring("switched", &ips);
@@ -181,6 +182,7 @@ async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn renewed_certificates_are_used_without_a_restart() {
     let ip = address();
     let folder = Folder::of_ring("renewed", &[ip]);
@@ -207,13 +209,14 @@ fn renewed_certificates_are_used_without_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_expiry_metric_follows_a_renewed_certificate() {
     let ip = address();
     let folder = Folder::of_ring("expiry", &[ip]);
     issue(&folder, ip, "node", [-1, 3]);
     let node = folder.spawn(ip, ip, Some("required"), &[]);
     let days_left = |certificate: &str| {
-        let page = curl(&folder, &[&format!("https://{}/metrics", node.endpoint())]).1;
+        let page = folder.https(&node, None, "/metrics", &[], None).ok()?.body;
         let name = format!("kvnode_certificate_expiry_timestamp_seconds{{certificate=\"{certificate}\"}} ");
         let expiry_s: i64 = page.lines().find_map(|line| line.strip_prefix(&name))?.parse().ok()?;
         Some((expiry_s - tls::now() + 43_200) / 86_400)
@@ -329,7 +332,7 @@ fn run_times(node: &Node) -> [u64; 2] {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn handshakes_run_off_the_event_loop() {
     let ip = address();
     let folder = Folder::of_ring("handshakes", &[ip]);

@@ -1,19 +1,20 @@
 //! Every kind of client over TLS with authentication, against one shared ring.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::folder::{ExitAndOutput, Folder, curl, run};
-use crate::common::launch::wait_for;
+use crate::common::folder::{ExitAndOutput, Folder, TLS_FLAGS, run};
+use crate::common::launch::{self, wait_for};
 use client::{Client, Edit, Span, Value};
 use harness::address::{address, addresses};
+use harness::http::Headers;
 use harness::process::Node;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A ring of three with one users file: `root` has a token and `alice` has a certificate.
-struct Ring {
+/// The clients of a ring of three with one users file: `root` has a token and `alice` has a certificate.
+struct Clients {
     folder: Folder,
-    nodes: [Node; 3],
+    nodes: Vec<Node>,
     root: String,
 }
 
@@ -32,18 +33,18 @@ fn run_as(folder: &Folder, endpoint: &str, token: &str, args: &[&str]) -> ExitAn
     run(command.env("KVNODE_TOKEN", token).args(args))
 }
 
-impl Ring {
-    fn start(name: &str) -> Ring {
+impl Clients {
+    fn start(name: &str) -> Clients {
         let ips = addresses::<3>();
         let folder = Folder::of_ring(name, &ips);
         let root = folder.user(&["add", "root", "--write", "", "--administer"]);
         let certified = ["add", "alice", "--certificate", "alice", "--read", "", "--write", "w/", "--watch"];
         folder.user(&certified);
-        let more = ["--users", "users.toml"];
-        let start = |ip| folder.spawn(ip, ips[0], Some("required"), &more);
-        let nodes = ips.map(start);
+        let ring =
+            folder.hosts(launch::new_ring_at(&ips)).flags(&TLS_FLAGS).flags(&["--users", "users.toml"]);
+        let nodes = ring.spawn_nodes().unwrap();
         wait_fully_replicated(&folder, &nodes[0].endpoint(), &root);
-        Ring { folder, nodes, root }
+        Clients { folder, nodes, root }
     }
 
     /// Runs a command as root against the second node.
@@ -53,12 +54,6 @@ impl Ring {
 
     fn alice(&self, args: &[&str]) -> ExitAndOutput {
         self.folder.alice(&format!("https://{}", self.nodes[2].endpoint()), args)
-    }
-
-    /// Runs curl against a path of the first node.
-    fn curl(&self, path: &str, args: &[&str]) -> String {
-        let url = format!("https://{}{path}", self.nodes[0].endpoint());
-        curl(&self.folder, &[args, &["-i", &url]].concat()).1
     }
 
     fn commands(&self) {
@@ -74,8 +69,12 @@ impl Ring {
         assert!(code == Some(7) && output.contains("KV-ACC-002"), "{output}");
 
         let bench = ["bench", "--clients", "2", "--duration", "200ms", "--keys", "9", "-o", "json"];
-        let (code, output) = self.root(&bench);
-        assert!(code == Some(0) && !output.contains("\"done\":0"), "{output}");
+        // On a busy machine, so short a run can end before its first read or write.
+        launch::wait("it reads and writes", || {
+            let (code, output) = self.root(&bench);
+            assert_eq!(code, Some(0), "{output}");
+            !output.contains("\"done\":0")
+        });
         let (code, output) = self.root(&["healthcheck"]);
         assert!(code == Some(0) && output.contains("ready"), "{output}");
         let (code, output) = self.alice(&["lock", "w/l", "--collection", "w/locks", "--", "true"]);
@@ -99,40 +98,42 @@ impl Ring {
     }
 
     fn pages(&self) {
-        let bearer = format!("Authorization: Bearer {}", self.root);
-        let own = format!("Origin: https://{}", self.nodes[0].endpoint());
-        let login = self.curl("/ui/api/login", &["-X", "POST", "-H", &bearer, "-H", &own]);
-        let cookie =
-            login.lines().find(|l| l.to_ascii_lowercase().starts_with("set-cookie: ")).expect(&login);
-        assert!(cookie.contains("Secure") && cookie.contains("HttpOnly"), "{cookie}");
-        let cookie = format!("Cookie: {}", cookie[12..].split(';').next().unwrap());
-        let json = "Content-Type: application/json";
+        let send = |path, headers: Headers<'_>, body| {
+            self.folder.https(&self.nodes[0], None, path, headers, body).unwrap()
+        };
+        let (bearer, own) =
+            (format!("Bearer {}", self.root), format!("https://{}", self.nodes[0].endpoint()));
+        let login = send("/ui/api/login", &[("authorization", &bearer), ("origin", &own)], Some(""));
+        let cookie = login.header("set-cookie");
+        assert!(cookie.contains("Secure") && cookie.contains("HttpOnly"), "{login:?}");
+        let (cookie, json) =
+            (("cookie", cookie.split(';').next().unwrap()), ("content-type", "application/json"));
         let put = r#"{"key":"of a page","value":{"type":"string","text":"v"}}"#;
-        let answer = self.curl("/ui/api/put", &["-H", &cookie, "-H", &own, "-H", json, "-d", put]);
-        assert!(answer.contains(" 200"), "{answer}");
+        assert_eq!(send("/ui/api/put", &[cookie, ("origin", &own), json], Some(put)).status, 200);
         assert_eq!(self.root(&["get", "of a page"]), (Some(0), "v\n".to_owned()));
         wait_for("it includes the responses of the other nodes", || {
-            let history = self.curl("/ui/api/history", &["-H", &cookie]);
+            let history = send("/ui/api/history", &[cookie], None).body;
             let others =
                 self.nodes.iter().filter(|n| history.contains(&n.endpoint().replace(":8000", ":14195")));
             if others.count() == 3 { Ok(()) } else { Err(history) }
         });
-        assert!(self.curl("/ui/api/history", &[]).contains(" 401"));
+        assert_eq!(send("/ui/api/history", &[], None).status, 401);
     }
 
     /// The contacted node queries the other nodes on behalf of the authenticated user.
     fn json_rpc(&self) {
-        let bearer = format!("Authorization: Bearer {}", self.root);
-        let by_token = ["-H", &bearer];
-        let by_certificate = ["--cert", "alice.pem", "--key", "alice-key.pem"];
-        for credentials in [&by_token[..], &by_certificate] {
+        let post = |own, path, headers: Headers<'_>, body| {
+            self.folder.https(&self.nodes[0], own, path, headers, Some(body)).unwrap().body
+        };
+        let bearer = format!("Bearer {}", self.root);
+        for (certificate, token) in [(None, Some(("authorization", &*bearer))), (Some("alice"), None)] {
             let read = r#"{"method":"range_read","params":[0,0],"id":1}"#;
-            let answer = self.curl("/api/dht_raw.yaws", &[credentials, &["-d", read]].concat());
-            assert!(answer.contains(r#""status":"ok""#), "{credentials:?}: {answer}");
+            let answer = post(certificate, "/api/dht_raw.yaws", token.as_slice(), read);
+            assert!(answer.contains(r#""status":"ok""#), "{certificate:?}: {answer}");
             assert!(answer.matches("\"as_is\"").count() >= 6, "three replicas of each key: {answer}");
         }
         let write = r#"{"method":"write","params":["x",{"type":"as_is","value":1}],"id":1}"#;
-        let answer = self.curl("/api/tx.yaws", &[&by_certificate[..], &["-d", write]].concat());
+        let answer = post(Some("alice"), "/api/tx.yaws", &[], write);
         assert!(answer.contains("KV-ACC-003"), "{answer}");
     }
 
@@ -154,7 +155,7 @@ impl Ring {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_client_uses_tls_and_authenticates() {
-    let ring = tokio::task::block_in_place(|| Ring::start("users"));
+    let ring = tokio::task::block_in_place(|| Clients::start("users"));
     ring.rust_client().await;
     tokio::task::block_in_place(|| {
         ring.commands();

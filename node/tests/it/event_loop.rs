@@ -9,29 +9,16 @@ use ring::{NodeId, NodeRef};
 use runtime::event_loop::{Clock, LoopSetup, start};
 use runtime::handle::NodeHandle;
 use runtime::peer::{PeerOptions, Peers};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 #[tokio::test]
 async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
     let me = NodeRef { id: NodeId(1), addr: "127.0.0.1:1".parse().unwrap() };
     let (handle, calls) = NodeHandle::channel(4);
-    let (events, _announced) = mpsc::channel(4);
     let clock = Clock::start();
-    let mut running = start(LoopSetup {
-        core: Box::new(DhtNode::new(Config::default(), me, None, 7, clock.now())),
-        clock,
-        peers: Peers::new(me, PeerOptions::default()),
-        calls,
-        events,
-        tracer: None,
-        recent: Default::default(),
-        wal: None,
-        overlay: None,
-        clients: None,
-        io_threads: 0,
-    })
-    .unwrap();
+    let core = Box::new(DhtNode::new(Config::default(), me, None, 7, clock.now()));
+    let mut running =
+        start(LoopSetup::new(core, clock, Peers::new(me, PeerOptions::default()), calls)).unwrap();
     // More requests than the channel holds, which proves that the loop drains it.
     let mut waiting = Vec::new();
     for _ in 0..40 {

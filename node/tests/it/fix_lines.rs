@@ -49,7 +49,7 @@ fn no_message_suggests_an_irreversible_command_without_its_target() {
     let sample =
         "// 'kvnode leave'\n\"run 'kvnode \\\n leave --force', or 'kvnode leave --endpoint HOST:PORT'\"";
     assert_eq!(unsafe_commands(sample), ["kvnode leave --force"]);
-    let crates = ["cli", "client", "formats", "node", "protocols", "server", "tls"];
+    let crates = ["cli", "client", "common", "node", "protocols", "server"];
     let found: Vec<_> = (crates.iter().flat_map(|name| sources(&workspace().join(name))))
         .map(|path| (unsafe_commands(&fs::read_to_string(&path).unwrap()), path))
         .filter(|(commands, _)| !commands.is_empty())

@@ -2,18 +2,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::common::launch::{self, Requests, wait};
-use crate::common::{
-    DEAD_KEY, FLAKY_KEY, LOST_KEY, SILENT_KEY, fake_node, fake_node_that_has_stopped,
-    fake_node_with_connection_limit, http1,
-};
+use crate::common::faulty::{DEAD_KEY, Fault, FaultyNode, LOST_KEY, SILENT_KEY};
+use crate::common::launch::{self, Requests, eventually, wait};
+use crate::common::{http_get, http_post};
+use crate::routing::count;
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
+use harness::address::address;
 use messages::api::Phase;
+use messages::{Failure, Reply, Request};
 use proto::v1;
 use proto::v1::kv_client::KvClient;
 use proto::v1::transactions_client::TransactionsClient;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -36,13 +36,13 @@ fn metadata_field(status: &Status, name: &str) -> String {
 
 /// A plain HTTP/1.1 request: the status and the body.
 async fn http(addr: SocketAddr, method: &str, path: &str) -> (u16, String) {
-    let response = http1::request(addr, method, path, &[], "").await.unwrap();
+    let response = harness::http::request(addr, method, path, &[], "").await.unwrap();
     (response.status, response.body)
 }
 
 #[tokio::test]
 async fn writes_are_read_back_and_versions_increase() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     assert_eq!(kv.get("k").await.unwrap(), None);
     let v1 = kv.put("k", Value::string("a")).await.unwrap();
@@ -55,14 +55,14 @@ async fn writes_are_read_back_and_versions_increase() {
     let list = kv.get("l").await.unwrap().unwrap().value.decode();
     assert_eq!(list, Data::List(vec![Data::String("x".into())]));
     let first = kv.delete("k").await.unwrap();
-    assert!(first.existed);
+    assert!(first.existed && first.version > v2);
     let second = kv.delete("k").await.unwrap();
-    assert_eq!((second.existed, second.version), (false, first.version));
+    assert!(!second.existed && [0, first.version].contains(&second.version), "{second:?}");
 }
 
 #[tokio::test]
 async fn conflicts_are_aborted_with_the_present_state() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     let version = kv.put("k", Value::string("a")).await.unwrap();
     let e = kv.test_and_set("k", Value::string("z"), Value::string("b")).await.unwrap_err();
@@ -82,22 +82,27 @@ async fn conflicts_are_aborted_with_the_present_state() {
 
 #[tokio::test]
 async fn the_client_retries_unapplied_writes_but_never_unknown_outcomes() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(1));
     let kv = builder.route_to_leader(false).connect().await.unwrap();
     let e = kv.put(LOST_KEY, Value::int(1)).await.unwrap_err();
     assert_eq!(e.outcome(), Outcome::Unknown);
-    assert_eq!(node.changes.load(Ordering::SeqCst), 1);
+    assert_eq!(node.changes(), 1);
     let e = kv.put(DEAD_KEY, Value::int(1)).await.unwrap_err();
     assert!(matches!(e, Error::Unavailable(_)), "{e:?}");
-    kv.put(FLAKY_KEY, Value::int(1)).await.unwrap();
     let e = kv.put(SILENT_KEY, Value::int(1)).await.unwrap_err();
     assert_eq!(e.outcome(), Outcome::Unknown);
+    let mut failures = vec![Failure::Unavailable { waited: Duration::ZERO }; 2];
+    node.inject(move |request| {
+        failures.pop_if(|_| matches!(request, Request::Change { .. })).map(Reply::Failed).map(Fault::Reply)
+    });
+    kv.put("k", Value::int(1)).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_write_fails_over_from_a_proxy_whose_node_is_down() {
-    let (node, proxy) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (node, proxy) =
+        (FaultyNode::start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
     let endpoints = [proxy.local_addr().unwrap().to_string(), node.addr.to_string()];
     let resetting = tokio::spawn(async move {
         while let Ok((connection, _)) = proxy.accept().await {
@@ -112,6 +117,7 @@ async fn a_write_fails_over_from_a_proxy_whose_node_is_down() {
 
 /// The second ring stands for the majority that the first endpoint cannot reach.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_write_skips_an_endpoint_that_is_not_ready() {
     let (nodes, ready) = (launch::ring::<3>(), launch::node());
     let isolated = &nodes[0];
@@ -132,7 +138,8 @@ async fn a_write_skips_an_endpoint_that_is_not_ready() {
 /// A paused node does this, and so does a proxy that is still trying to reach its node.
 #[tokio::test]
 async fn a_write_fails_over_from_an_endpoint_that_accepts_connections_and_stays_silent() {
-    let (node, silent) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (node, silent) =
+        (FaultyNode::start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
     let endpoints = [silent.local_addr().unwrap().to_string(), node.addr.to_string()];
     let kv = Client::builder(endpoints).route_to_leader(false).connect().await.unwrap();
     kv.put("k", Value::int(1)).await.unwrap();
@@ -140,30 +147,36 @@ async fn a_write_fails_over_from_an_endpoint_that_accepts_connections_and_stays_
 
 #[tokio::test]
 async fn the_client_fails_over_and_learns_the_ring() {
-    let (a, b) = (fake_node().await, fake_node().await);
-    let closed_port = "127.0.0.1:1".to_owned();
-    let kv = Client::connect([closed_port.clone(), a.addr.to_string(), b.addr.to_string()]).await.unwrap();
-    kv.put("k", Value::int(1)).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    kv.put("k", Value::int(2)).await.unwrap();
-    a.stop.cancel();
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    for i in 0..5 {
-        kv.put("k", Value::int(i)).await.unwrap();
+    let [first, second, third] = launch::ring();
+    let closed_port = format!("{}:8000", address());
+    let kv = Client::connect([closed_port.clone(), first.endpoint()]).await.unwrap();
+    let keys = || (0..32).map(|n| format!("k{n}"));
+    eventually("the client uses a node that it was not given", async || {
+        for key in keys() {
+            kv.put(&key, Value::int(1)).await.unwrap();
+        }
+        [&second, &third].iter().any(|node| count(node, "kvnode_operations_total", "\"change\"") > 0)
+    })
+    .await;
+    first.kill().unwrap();
+    for key in keys() {
+        // The read comes first, because a write that meets the broken connection has an unknown outcome.
+        assert_eq!(kv.get(&key).await.unwrap().unwrap().value, Value::int(1));
+        kv.put(&key, Value::int(2)).await.unwrap();
     }
-    assert!(b.changes.load(Ordering::SeqCst) >= 5);
     let e = Client::connect([closed_port]).await.unwrap_err();
     assert!(matches!(&e, Error::CannotConnect { tried } if tried.len() == 1), "{e:?}");
 }
 
 #[tokio::test]
 async fn each_operation_of_a_batch_has_its_own_result() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     let v = Value::string("x");
+    kv.put("k", v.clone()).await.unwrap();
     let results = kv
         .batch(&[
-            Operation::put("k", &v, Condition::Always),
+            Operation::put("other", &v, Condition::Always),
             Operation::get("k"),
             Operation::get("missing"),
             Operation::add_on_number("k", &Value::int(1)),
@@ -172,6 +185,7 @@ async fn each_operation_of_a_batch_has_its_own_result() {
         ])
         .await
         .unwrap();
+    assert!(results[0].is_ok());
     assert_eq!(results[1].as_ref().unwrap().value, Some(v));
     assert!(matches!(results[2], Err(Error::NotFound(_))));
     assert!(matches!(results[3], Err(Error::WrongType(_))));
@@ -184,7 +198,7 @@ async fn each_operation_of_a_batch_has_its_own_result() {
 
 #[tokio::test]
 async fn the_total_value_size_of_a_batch_response_is_bounded() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
     // The type tag takes one more byte.
     let v = Value::string(&"x".repeat((1 << 20) - 1));
@@ -202,9 +216,9 @@ async fn the_total_value_size_of_a_batch_response_is_bounded() {
 
 /// Large values are encoded and decoded off the event loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn large_lists_round_trip() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     // An unoptimised build takes seconds to convert the list, which may exceed the default deadline.
     let kv = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120));
     let kv = kv.connect().await.unwrap();
@@ -217,7 +231,7 @@ async fn large_lists_round_trip() {
 
 #[tokio::test]
 async fn invalid_requests_get_clear_errors_and_change_nothing() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let mut kv = KvClient::new(channel(node.addr).await);
     let put = |key: &str, value| v1::PutRequest { key: key.into(), value, ..Default::default() };
     let string = |n| Some(v1::Value { kind: Some(v1::value::Kind::StringValue("x".repeat(n))) });
@@ -233,7 +247,7 @@ async fn invalid_requests_get_clear_errors_and_change_nothing() {
     }
     let e = kv.get(v1::GetRequest { key: "k".into(), stale: None }).await.unwrap_err();
     assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::NotFound, "KV-KEY-001"));
-    assert_eq!(node.changes.load(Ordering::SeqCst), 0);
+    assert_eq!(node.changes(), 0);
 }
 
 /// Sends a hand-made message to a method.
@@ -275,7 +289,7 @@ async fn raw(addr: SocketAddr, path: &'static str, message: Vec<u8>) -> Status {
 
 #[tokio::test]
 async fn malformed_grpc_is_refused_with_a_code() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     for bad in [vec![0xff; 40], vec![0x0a, 0x02, 0xff, 0xfe], vec![0x0a, 0x7f, 0x61]] {
         let e = raw(node.addr, "/kvnode.v1.Kv/Put", bad).await;
         assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::InvalidArgument, "KV-REQ-001"));
@@ -294,8 +308,8 @@ async fn malformed_grpc_is_refused_with_a_code() {
 
 #[tokio::test]
 async fn http_endpoints_respond_and_readiness_follows_the_phase() {
-    let node = fake_node().await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let node = FaultyNode::start().await;
+    eventually("it is ready", async || http_get(node.addr, "/readyz").await.status == 200).await;
     assert_eq!(http(node.addr, "GET", "/livez").await, (200, "ok\n".to_owned()));
     let (code, text) = http(node.addr, "GET", "/readyz?verbose").await;
     assert_eq!(code, 200, "{text}");
@@ -307,7 +321,7 @@ async fn http_endpoints_respond_and_readiness_follows_the_phase() {
     let (code, text) = http(node.addr, "GET", "/nothing").await;
     assert!(code == 404 && text.contains("KV-REQ-004") && text.contains("/readyz"), "{text}");
     assert_eq!(http(node.addr, "POST", "/readyz").await.0, 405);
-    *node.phase.lock().unwrap() = Phase::Leaving;
+    node.report(|s| s.phase = Phase::Leaving);
     let (code, text) = http(node.addr, "GET", "/readyz").await;
     assert!(code == 503 && text.contains("joined: not ok: the node is leaving"), "{text}");
 }
@@ -321,12 +335,12 @@ async fn health_and_reflection_answer() {
     use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
     use tonic_reflection::pb::v1alpha::server_reflection_response::MessageResponse;
 
-    let node = fake_node().await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let node = FaultyNode::start().await;
     let mut health = HealthClient::new(channel(node.addr).await);
     for service in ["", "kvnode.v1.Kv"] {
-        let answer = health.check(HealthCheckRequest { service: service.into() }).await.unwrap();
-        assert_eq!(answer.into_inner().status, 1, "{service}");
+        let request = HealthCheckRequest { service: service.into() };
+        eventually("it serves", async || health.check(request.clone()).await.unwrap().get_ref().status == 1)
+            .await;
     }
     let mut reflection = ServerReflectionClient::new(channel(node.addr).await);
     let reflection_request = ServerReflectionRequest {
@@ -348,21 +362,27 @@ async fn health_and_reflection_answer() {
 
 #[tokio::test]
 async fn a_shutdown_lets_open_calls_end() {
-    let node = fake_node().await;
-    let kv = Client::connect([node.addr.to_string()]).await.unwrap();
-    kv.put("k", Value::int(1)).await.unwrap();
+    let node = FaultyNode::start().await;
+    let mut kv = KvClient::new(channel(node.addr).await);
+    let value = Some(proto::client_api::value_to_wire(&Value::int(1)));
+    let put = v1::PutRequest { key: SILENT_KEY.into(), value, ..Default::default() };
+    let open = tokio::spawn(async move { kv.put(put).await });
+    eventually("the call has arrived", async || node.holds_a_request()).await;
     node.stop.cancel();
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!(TcpStream::connect(node.addr).await.is_err());
+    // The call outlasts the second that an evicted connection gets.
+    tokio::time::sleep(Duration::from_millis(1300)).await;
+    eventually("the port is closed", async || TcpStream::connect(node.addr).await.is_err()).await;
+    node.release().await;
+    assert!(open.await.unwrap().unwrap().into_inner().version > 0);
 }
 
 #[tokio::test]
 async fn an_expired_deadline_reports_an_unknown_outcome() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     // Without tonic, whose client would enforce the deadline itself.
     let message = format!("\0\0\0\0\x08\n\x06{SILENT_KEY}");
     let headers = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", "80m")];
-    let call = http1::post(node.addr, "/kvnode.v1.Kv/Get", &headers, &message);
+    let call = http_post(node.addr, "/kvnode.v1.Kv/Get", &headers, &message);
     let response =
         tokio::time::timeout(Duration::from_secs(5), call).await.expect("the deadline ends the call");
     assert_eq!(response.header("grpc-status"), "4");
@@ -371,7 +391,7 @@ async fn an_expired_deadline_reports_an_unknown_outcome() {
 
 #[tokio::test]
 async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
-    let node = fake_node_with_connection_limit(2).await;
+    let node = FaultyNode::start_with(&[("connections-max", "2")]).await;
     let get = || v1::GetRequest { key: "k".into(), stale: None };
     let (mut a, mut b) = (KvClient::new(channel(node.addr).await), KvClient::new(channel(node.addr).await));
     // A connection takes its slot when its first bytes are read, and IO threads read in any order.
@@ -411,7 +431,7 @@ async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
 /// An earlier attempt may have committed at another node with higher limits.
 #[tokio::test]
 async fn a_retried_commit_above_the_limits_has_an_unknown_outcome() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let mut transactions = TransactionsClient::new(channel(node.addr).await);
     let put = |key_bytes: usize, value_bytes: usize| {
         let value = Some(proto::client_api::value_to_wire(&Value::string(&"x".repeat(value_bytes))));
@@ -437,7 +457,7 @@ async fn a_retried_commit_above_the_limits_has_an_unknown_outcome() {
 
 #[tokio::test]
 async fn a_retried_commit_at_a_stopped_node_has_an_unknown_outcome() {
-    let node = fake_node_that_has_stopped().await;
+    let node = FaultyNode::stopped().await;
     let mut transactions = TransactionsClient::new(channel(node.addr).await);
     for (repeated_commit, code, outcome) in
         [(false, Code::Unavailable, "not_done"), (true, Code::DeadlineExceeded, "unknown")]

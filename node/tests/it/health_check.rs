@@ -5,10 +5,8 @@ use crate::common::folder::run;
 use crate::common::launch::{self, kvnode, wait};
 
 #[test]
+#[ignore = "slow"]
 fn after_its_first_success_the_check_spares_a_process_without_a_quorum_but_not_the_next_process() {
-    if platform::PROCESS_DIRECTORY.is_none() {
-        return; // The fallbacks cannot find a node's process, and no image uses them.
-    }
     let [node, peer] = launch::ring();
     let ip = node.ip();
     let check = || {

@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use std::thread;
 
 #[test]
+#[ignore = "slow"]
 fn a_first_node_waits_for_a_join_address_that_accepts_connections_but_is_silent() {
     let [node_ip, silent_ip, impatient_ip, creator_ip] = addresses();
     let silent = TcpListener::bind((silent_ip, 14195)).unwrap();
@@ -33,6 +34,7 @@ fn a_first_node_does_not_wait_for_a_join_address_that_closes_every_connection() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn rings_with_different_names_stay_apart_and_a_node_without_one_joins() {
     let [blue_ip, green_ip, stray_ip] = addresses();
     // The blue ring probes the address of the green one, which is empty and would give way.

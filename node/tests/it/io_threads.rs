@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::launch;
-use harness::address::address;
 use harness::process::Node;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
@@ -25,9 +24,9 @@ fn io_thread_runs(node: &Node) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn connections_spread_over_the_threads_and_each_of_a_thousand_clients_gets_its_own_replies() {
-    let ip = address();
-    let node = launch::ready(launch::spawn(ip, &[ip], &["--io-threads", "3"]));
+    let node = launch::node_with(&["--io-threads", "3"]);
     let (before, mut clients) = (io_thread_runs(&node), JoinSet::new());
     for connection in 0..10 {
         let channel =
@@ -64,14 +63,12 @@ async fn connections_spread_over_the_threads_and_each_of_a_thousand_clients_gets
 
 #[test]
 fn zero_starts_no_thread() {
-    let ip = address();
-    assert!(io_thread_runs(&launch::ready(launch::spawn(ip, &[ip], &["--io-threads", "0"]))).is_empty());
+    assert!(io_thread_runs(&launch::node_with(&["--io-threads", "0"])).is_empty());
 }
 
 /// A node with four IO threads, and a connection to each of them.
 async fn connect_to_each_thread(memory: &str) -> (Node, Vec<KvClient<Channel>>) {
-    let ip = address();
-    let node = launch::ready(launch::spawn(ip, &[ip], &["--io-threads", "4", "--max-memory", memory]));
+    let node = launch::node_with(&["--io-threads", "4", "--max-memory", memory]);
     let mut clients = Vec::new();
     for _ in 0..4 {
         let endpoint = Endpoint::from_shared(format!("http://{}", node.client_addr())).unwrap();
@@ -88,6 +85,7 @@ async fn write_keys(kv: &mut KvClient<Channel>, count: usize, value_bytes: usize
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn data_that_is_overwritten_through_each_thread_in_turn_is_resident_once() {
     let (node, mut clients) = connect_to_each_thread("100MiB").await;
     let mut peaks = Vec::new();
@@ -100,6 +98,7 @@ async fn data_that_is_overwritten_through_each_thread_in_turn_is_resident_once()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn replies_do_not_pile_up_in_front_of_a_thread() {
     let (node, mut clients) = connect_to_each_thread("64MiB").await;
     write_keys(&mut clients[0], 2000, 8).await;

@@ -1,10 +1,11 @@
 //! The native API as JSON over HTTP.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::common::faulty::{DEAD_KEY, FaultyNode, LOST_KEY};
 use crate::common::folder::Folder;
-use crate::common::http1::{self, Headers};
+use crate::common::http_post;
 use crate::common::launch::{self, Requests, TIMEOUT};
-use crate::common::{DEAD_KEY, LOST_KEY, fake_node, fake_node_with_connection_limit};
+use harness::http::Headers;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::{Value as Json, json};
@@ -20,7 +21,7 @@ pub(crate) async fn call_with(
     headers: Headers<'_>,
     body: &str,
 ) -> (u16, Json) {
-    let response = http1::post(addr, &format!("/kvnode/v1/{method}"), headers, body).await;
+    let response = http_post(addr, &format!("/kvnode/v1/{method}"), headers, body).await;
     assert_eq!(response.header("content-type"), "application/json", "{response:?}");
     (response.status, serde_json::from_str(&response.body).unwrap())
 }
@@ -52,7 +53,8 @@ struct Watch {
 impl Watch {
     async fn open(addr: SocketAddr, request: Json) -> Watch {
         let response =
-            http1::open(addr, "POST", "/kvnode/v1/collections/watch", &[], &request.to_string()).await;
+            harness::http::send(addr, "POST", "/kvnode/v1/collections/watch", &[], &request.to_string())
+                .await;
         let response = response.unwrap();
         assert_eq!(response.status(), 200);
         Watch { body: response.into_body(), unread: Vec::new() }
@@ -138,7 +140,7 @@ async fn a_transaction_carries_its_log_and_a_conflict_names_the_key() {
 
 #[tokio::test]
 async fn a_request_that_is_not_understood_changes_nothing_and_says_why() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     for (method, body, expected, cause) in [
         ("kv/put", r#"{"key":"k","value":1,"conditon":{}}"#, (400, "KV-REQ-001"), "conditon: unknown field"),
         ("collections/edit", r#"{"then":[{"delete":{}}]}"#, (400, "KV-REQ-001"), "span: expected key"),
@@ -171,16 +173,17 @@ async fn a_request_that_is_not_understood_changes_nothing_and_says_why() {
     }
     for method in ["GET", "OPTIONS", "DELETE"] {
         let response =
-            http1::request(node.addr, method, "/kvnode/v1/kv/delete", &[], r#"{"key":"k"}"#).await.unwrap();
+            harness::http::request(node.addr, method, "/kvnode/v1/kv/delete", &[], r#"{"key":"k"}"#)
+                .await
+                .unwrap();
         assert_eq!((response.status, response.header("allow")), (405, "POST"));
     }
-    assert_eq!(node.changes.load(std::sync::atomic::Ordering::SeqCst), 0);
-    node.stop.cancel();
+    assert_eq!(node.changes(), 0);
 }
 
 #[tokio::test]
 async fn not_applied_and_outcome_unknown_are_kept_apart() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     for (key, expected, outcome) in
         [(DEAD_KEY, (503, "KV-OP-001"), "not_done"), (LOST_KEY, (504, "KV-OP-002"), "unknown")]
     {
@@ -188,12 +191,11 @@ async fn not_applied_and_outcome_unknown_are_kept_apart() {
             call_with(node.addr, "kv/put", &[], &json!({ "key": key, "value": 1 }).to_string()).await;
         assert_eq!(assert_error(response, expected)["outcome"], outcome);
     }
-    node.stop.cancel();
 }
 
 #[tokio::test]
 async fn a_connection_beyond_the_limit_is_refused_but_not_as_the_outcome_of_a_repeated_commit() {
-    let node = fake_node_with_connection_limit(1).await;
+    let node = FaultyNode::start_with(&[("connections-max", "1")]).await;
     let mut first = TcpStream::connect(node.addr).await.unwrap();
     // The node waits for the body, so the connection is not evicted as idle.
     let head =
@@ -203,7 +205,6 @@ async fn a_connection_beyond_the_limit_is_refused_but_not_as_the_outcome_of_a_re
     assert_error(call_with(node.addr, "kv/get", &[], r#"{"key":"k"}"#).await, (503, "KV-REQ-005"));
     let repeated = call_with(node.addr, "transactions/execute", &[], r#"{"repeated_commit":true}"#).await;
     assert_error(repeated, (504, "KV-OP-002"));
-    node.stop.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -277,6 +278,7 @@ async fn a_watch_has_one_line_for_each_revision_and_ends_with_its_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_watch_that_is_not_read_buffers_little_and_misses_nothing() {
     const WRITES: usize = 200;
     let node = launch::node();

@@ -111,6 +111,7 @@ fn plain_keys_are_listed_and_read_by_prefix_and_a_bare_ls_sorts_the_collections(
 }
 
 #[test]
+#[ignore = "needs script"]
 fn deleting_a_prefix_names_its_target_and_asks_on_a_terminal() {
     let node = launch::node();
     let sh = Shell::of(&node);
@@ -131,6 +132,7 @@ fn deleting_a_prefix_names_its_target_and_asks_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn a_piped_value_is_stored_exactly_and_an_empty_pipe_erases_nothing() {
     let node = launch::node();
     let sh = Shell::of(&node);
@@ -168,6 +170,7 @@ fn cas_works_in_a_collection() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn a_remaining_ttl_is_shown_to_people_and_in_json_but_not_in_a_pipe() {
     let node = launch::node();
     let sh = Shell::of(&node);
@@ -183,6 +186,7 @@ fn a_remaining_ttl_is_shown_to_people_and_in_json_but_not_in_a_pipe() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn the_holder_and_the_waiter_of_a_lock_are_shown_and_revoking_a_lease_passes_the_lock_on() {
     let node = launch::node();
     let sh = Shell::of(&node);
@@ -270,6 +274,7 @@ fn hints_and_listings_reveal_only_what_the_user_may_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_quorum_a_listing_fails_unless_it_is_stale() {
     let [node, second, third] = launch::ring();
     let sh = Shell::of(&node);

@@ -12,6 +12,7 @@ fn status(node: &Node, field: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn leave_names_its_node_and_asks_only_on_a_terminal() {
     let nodes = launch::ring::<4>();
     let (ids, all) = (nodes.each_ref().map(|node| status(node, "node")), launch::endpoints(&nodes));

@@ -109,7 +109,7 @@ async fn a_lock_needs_a_name_and_a_lease_and_may_name_its_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn a_wait_ends_at_a_node_without_a_quorum_and_can_be_repeated() {
     let nodes = launch::ring::<3>();
     let addr = nodes[0].client_addr();
@@ -150,6 +150,7 @@ async fn waits_count_towards_the_memory_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn watches_count_towards_the_memory_limit() {
     let (_node, mut client) = small_node().await;
     let watch = v1::WatchRequest { collection: "locks".to_owned(), ..Default::default() };

@@ -1,4 +1,7 @@
 //! Integration tests of the `kvnode` program, its ports and its protocols, built as one test binary.
+//!
+//! A test that takes more than a few seconds, or needs a program that POSIX does not specify, is ignored with that reason.
+//! `cargo xtask test` runs those too.
 #![allow(clippy::disallowed_methods, reason = "tests may use the system's resolver")]
 
 mod allocation;
@@ -19,11 +22,13 @@ mod consul;
 mod csrf;
 mod dashboard;
 mod data_commands;
+mod dns;
 mod documents;
 mod draining;
 mod durability;
 mod encryption;
 mod encryption_with_users;
+mod erlang;
 mod erlang_settings;
 mod etcd;
 mod event_loop;
@@ -51,6 +56,7 @@ mod remove_and_upgrade;
 mod routing;
 mod scalaris;
 mod scalaris_bytes;
+mod scripts;
 mod shutdown;
 mod stale_reads;
 mod stale_watches;

@@ -19,6 +19,7 @@ const SLOW_PREFIXES: [&[u8]; 2] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn slowloris_clients_are_evicted_for_others() {
     let node = launch::node_with(&["--connections-max", "6"]);
     let (ip, is_over) = (node.ip(), Arc::new(AtomicBool::new(false)));
@@ -58,6 +59,7 @@ fn put(ip: Ipv4Addr) -> http::Request<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ten_thousand_unfinished_and_cancelled_calls_do_not_affect_others() {
     let node = launch::node();
     let (ip, before) = (node.ip(), node.resident_mib().unwrap());

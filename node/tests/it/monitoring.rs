@@ -1,6 +1,7 @@
 //! The Grafana dashboard and the alert rules match the metrics that a node exports.
 
-use crate::common::http1;
+use crate::common::faulty::FaultyNode;
+use crate::common::{http_get, http_post};
 use std::collections::BTreeSet;
 use telemetry::metrics::{METRICS, MetricKind, find};
 
@@ -42,8 +43,8 @@ fn every_alert_is_tested_both_ways() {
 
 #[tokio::test]
 async fn every_metric_of_the_registry_is_scraped_and_no_other() {
-    let node = crate::common::fake_node().await;
-    let text = http1::get(node.addr, "/metrics").await.body;
+    let node = FaultyNode::start().await;
+    let text = http_get(node.addr, "/metrics").await.body;
     for m in METRICS.iter().filter(|m| m.labels != ["collection"]) {
         assert!(text.contains(&format!("# TYPE {} {}\n", m.name, m.kind.name())), "{} is missing", m.name);
         let is_present = text.lines().any(|l| l.starts_with(m.name));
@@ -53,13 +54,12 @@ async fn every_metric_of_the_registry_is_scraped_and_no_other() {
         let name = line.split(['{', ' ']).next().unwrap_or_default();
         assert!(is_known(name), "{name} is not in the registry");
     }
-    node.stop.cancel();
 }
 
 #[tokio::test]
 async fn old_urls_redirect_and_cross_site_requests_change_nothing() {
-    let node = crate::common::fake_node().await;
-    let moved = http1::get(node.addr, "/ring.yaws").await;
+    let node = FaultyNode::start().await;
+    let moved = http_get(node.addr, "/ring.yaws").await;
     assert_eq!((moved.status, moved.header("location")), (308, "/#ring"));
     let put = r#"{"key":"k","value":{"type":"string","text":"v"}}"#;
     let (host, json) = (("host", "x"), ("content-type", "application/json"));
@@ -68,22 +68,21 @@ async fn old_urls_redirect_and_cross_site_requests_change_nothing() {
         (vec![host, json, ("origin", "http://evil.example")], 403),
         (vec![host, json, ("origin", "http://x")], 200),
     ] {
-        let response = http1::post(node.addr, "/ui/api/put", &headers, put).await;
+        let response = http_post(node.addr, "/ui/api/put", &headers, put).await;
         assert_eq!(response.status, status, "{headers:?}: {response:?}");
     }
-    let page = http1::get(node.addr, "/").await;
+    let page = http_get(node.addr, "/").await;
     let policy = page.header("content-security-policy");
     assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
-    node.stop.cancel();
 }
 
 #[tokio::test]
 async fn scripts_may_post_the_forms_of_scalaris_first_page_and_browsers_may_not() {
-    let node = crate::common::fake_node().await;
+    let node = FaultyNode::start().await;
     let post = async |header: Option<(&str, &str)>, body: &str| {
         let mut headers = vec![("host", "x"), ("content-type", "application/x-www-form-urlencoded")];
         headers.extend(header);
-        http1::post(node.addr, "/index.yaws", &headers, body).await
+        http_post(node.addr, "/index.yaws", &headers, body).await
     };
     for (body, term) in [
         ("type=querykey&key=a+b", "{fail,not_found}"),
@@ -109,5 +108,4 @@ async fn scripts_may_post_the_forms_of_scalaris_first_page_and_browsers_may_not(
         assert_eq!(answer.status, code, "{headers:?} {body}: {answer:?}");
     }
     assert!(post(None, "type=querykey&key=k").await.body.contains("{fail,not_found}"));
-    node.stop.cancel();
 }

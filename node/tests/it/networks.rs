@@ -29,6 +29,7 @@ async fn slow_link(server: SocketAddr, pause: Duration) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_slow_read_at_the_only_endpoint_gets_the_whole_deadline_and_more_if_it_waits_for_transfers() {
     let node = launch::node();
     let value = Value::string(&"x".repeat(60 << 14));

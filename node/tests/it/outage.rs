@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::background::Background;
+use crate::common::faulty::{FaultyNode, SILENT_KEY};
 use crate::common::folder::{ExitAndOutput, Folder, run};
 use crate::common::launch::{self, Requests, wait};
-use crate::common::{SILENT_KEY, fake_node};
 use crate::json_api::{assert_error, call_with};
 use client::{Client, Error, Outcome, Value};
 use harness::address::addresses;
@@ -24,11 +24,9 @@ fn has_metric(node: &Node, line: &str) -> bool {
 /// A durable ring of three with some data, of which two nodes were killed. Returns the survivor and all endpoints.
 fn survivor(folder: &Folder) -> (Node, [String; 3]) {
     let ips = addresses::<3>();
-    let nodes = ips.map(|ip| {
-        // As by default, a node gives up after about half of its clients' timeout.
-        let flags = ["--data-dir", &ip.to_string(), "--operation-deadline", "800ms"];
-        launch::spawn_program(folder.kvnode(), ip, &ips, &flags)
-    });
+    // As by default, a node gives up after about half of its clients' timeout.
+    let mut nodes =
+        folder.durable_nodes(&ips).flags(&["--operation-deadline", "800ms"]).start_nodes().unwrap();
     launch::wait_fully_replicated(&nodes);
     wait("it serves etcd's API", || has_metric(&nodes[0], "etcd_server_has_leader 1"));
     for args in [["put", "k", "v"].as_slice(), &["put", "k", "v", "--collection", "jobs"]] {
@@ -36,13 +34,14 @@ fn survivor(folder: &Folder) -> (Node, [String; 3]) {
     }
     // The other two are a quorum, so an acknowledged write need not have reached the survivor.
     wait("its own replicas have both keys", || has_metric(&nodes[0], "kvnode_keys 2"));
-    let [first, others @ ..] = nodes;
-    drop(others);
+    let first = nodes.remove(0);
+    drop(nodes);
     wait("it has noticed", || has_metric(&first, "kvnode_members_absent 2"));
     (first, ips.map(|ip| ip.to_string()))
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
     let folder = Folder::new("outage");
     let (node, [own, second, third]) = survivor(&folder);
@@ -99,11 +98,12 @@ fn without_a_quorum_every_tool_says_so_first_and_names_the_missing_nodes() {
 
     assert!(names_both(&node.http_get("/readyz").unwrap().body));
     assert!(has_metric(&node, "etcd_server_has_leader 0"));
-    assert!(has_metric(&node, "kvnode_partitions_under_replicated 1024"));
+    assert!(has_metric(&node, "kvnode_partitions_under_replicated 16"));
     assert!(!has_metric(&node, "etcd_server_proposals_failed_total 0"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_memory_only_ring_without_a_quorum_is_not_fully_replicated() {
     let [node, others @ ..] = launch::ring::<3>();
     wait("it is written", || node.run_cli(&["put", "k", "v"]).0 == Some(0));
@@ -113,14 +113,15 @@ fn a_memory_only_ring_without_a_quorum_is_not_fully_replicated() {
     drop(others);
     wait("it has given both up", || {
         node.run_cli(&["status"]).1.starts_with("1 node")
-            && has_metric(&node, "kvnode_partitions_without_quorum 1024")
+            && has_metric(&node, "kvnode_partitions_without_quorum 16")
     });
-    assert!(has_metric(&node, "kvnode_partitions_under_replicated 1024"));
+    assert!(has_metric(&node, "kvnode_partitions_under_replicated 16"));
     assert!(has_metric(&node, "kvnode_fully_replicated 0"));
     register.await_output("retrying: no quorum: 2 nodes do not respond");
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn listings_that_wait_for_a_quorum_all_end_and_delay_no_stale_one() {
     let folder = Folder::new("outage-listings");
     let (node, _) = tokio::task::block_in_place(|| survivor(&folder));
@@ -141,7 +142,7 @@ async fn listings_that_wait_for_a_quorum_all_end_and_delay_no_stale_one() {
 #[test]
 fn a_first_start_that_waits_for_a_node_names_it_and_the_way_out() {
     let (folder, ips) = (Folder::new("first-start"), addresses::<2>());
-    let node = launch::spawn_program(folder.kvnode(), ips[0], &ips, &["--data-dir", "data"]);
+    let node = folder.durable_nodes(&ips).spawn_node(0).unwrap();
     let is_helpful = |text: &str| text.contains(&format!("{}:14195", ips[1])) && text.contains("--create");
     wait("/readyz says why", || node.http_get("/readyz?verbose").is_some_and(|page| is_helpful(&page.body)));
     for (args, exit) in [(["status"].as_slice(), 8), (&["get", "k"], 5)] {
@@ -156,7 +157,8 @@ fn a_first_start_that_waits_for_a_node_names_it_and_the_way_out() {
 
 #[tokio::test]
 async fn the_status_comes_from_the_next_endpoint_if_the_first_is_silent() {
-    let (node, silent) = (fake_node().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (node, silent) =
+        (FaultyNode::start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
     let builder = Client::builder([silent.local_addr().unwrap().to_string(), node.addr.to_string()]);
     let kv = builder.deadline(Duration::from_secs(4)).route_to_leader(false).connect().await.unwrap();
     assert_eq!(kv.status().await.unwrap().members_alive, 1);
@@ -164,7 +166,7 @@ async fn the_status_comes_from_the_next_endpoint_if_the_first_is_silent() {
 
 #[tokio::test]
 async fn only_a_write_has_an_unknown_outcome_when_no_response_comes() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(200));
     let kv = builder.route_to_leader(false).connect().await.unwrap();
     let read = kv.get(SILENT_KEY).await.unwrap_err();

@@ -1,8 +1,9 @@
 //! Listings of plain keys, and reads with a TTL, through the Rust client.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::in_process_ring::ring;
+use crate::common::launch;
 use client::{Client, Condition, Operation, Ttl, Value};
+use harness::process::Node;
 use ring::{Partitions, Space};
 use std::time::Duration;
 
@@ -30,13 +31,13 @@ async fn list(kv: &Client, prefix: &str, limit: u32) -> (Vec<String>, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_have_each_key_once_and_in_order_however_the_keys_are_spread() {
-    let ring = ring().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
-    let partitions = Partitions::new(Space::new(3).unwrap(), Partitions::COUNT_DEFAULT).unwrap();
+    let node = launch::node();
+    let kv = Client::connect([node.endpoint()]).await.unwrap();
+    let partitions = Partitions::new(Space::new(3).unwrap(), 16).unwrap();
     let spread: Vec<String> = (0..700).map(|n| format!("a/{n:03}")).collect();
     let is_in_first_partition = |key: &String| partitions.locate(key.as_bytes()).0.0 == 0;
     let crowded: Vec<String> =
-        (0..).map(|n| format!("b/{n:06}")).filter(is_in_first_partition).take(20).collect();
+        (0..).map(|n| format!("b/{n:06}")).filter(is_in_first_partition).take(100).collect();
     let long: Vec<String> = (0..40).map(|n| format!("c/{n:02}{}", "x".repeat(60_000))).collect();
     put_all(
         &kv,
@@ -54,17 +55,18 @@ async fn pages_have_each_key_once_and_in_order_however_the_keys_are_spread() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_reports_the_time_that_a_key_has_left() {
-    let ring = ring().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let ring = launch::ring::<3>();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
+    kv.put("lasting", Value::int(1)).await.unwrap();
     let hour = Duration::from_secs(3600);
     let version = kv.put_for("session", Value::int(7), Condition::Always, hour).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
-    for endpoint in &ring.clients {
+    for endpoint in ring.iter().map(Node::endpoint) {
         let node = Client::builder([endpoint]).route_to_leader(false).connect().await.unwrap();
         let read = node.describe("session").await.unwrap().unwrap();
         assert_eq!((read.value, read.version), (Value::int(7), version));
         assert!(matches!(read.ttl, Ttl::Remaining(left) if left < hour && left > hour / 2), "{:?}", read.ttl);
-        assert_eq!(node.describe("ready").await.unwrap().unwrap().ttl, Ttl::Never);
+        assert_eq!(node.describe("lasting").await.unwrap().unwrap().ttl, Ttl::Never);
         assert_eq!(node.describe("sessio").await.unwrap(), None);
         let stale = node.describe_stale("session", Some(Duration::ZERO)).await.unwrap();
         assert!(matches!(stale.value.unwrap().ttl, Ttl::Remaining(_)) && stale.age == Some(Duration::ZERO));

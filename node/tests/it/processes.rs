@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::launch::{self, Requests, kvnode, wait};
+use harness::Ring;
 use harness::address::{address, addresses};
 use harness::process::Node;
 use std::fs::File;
@@ -10,12 +11,25 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::process::Stdio;
 use std::time::Duration;
 
+/// The other tests have fewer partitions, and most skip the probation.
+#[test]
+fn three_nodes_with_the_default_settings_form_a_ring_that_survives_its_first_node() {
+    let ring = Ring::at(&addresses::<3>()).command(kvnode).timeout(launch::TIMEOUT);
+    let mut nodes = ring.start_nodes().unwrap();
+    assert_eq!(nodes[0].run_cli(&["txn", "put a 1", "put b 2"]).0, Some(0));
+    nodes.remove(0).kill().unwrap();
+    wait("the others accept writes", || nodes[0].run_cli(&["put", "c", "3"]).0 == Some(0));
+    for (key, value) in [("a", "1\n"), ("b", "2\n"), ("c", "3\n")] {
+        assert_eq!(nodes[1].run_cli(&["get", key]).1, value);
+    }
+}
+
 #[test]
 fn sighup_causes_a_graceful_leave_and_user_signals_are_ignored() {
     let first = launch::node();
     let mut second = launch::joining(&first);
     wait("both are members", || first.run_cli(&["status"]).1.starts_with("2 nodes"));
-    for key in 0..20 {
+    for key in 0..8 {
         assert_eq!(first.run_cli(&["put", &format!("k{key}"), "v"]).0, Some(0));
     }
     for name in ["USR1", "USR2"] {
@@ -27,7 +41,7 @@ fn sighup_causes_a_graceful_leave_and_user_signals_are_ignored() {
     }
     assert_eq!(second.wait_exit(launch::TIMEOUT).unwrap().0.code(), Some(0), "{}", second.log());
     assert!(second.log().contains("left the ring\""), "{}", second.log());
-    for key in 0..20 {
+    for key in 0..8 {
         assert_eq!(first.run_cli(&["get", &format!("k{key}")]), (Some(0), "v\n".to_owned()));
     }
 }
@@ -113,6 +127,7 @@ fn nohup_keeps_a_node_and_a_ring_of_one_ends_without_a_warning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn running_out_of_file_descriptors_logs_few_lines_and_the_node_recovers() {
     let node = launch::node_after("ulimit -n 32; unset KVNODE_IO_THREADS");
     let before = node.log().lines().count();
@@ -166,9 +181,13 @@ fn a_blocked_log_does_not_block_writes() {
     while log.write(b".").is_ok() {}
     log.set_nonblocking(false).unwrap();
     // The shell turns the socket into the node's standard error.
-    let (ip, mut program) = (address(), launch::kvnode_after("exec 2>&0 </dev/null"));
-    program.stdin(std::os::fd::OwnedFd::from(log));
-    let node = launch::ready(launch::spawn_program(program, ip, &[ip], &["--log", "debug"]));
+    let program = move || {
+        let mut program = launch::kvnode_after("exec 2>&0 </dev/null");
+        program.stdin(std::os::fd::OwnedFd::from(log.try_clone().unwrap()));
+        program
+    };
+    let ip = address();
+    let node = launch::new_ring_at(&[ip]).command(program).flags(&["--log", "debug"]).start_node().unwrap();
     // The event loop logs this connection before it responds.
     let mut non_peer = TcpStream::connect((ip, 14195)).unwrap();
     non_peer.set_read_timeout(Some(launch::TIMEOUT)).unwrap();

@@ -19,6 +19,7 @@ fn is_registered(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "needs GNU env"]
 fn every_signal_reaches_the_service_but_not_its_workers() {
     let node = launch::node();
     let script = r#"sleep 40 & worker=$!
@@ -26,7 +27,9 @@ fn every_signal_reaches_the_service_but_not_its_workers() {
         trap 'echo TERM; read line; kill -0 $worker && exit 9' TERM
         echo started
         while kill -0 $worker; do sleep 0.05; done"#;
-    let mut service = register(&node, &["--", "sh", "-c", script]);
+    // A signal that the test runner ignores would stay ignored.
+    let command = ["--default-signal", "kvnode", "register", "web", "10.9.8.7:80", "--", "sh", "-c", script];
+    let mut service = Background::start(&node.endpoint(), &command);
     service.await_output("started");
     wait("it is registered", || is_registered(&node));
     for name in ["HUP", "HUP", "INT", "INT", "QUIT", "USR1", "USR2", "ALRM", "WINCH", "40", "TERM"] {
@@ -54,6 +57,7 @@ fn orphans_are_adopted_and_reaped_and_a_fatal_signal_becomes_the_exit_code() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_entry_is_restored_after_a_deletion_a_change_and_an_outage() {
     let node = launch::node();
     // No renewal is due within this test.
@@ -96,6 +100,7 @@ fn two_processes_share_an_entry_without_rewriting_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_health_check_skips_interim_responses_and_reads_the_whole_body() {
     let node = launch::node();
     let server = TcpListener::bind((node.ip(), 0)).unwrap();

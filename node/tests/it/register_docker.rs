@@ -4,7 +4,6 @@
 use crate::background::Background;
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, wait};
-use harness::address::address;
 use harness::process::Node;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -121,6 +120,7 @@ fn containers_are_registered_until_they_get_their_stop_signal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn entries_follow_restarts_of_the_engine_the_ring_and_the_command() {
     let (node, engine) = (launch::node(), Engine::start());
     engine.run(&[1, 2]);
@@ -168,6 +168,7 @@ fn containers_are_followed_while_the_engine_cannot_list_its_networks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_container_that_the_user_may_not_register_holds_up_no_other() {
     let (folder, engine) = (Folder::new("docker-denied"), Engine::start());
     let user = |verb, prefix| {
@@ -177,8 +178,7 @@ fn a_container_that_the_user_may_not_register_holds_up_no_other() {
         String::from_utf8(output.stdout).unwrap()
     };
     let token = format!("KVNODE_TOKEN={}", user("add", "web/").trim());
-    let ip = address();
-    let node = launch::ready(launch::spawn_program(folder.kvnode(), ip, &[ip], &["--users", "users"]));
+    let node = launch::node_with(&["--users", folder.path("users").to_str().unwrap()]);
     engine.state.lock().unwrap().containers = vec![container(1, "mail"), container(2, "web")];
     let command = [&token, "kvnode", "register", "--docker", "--docker-host", &engine.url];
     let register = Background::start(&node.endpoint(), &command);

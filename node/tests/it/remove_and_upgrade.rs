@@ -7,10 +7,11 @@ use crate::data_commands::{error_code, run};
 use harness::address::addresses;
 
 #[test]
+#[ignore = "needs script"]
 fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     let (folder, [first, second]) = (Folder::new("remove"), addresses());
-    let _first = launch::spawn_program(folder.kvnode(), first, &[first], &["--data-dir", "a"]);
-    let lost = launch::spawn_program(folder.kvnode(), second, &[first], &["--data-dir", "b"]);
+    let ring = folder.durable_nodes(&[first, second]).seeds(1);
+    let [_first, lost] = [0, 1].map(|i| ring.spawn_node(i).unwrap());
     let (endpoint, second) = (format!("--endpoint={first}"), second.to_string());
     let status = || run(&["status", &endpoint]);
     wait("the second node is ready", || lost.is_ready());

@@ -15,7 +15,7 @@ async fn connect(node: &Node) -> Client {
 }
 
 /// The sum of the node's samples of a metric that have this label.
-fn count(node: &Node, metric: &str, label: &str) -> u64 {
+pub(crate) fn count(node: &Node, metric: &str, label: &str) -> u64 {
     let page = node.http_get("/metrics").unwrap().body;
     let samples = page.lines().filter(|line| line.starts_with(metric) && line.contains(label));
     samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
@@ -56,6 +56,7 @@ async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_that_the_client_cannot_reach_is_served_through_the_others() {
     let ([first, second], ip) = (launch::ring(), address());
     let unreachable = launch::spawn(ip, &[first.ip()], &["--http-advertise", &format!("{ip}:28000")]);

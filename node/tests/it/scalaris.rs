@@ -2,22 +2,18 @@
 
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests fail by panicking")]
 
-use crate::common::in_process_ring::ring_with;
-use crate::common::{
-    DEAD_KEY, FakeNode, LOST_KEY, VANISHING_KEY, fake_node, fake_node_on_local_runtime, serve_failing,
-};
-use kvnode::settings::RunSettings;
-use messages::Failure;
+use crate::common::faulty::{DEAD_KEY, Fault, FaultyNode, LOCKED_KEY, LOST_KEY, VANISHING_KEY};
+use crate::common::launch::TIMEOUT;
+use harness::Ring;
 use messages::api::Phase;
+use messages::{Failure, Reply};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
 /// A raw HTTP connection, without any client library.
 struct Socket(TcpStream);
@@ -94,13 +90,13 @@ impl Socket {
 
 /// A node and a connection to it.
 struct Fixture {
-    node: FakeNode,
+    node: FaultyNode,
     socket: Socket,
 }
 
 impl Fixture {
     async fn begin() -> Fixture {
-        let node = fake_node().await;
+        let node = FaultyNode::start().await;
         let socket = Socket::open(node.addr);
         Fixture { node, socket }
     }
@@ -226,20 +222,13 @@ mod calls;
 mod clients;
 mod connections;
 
-/// A client port whose core replies to everything with this failure, or never replies.
-async fn server(answer: Option<Failure>) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    serve_failing(listener, answer);
-    addr
-}
-
 /// Covers single operations, transactions and `req_list_commit_each`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_failure_maps_to_its_response() {
     let waited = Duration::from_secs(3);
     let (timeout, abort) =
         (r#"{"status":"fail","reason":"timeout"}"#, r#"{"status":"fail","reason":"abort","keys":["k"]}"#);
+    let node = FaultyNode::start().await;
     for (failure, read, write) in [
         (Failure::Unknown { waited }, timeout, timeout),
         (Failure::Unavailable { waited }, timeout, abort),
@@ -249,7 +238,8 @@ async fn each_failure_maps_to_its_response() {
         (Failure::KeyTooLong { size_bytes: 2, limit_bytes: 1 }, "KV-KEY-002", "KV-KEY-002"),
         (Failure::ValueTooLong { size_bytes: 2, limit_bytes: 1 }, "KV-VAL-001", "KV-VAL-001"),
     ] {
-        let addr = server(Some(failure)).await;
+        node.inject(move |_| Some(Fault::Reply(Reply::Failed(failure.clone()))));
+        let addr = node.addr;
         let check = move || {
             let mut socket = Socket::open(addr);
             let value = r#"{"type":"as_is","value":1}"#;
@@ -292,19 +282,25 @@ async fn each_failure_maps_to_its_response() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn get_ring_size_fails_in_time_if_the_core_never_replies() {
-    let addr = server(None).await;
+    let node = FaultyNode::start().await;
+    node.inject(|_| Some(Fault::Hold));
+    let addr = node.addr;
     let get_ring_size = move || Socket::open(addr).result("/jsonrpc.yaws", "get_ring_size", "[100]");
     assert_eq!(tokio::task::spawn_blocking(get_ring_size).await.unwrap(), "\"failed\"");
 }
 
 /// The nodes forward calls to each other. The third node's body limit is too small for any call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn three_processes_answer_for_the_ring() {
-    let ring =
-        ring_with(|i, s| RunSettings { jsonrpc_bytes_max: if i == 3 { 10 } else { 1 << 20 }, ..s }).await;
-    let addrs: Vec<SocketAddr> = ring.clients.iter().map(|c| c.parse().unwrap()).collect();
+    let ring = Ring::in_process_with(3, |index, settings| {
+        settings.jsonrpc_bytes_max = if index == 2 { 10 } else { 1 << 20 }
+    });
+    let ring = ring.timeout(TIMEOUT).start().unwrap();
+    let addrs: Vec<SocketAddr> = ring.endpoints().iter().map(|c| c.parse().unwrap()).collect();
     let check = move || {
         let mut first = Socket::open(addrs[0]);
+        assert_eq!(first.result("/api/tx.yaws", "add_on_nr", r#"["k",1]"#), OK);
         // Once the ring is balanced, the third node holds one replica of the only key.
         let began = std::time::Instant::now();
         let position = loop {
@@ -368,13 +364,12 @@ async fn three_processes_answer_for_the_ring() {
         assert_eq!(first.result("/api/vm.yaws", "number_of_nodes", "[]"), r#"{"status":"ok","value":33}"#);
     };
     tokio::task::spawn_blocking(check).await.unwrap();
-    drop(ring.nodes);
 }
 
 /// Uses paused time.
 #[tokio::test(start_paused = true)]
 async fn a_batch_times_out_and_its_remaining_calls_are_not_applied() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     let wait = r#"{"method":"wait_for_ring_size","params":[9,999999999],"id":1}"#;
     let write = r#"{"method":"write","params":["k",{"type":"as_is","value":1}],"id":2}"#;
@@ -392,14 +387,15 @@ async fn a_batch_times_out_and_its_remaining_calls_are_not_applied() {
     assert!(answer.contains(begin) && answer.contains("KV-OP-003"), "{answer}");
     // The node has a clock of its own: the test's may run ahead.
     assert!(began.elapsed().as_secs() >= 300);
-    assert_eq!(node.changes.load(Ordering::SeqCst), 0);
+    assert_eq!(node.changes(), 0);
 }
 
 /// Scalaris' clients keep their connection open, and the Python 3 client fails if the server has closed it
 /// in the meantime. Uses paused time.
 #[tokio::test(flavor = "local", start_paused = true)]
+#[ignore = "slow"]
 async fn a_connection_may_be_idle_for_minutes_between_calls() {
-    let node = fake_node_on_local_runtime().await;
+    let node = FaultyNode::on_local_runtime().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     for (silence, method) in
         [(0, "nop"), (9, "nop"), (31, "read"), (240, "nop"), (400, "read"), (400, "read")]
@@ -429,7 +425,7 @@ async fn a_connection_may_be_idle_for_minutes_between_calls() {
 /// Uses paused time.
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn an_incomplete_body_times_out() {
-    let node = fake_node_on_local_runtime().await;
+    let node = FaultyNode::on_local_runtime().await;
     let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     stream.write_all(b"POST /api/tx.yaws HTTP/1.1\r\nContent-Length: 50\r\n\r\n{").await.unwrap();
     let mut answer = Vec::new();

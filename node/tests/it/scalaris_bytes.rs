@@ -6,7 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::fake_node;
+use crate::common::faulty::FaultyNode;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -208,9 +208,9 @@ fn fuzz(addr: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn mutated_requests_get_one_line_of_json() {
-    let node = fake_node().await;
+    let node = FaultyNode::start().await;
     let given = std::env::var("KVNODE_FUZZ_ADDR").ok();
     let addr = given.map_or(node.addr, |a| a.parse().unwrap());
     tokio::task::spawn_blocking(move || fuzz(addr)).await.unwrap();

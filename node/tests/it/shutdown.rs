@@ -29,6 +29,7 @@ fn write_until(ip: Ipv4Addr, is_over: &AtomicBool) -> (u32, Vec<String>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_connection_accepted_during_shutdown_gets_a_response() {
     for _ in 0..4 {
         let mut node = launch::node();

@@ -1,18 +1,19 @@
 //! Stale reads through the Rust client and `kvnode.v1`. The system tests have the command line and etcd's.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::in_process_ring::ring;
+use crate::common::launch;
 use client::v1::kv_client::KvClient;
 use client::v1::transactions_client::TransactionsClient;
 use client::v1::{self, operation, operation_result};
 use client::{Client, Data, Edit, Span, Value};
+use harness::process::Node;
 use std::time::Duration;
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
-    let ring = ring().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let ring = launch::ring::<3>();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     // No replica can be this young, so the answers must be current.
     let (current, any) = (Some(Duration::ZERO), None);
     // Each of these has an encoder of its own.
@@ -36,9 +37,9 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
     assert_eq!((all.value.items.len(), all.value.revision, all.age), (1200, revision, current));
     assert_ne!(items.get_stale("missing", any).await.unwrap().age, current);
 
-    let url = format!("http://{}", ring.clients[0]);
+    let url = format!("http://{}", ring[0].endpoint());
     let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect_lazy();
-    let get = v1::GetRequest { key: "ready".to_owned(), stale: Some(v1::StaleRead::within(current)) };
+    let get = v1::GetRequest { key: "k".to_owned(), stale: Some(v1::StaleRead::within(current)) };
     let operations = vec![v1::Operation { kind: Some(operation::Kind::Get(get)) }];
     let batch =
         KvClient::new(channel.clone()).batch(v1::BatchRequest { operations: operations.clone() }).await;

@@ -50,7 +50,7 @@ async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn watches_leave_a_paused_node_before_its_connection_times_out() {
     let nodes = launch::ring::<3>();
     let put = |key: &str| nodes[1].run_cli(&["put", key, "v", "--collection", "config"]).0 == Some(0);

@@ -1,24 +1,21 @@
 //! Startup errors: each has an exit code, a cause with the actual values, and a fix.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "a test fails by panicking")]
+use config::{Listen, Settings};
 use core::time::Duration;
 use kvnode::run::run;
 use kvnode::run_error::RunError;
-use kvnode::settings::{Listen, RunSettings};
+use kvnode::setup::Setup;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-fn at(addr: &str) -> RunSettings {
+fn at(addr: &str) -> Settings {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    RunSettings {
-        listen: Listen::At(addr.parse().unwrap()),
-        http_listen: Some(any),
-        ..RunSettings::default()
-    }
+    Settings { listen: Listen::Addr(addr.parse().unwrap()), http_listen: Some(any), ..Settings::default() }
 }
 
-async fn refused(settings: RunSettings) -> RunError {
-    timeout(Duration::from_secs(20), run(settings))
+async fn refused(settings: Settings) -> RunError {
+    timeout(Duration::from_secs(20), run(Setup::new(settings).unwrap()))
         .await
         .expect("it fails in time")
         .expect_err("an invalid configuration")
@@ -32,7 +29,7 @@ async fn a_port_that_is_taken_is_named() {
     assert_eq!((e.catalogue_entry().code, e.catalogue_entry().exit.number()), ("KV-BIND-001", 10));
     assert!(e.to_string().contains(&addr.to_string()) && e.fix().contains("--listen"), "{e}");
 
-    let e = refused(RunSettings { http_listen: Some(addr), ..at("127.0.0.1:0") }).await;
+    let e = refused(Settings { http_listen: Some(addr), ..at("127.0.0.1:0") }).await;
     assert_eq!((e.catalogue_entry().code, e.catalogue_entry().exit.number()), ("KV-BIND-001", 10));
     assert!(e.to_string().contains("client port") && e.fix().contains("--http-listen"), "{e}");
 }
@@ -52,18 +49,18 @@ async fn an_address_that_cannot_be_advertised_is_rejected() {
 
 #[tokio::test]
 async fn auto_without_a_known_host_starts() {
-    let settings = RunSettings { listen: Listen::Auto { port: 0 }, ..at("127.0.0.1:0") };
+    let settings = Settings { listen: Listen::Auto { port: 0 }, ..at("127.0.0.1:0") };
     assert!(
-        timeout(Duration::from_millis(500), run(settings)).await.is_err(),
+        timeout(Duration::from_millis(500), run(Setup::new(settings).unwrap())).await.is_err(),
         "it serves until it is stopped"
     );
 }
 
 #[tokio::test]
 async fn an_unanswered_join_times_out_and_names_the_seed() {
-    let settings = RunSettings {
+    let settings = Settings {
         listen: Listen::Auto { port: 0 },
-        join: vec!["127.0.0.1:9".parse().unwrap()],
+        join: vec![SocketAddr::from(([127, 0, 0, 1], 9)).into()],
         join_timeout: Some(Duration::from_millis(500)),
         ..at("127.0.0.1:0")
     };

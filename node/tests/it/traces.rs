@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::http1;
-use crate::common::in_process_ring::ring_with;
+use crate::common::http_get;
+use crate::common::launch::TIMEOUT;
 use client::{Client, Value};
-use kvnode::settings::RunSettings;
+use harness::Ring;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -21,7 +21,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use telemetry::traces::{PER_MILLION, TraceSettings};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::TcpListenerStream;
@@ -62,9 +61,12 @@ async fn collector() -> (SocketAddr, Spans) {
     (addr, spans)
 }
 
-fn traced(settings: RunSettings, collector: SocketAddr) -> RunSettings {
-    let endpoint = format!("http://{collector}");
-    RunSettings { traces: Some(TraceSettings { endpoint, per_million: PER_MILLION }), ..settings }
+/// A ring of three, whose nodes send their spans to these collectors.
+fn traced_ring(collectors: [Option<SocketAddr>; 3]) -> Ring {
+    let ring = Ring::in_process_with(3, move |index, settings| {
+        settings.otlp_endpoint = collectors[index].map(|at| format!("http://{at}"));
+    });
+    ring.timeout(TIMEOUT).start().unwrap()
 }
 
 async fn channel(at: &str) -> Channel {
@@ -126,27 +128,19 @@ fn names(spans: &[(String, Span)]) -> BTreeSet<String> {
 async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     let (at, spans) = collector().await;
     // The third node does not trace. It only propagates the trace context.
-    let ring = ring_with(|i, s| if i == 3 { s } else { traced(s, at) }).await;
-    let until = Instant::now() + Duration::from_secs(20);
-    // Wait until all three nodes hold a replica of every key and know it, so that no former owner is asked.
-    for at in &ring.clients {
-        let one = Client::connect([at.clone()]).await.unwrap();
-        while one.status().await.unwrap().tolerated_failures == 0 {
-            assert!(Instant::now() < until, "the ring was not rebalanced");
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
-    let first = channel(&ring.clients[0]).await;
+    let ring = traced_ring([Some(at), Some(at), None]);
+    let first = channel(&ring.endpoint(0)).await;
     let mut kv = KvClient::new(first.clone());
-    let mut has_home = false;
-    for i in 1..=12 {
+    for i in 1.. {
         kv.put(of_trace(i, "01", put(&format!("secret {i}")))).await.unwrap();
         let has = |all: &[_], name: &str| names(all).contains(name);
         let is_complete = |all: &[_]| nodes(all) == 2 && has(all, "kvnode change") && has(all, "accept");
         let all = complete_trace(&spans, i, is_complete).await;
-        has_home |= names(&all).contains("home");
+        if names(&all).contains("home") {
+            break;
+        }
+        assert!(i < 99, "the second node leads no key");
     }
-    assert!(has_home, "the second node leads one of twelve keys");
 
     kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into(), stale: None })).await.unwrap();
     complete_trace(&spans, 100, |all| names(all).contains("kvnode get")).await;
@@ -181,20 +175,20 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
 }
 
 async fn dropped(at: &str) -> u64 {
-    let text = http1::get(at.parse().unwrap(), "/metrics").await.body;
+    let text = http_get(at.parse().unwrap(), "/metrics").await.body;
     let line = text.lines().find_map(|l| l.strip_prefix("kvnode_trace_spans_total{outcome=\"dropped\"} "));
     line.unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn a_dead_or_unresponsive_collector_does_not_affect_requests() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     // This collector accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_addr = silent.local_addr().unwrap();
-    let ring = ring_with(|i, s| traced(s, if i == 1 { gone } else { silent_addr })).await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let ring = traced_ring([gone, silent_addr, silent_addr].map(Some));
+    let kv = Client::connect(ring.endpoints()).await.unwrap();
     let mut slowest = Duration::ZERO;
     for i in 0..6000u32 {
         let began = Instant::now();
@@ -204,7 +198,7 @@ async fn a_dead_or_unresponsive_collector_does_not_affect_requests() {
     println!("6 000 writes with no collector: the slowest took {slowest:?}");
     // Spans queued for it are dropped too, after a timeout or when the queue is full.
     let until = Instant::now() + Duration::from_secs(20);
-    for at in &ring.clients {
+    for at in &ring.endpoints() {
         while dropped(at).await == 0 {
             assert!(Instant::now() < until, "{at} has dropped nothing");
             sleep(Duration::from_millis(100)).await;

@@ -2,8 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::in_process_ring::ring;
+use crate::common::launch;
 use client::{Client, Condition, Data, Error, Value};
+use harness::process::Node;
 use proto::v1;
 use proto::v1::operation::Kind as Op;
 use proto::v1::transactions_client::TransactionsClient;
@@ -15,8 +16,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-async fn service(at: &str) -> TransactionsClient<Channel> {
-    let channel = Channel::from_shared(format!("http://{at}")).unwrap().connect().await.unwrap();
+async fn service(node: &Node) -> TransactionsClient<Channel> {
+    let channel =
+        Channel::from_shared(format!("http://{}", node.endpoint())).unwrap().connect().await.unwrap();
     TransactionsClient::new(channel)
 }
 
@@ -42,10 +44,10 @@ fn metadata_field(status: &Status, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_log_works_at_any_node_and_commits_once() {
-    let ring = ring().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let ring = launch::ring::<3>();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     let mut at = Vec::new();
-    for c in &ring.clients {
+    for c in &ring {
         at.push(service(c).await);
     }
     let first = v1::ExecuteRequest { operations: vec![get("a"), put("a", 1)], ..Default::default() };
@@ -87,8 +89,8 @@ async fn a_transaction_log_works_at_any_node_and_commits_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_operation_aborts_the_transaction() {
-    let ring = ring().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let ring = launch::ring::<2>();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     kv.put("text", Value::string("x")).await.unwrap();
     let by = Some(proto::client_api::value_to_wire(&Value::int(1)));
     let add =
@@ -98,7 +100,7 @@ async fn a_failed_operation_aborts_the_transaction() {
         commit: true,
         ..Default::default()
     };
-    let done = service(&ring.clients[0]).await.execute(request).await.unwrap().into_inner();
+    let done = service(&ring[0]).await.execute(request).await.unwrap().into_inner();
     assert_eq!((done.committed, done.failed_key.as_deref()), (false, Some("text")));
     let Some(v1::operation_result::Kind::Error(e)) = &done.results[1].kind else { panic!("{done:?}") };
     assert_eq!(e.metadata.get("code").map(String::as_str), Some("KV-VAL-003"));
@@ -108,7 +110,7 @@ async fn a_failed_operation_aborts_the_transaction() {
         .transaction(|tx| async move { tx.test_and_set("gone", &Value::int(1), &Value::int(2)).await })
         .await;
     assert!(matches!(e, Err(Error::NotFound(_))), "{e:?}");
-    let mut at = service(&ring.clients[1]).await;
+    let mut at = service(&ring[1]).await;
     let e =
         at.execute(v1::ExecuteRequest { log: vec![1, 2, 3].into(), ..Default::default() }).await.unwrap_err();
     assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::InvalidArgument, "KV-TX-002"));
@@ -119,18 +121,18 @@ fn name(i: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn concurrent_transfers_preserve_the_total() {
     const ACCOUNTS: u64 = 20;
     const TRANSFERS: u64 = 25;
-    let ring = ring().await;
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let ring = launch::ring::<3>();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     for i in 0..ACCOUNTS {
         kv.put(&name(i), Value::int(100)).await.unwrap();
     }
     let mut work = JoinSet::new();
     for client in 0..8u64 {
-        let at = ring.clients[usize::try_from(client % 3).unwrap()].clone();
+        let at = ring[usize::try_from(client % 3).unwrap()].endpoint();
         work.spawn(async move {
             let kv = Client::builder([at]).deadline(Duration::from_secs(60)).connect().await.unwrap();
             for n in 0..TRANSFERS {
@@ -169,14 +171,14 @@ async fn concurrent_transfers_preserve_the_total() {
 
 /// No client starves under contention on the same keys. The test prints the number of attempts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn sixteen_writers_of_the_same_keys_all_finish() {
-    let ring = ring().await;
+    let ring = launch::ring::<3>();
     for keys in [1usize, 10] {
         let began = Instant::now();
         let mut work = JoinSet::new();
         for client in 0..16usize {
-            let at = ring.clients[client % 3].clone();
+            let at = ring[client % 3].endpoint();
             work.spawn(async move {
                 let kv = Client::builder([at]).deadline(Duration::from_secs(600)).connect().await.unwrap();
                 let mut attempts = 0u64;
@@ -205,7 +207,7 @@ async fn sixteen_writers_of_the_same_keys_all_finish() {
             attempts += done.unwrap();
         }
         println!("16 clients on {keys} keys: 160 commits in {attempts} attempts, {:?}", began.elapsed());
-        let kv = Client::connect(ring.clients.clone()).await.unwrap();
+        let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
         for k in 0..keys {
             assert_eq!(number(&kv.get(&format!("hot {keys} {k}")).await.unwrap()), 160);
         }
@@ -213,9 +215,10 @@ async fn sixteen_writers_of_the_same_keys_all_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn ten_thousand_keys_commit_together() {
-    let ring = ring().await;
-    let mut at = service(&ring.clients[0]).await;
+    let ring = launch::ring::<3>();
+    let mut at = service(&ring[0]).await;
     let began = Instant::now();
     let mut log = Vec::new().into();
     for part in 0..10 {
@@ -226,7 +229,7 @@ async fn ten_thousand_keys_commit_together() {
     let commit = v1::ExecuteRequest { log, commit: true, ..Default::default() };
     assert!(at.execute(commit).await.unwrap().into_inner().committed);
     println!("10 000 keys in one transaction: {:?}", began.elapsed());
-    let kv = Client::connect(ring.clients.clone()).await.unwrap();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     for i in [0, 4999, 9999] {
         assert_eq!(number(&kv.get(&format!("many {i}")).await.unwrap()), i % 1000);
     }

@@ -6,7 +6,7 @@ use crate::common::launch::{self, kvnode};
 use client::{Client, Value};
 use harness::process::Node;
 use serde_json::Value as Json;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -77,6 +77,7 @@ async fn save_jobs(kv: &Client, node: &Node, file: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_restore_survives_the_loss_of_the_leader_while_it_loads() {
     let (folder, mut nodes) = (Folder::new("collection-leader-lost"), Vec::from(launch::ring::<3>()));
     let (file, kv) = (path(&folder, "jobs.backup"), connect(&nodes[0]).await);
@@ -100,9 +101,7 @@ async fn a_restore_that_is_stopped_or_superseded_changes_nothing() {
     let (file, kv) = (path(&folder, "jobs.backup"), connect(&node).await);
     save_jobs(&kv, &node, &file).await;
     let restore = Stalled::start(&node, &file).await;
-    assert!(
-        Command::new("kill").args(["-INT", &restore.command.id().to_string()]).status().unwrap().success()
-    );
+    harness::daemon::signal("INT", &[restore.command.id()]).unwrap();
     let result = restore.finish().await;
     assert_eq!(result["error"]["code"], "KV-BAK-008", "{result}");
 

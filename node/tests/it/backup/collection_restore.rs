@@ -9,6 +9,7 @@ use std::fs;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs script"]
 async fn one_collection_is_restored_and_its_neighbour_notices_nothing() {
     let (folder, nodes) = (Folder::new("collection-restore"), launch::ring::<3>());
     let (whole, single, node) = (path(&folder, "ring.backup"), path(&folder, "jobs.backup"), &nodes[0]);
@@ -67,6 +68,7 @@ async fn one_collection_is_restored_and_its_neighbour_notices_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn keep_counts_the_ring_and_each_collection_separately() {
     let (folder, node) = (Folder::new("collection-keep"), launch::node());
     let (kv, directory) = (connect(&node).await, path(&folder, "backups"));

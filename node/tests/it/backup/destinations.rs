@@ -50,7 +50,7 @@ async fn a_backup_goes_to_a_pipe_or_a_directory_and_a_failed_one_replaces_nothin
     let command = command.args(["backup", &file, &endpoint(&source), "--timeout=60s"]).stderr(Stdio::null());
     let mut waiting = command.spawn().unwrap();
     wait("the temporary file exists", || names(&folder).len() == 2);
-    assert!(Command::new("kill").args(["-s", "TERM", &waiting.id().to_string()]).status().unwrap().success());
+    harness::daemon::signal("TERM", &[waiting.id()]).unwrap();
     assert_eq!(waiting.wait().unwrap().code(), Some(5));
     source.signal("CONT").unwrap();
     assert_eq!(

@@ -9,6 +9,7 @@ use serde_json::json;
 use std::fs;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn keep_spares_other_rings_and_empty_backups_replace_no_full_ones() {
     let folder = Folder::new("backup-retention");
     let (ours, theirs) = (launch::node(), launch::node());

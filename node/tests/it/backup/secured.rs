@@ -6,6 +6,7 @@ use crate::common::launch::wait_for;
 use harness::address::address;
 
 #[test]
+#[ignore = "needs curl"]
 fn backup_and_restore_use_tls_and_need_their_permissions() {
     let ip = address();
     let folder = Folder::of_ring("backup", &[ip]);

@@ -1,7 +1,11 @@
 //! A test's working directory, with the certificates and users that commands and nodes in it use.
 
 use super::launch;
+use harness::Res;
+use harness::http::{Headers, Response, send_over};
+use harness::poll::block_on;
 use harness::process::Node;
+use harness::ring::builder::Builder;
 use std::fs;
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -21,7 +25,7 @@ pub(crate) fn run(command: &mut Command) -> ExitAndOutput {
     (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 
-/// Runs the program on a terminal, at which `answer` is typed.
+/// Runs the program on a terminal, at which `answer` is typed. It needs the program `script`.
 pub(crate) fn on_terminal(arguments: &str, answer: &str) -> ExitAndOutput {
     let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_kvnode"));
     let mut script = Command::new("script");
@@ -89,10 +93,47 @@ impl Folder {
         printed.trim_end().to_owned()
     }
 
+    /// Makes these nodes run in this folder.
+    pub(crate) fn hosts(&self, nodes: Builder) -> Builder {
+        let dir = self.0.clone();
+        nodes.command(move || {
+            let mut command = launch::kvnode();
+            command.current_dir(&dir);
+            command
+        })
+    }
+
+    /// Durable nodes that list each other as join addresses. Each has a data directory in this folder.
+    pub(crate) fn durable_nodes(&self, ips: &[Ipv4Addr]) -> Builder {
+        self.hosts(launch::nodes_at(ips)).flags(&["--data-dir", "data-{index}"]).seeds(ips.len())
+    }
+
     /// Starts a node with `node.pem` and this `--tls` mode, or without a certificate if `tls` is `None`. It does not wait.
     pub(crate) fn spawn(&self, ip: Ipv4Addr, join: Ipv4Addr, tls: Option<&str>, flags: &[&str]) -> Node {
         let tls = tls.map_or_else(Vec::new, |mode| [&TLS_FLAGS[..], &["--tls", mode]].concat());
-        launch::spawn_program(self.kvnode(), ip, &[join], &[flags, &tls].concat())
+        self.hosts(launch::new_ring_at(&[ip])).flags(flags).flags(&tls).spawn_joining(0, &[join]).unwrap()
+    }
+
+    /// Sends a POST over TLS, or a GET if there is no body. `own` names the client's certificate.
+    pub(crate) fn https(
+        &self,
+        node: &Node,
+        own: Option<&str>,
+        path: &str,
+        headers: Headers<'_>,
+        body: Option<&str>,
+    ) -> Res<Response> {
+        let [certificate, key] = ["", "-key"].map(|end| own.map(|own| self.path(&format!("{own}{end}.pem"))));
+        let files = tls::Files { ca: Some(self.path("ca.pem")), certificate, key };
+        let (addr, config) = (node.client_addr(), files.load().unwrap().to_server(&[]).unwrap());
+        let method = if body.is_some() { "POST" } else { "GET" };
+        block_on(async {
+            let socket = tokio::net::TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
+            let stream =
+                tls::connect(config, &addr.ip().to_string(), socket).await.map_err(|e| e.to_string())?;
+            Response::read(send_over(stream, addr, method, path, headers, body.unwrap_or_default()).await?)
+                .await
+        })
     }
 }
 

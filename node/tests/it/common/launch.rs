@@ -1,12 +1,14 @@
-//! Starts this package's own build of `kvnode` as nodes of the shared harness. Every failure is a panic.
+//! Presets of the harness's [`Ring`] for this package's own build of `kvnode`. Every failure is a panic.
 
-use super::http1;
-use harness::address::address;
-use harness::poll::{ensure, until};
+use harness::Ring;
+use harness::address::{address, addresses};
+use harness::http::{Headers, Response, request};
+use harness::poll::{block_on, ensure, until};
 use harness::process::{Node, io_threads_setting};
+use harness::ring::builder::Builder;
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The timeout of each wait.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
@@ -25,6 +27,15 @@ pub(crate) fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, || ensure(condition(), String::new));
 }
 
+/// Like [`wait`], and lets the other tasks of the test's runtime run.
+pub(crate) async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition().await {
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// The program, with an empty environment.
 pub(crate) fn kvnode() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvnode"));
@@ -40,21 +51,20 @@ pub(crate) fn kvnode_after(script: &str) -> Command {
     command
 }
 
-/// Starts `program` as a node at `ip`, with these join addresses and further flags. It does not wait.
-pub(crate) fn spawn_program(mut program: Command, ip: Ipv4Addr, join: &[Ipv4Addr], flags: &[&str]) -> Node {
-    program.args(["--listen", &ip.to_string()]).args(flags);
-    if !join.is_empty() {
-        program.args(["--join", &join.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")]);
-    }
-    if !flags.contains(&"--max-memory") {
-        program.args(["--max-memory", "1GiB"]);
-    }
-    Node::spawn(&mut program, ip).unwrap()
+/// Nodes at these addresses, whose ring has 16 partitions.
+pub(crate) fn nodes_at(ips: &[Ipv4Addr]) -> Builder {
+    let env = [("WIRE_TEST_PARTITIONS", "16"), ("KVNODE_MAX_MEMORY", "1GiB")];
+    Ring::at(ips).command(kvnode).env(&env).timeout(TIMEOUT)
 }
 
-/// The same with [`kvnode`].
+/// The same for a ring that has no predecessor, so that its first node serves without a probation.
+pub(crate) fn new_ring_at(ips: &[Ipv4Addr]) -> Builder {
+    nodes_at(ips).env(&[("WIRE_TEST_SKIP_PROBATION", "1")])
+}
+
+/// Starts a node at `ip`, with these join addresses and further flags. It does not wait.
 pub(crate) fn spawn(ip: Ipv4Addr, join: &[Ipv4Addr], flags: &[&str]) -> Node {
-    spawn_program(kvnode(), ip, join, flags)
+    nodes_at(&[ip]).flags(flags).spawn_joining(0, join).unwrap()
 }
 
 /// Waits until a node is ready.
@@ -73,16 +83,14 @@ pub(crate) fn node() -> Node {
     node_with(&[])
 }
 
-/// The same with further flags.
+/// The same with further flags, in which `{ip}` stands for the node's address.
 pub(crate) fn node_with(flags: &[&str]) -> Node {
-    let ip = address();
-    ready(spawn(ip, &[ip], flags))
+    new_ring_at(&[address()]).flags(flags).start_node().unwrap()
 }
 
 /// The same, started by a shell that first runs `script`.
-pub(crate) fn node_after(script: &str) -> Node {
-    let ip = address();
-    ready(spawn_program(kvnode_after(script), ip, &[ip], &[]))
+pub(crate) fn node_after(script: &'static str) -> Node {
+    new_ring_at(&[address()]).command(move || kvnode_after(script)).start_node().unwrap()
 }
 
 /// A further ready node in the ring of `member`.
@@ -99,13 +107,9 @@ pub(crate) fn recreate(node: Node) -> Node {
 
 /// A fully replicated ring.
 pub(crate) fn ring<const N: usize>() -> [Node; N] {
-    let mut first = None;
-    let nodes = std::array::from_fn(|_| {
-        let ip = address();
-        node_at(ip, *first.get_or_insert(ip))
-    });
+    let nodes = new_ring_at(&addresses::<N>()).start_nodes().unwrap();
     wait_fully_replicated(&nodes);
-    nodes
+    nodes.try_into().unwrap()
 }
 
 /// Waits until the first node counts all of them, and has no finding.
@@ -123,17 +127,23 @@ pub(crate) fn endpoints(nodes: &[Node]) -> String {
 
 /// Requests to a node that also work inside an asynchronous test.
 pub(crate) trait Requests {
+    fn http(&self, method: &str, path: &str, headers: Headers<'_>, body: &str) -> Response;
+
     /// `None` if the node does not respond within two seconds.
-    fn http_get(&self, path: &str) -> Option<http1::Response>;
+    fn http_get(&self, path: &str) -> Option<Response>;
 
     /// The exit code and standard output of a client command.
     fn run_cli(&self, args: &[&str]) -> (Option<i32>, String);
 }
 
 impl Requests for Node {
-    fn http_get(&self, path: &str) -> Option<http1::Response> {
-        let request = http1::request(self.client_addr(), "GET", path, &[], "");
-        http1::block_on(async { tokio::time::timeout(Duration::from_secs(2), request).await.ok()?.ok() })
+    fn http(&self, method: &str, path: &str, headers: Headers<'_>, body: &str) -> Response {
+        block_on(request(self.client_addr(), method, path, headers, body)).unwrap()
+    }
+
+    fn http_get(&self, path: &str) -> Option<Response> {
+        let request = request(self.client_addr(), "GET", path, &[], "");
+        block_on(async { tokio::time::timeout(Duration::from_secs(2), request).await.ok()?.ok() })
     }
 
     fn run_cli(&self, args: &[&str]) -> (Option<i32>, String) {

@@ -72,6 +72,7 @@ fn has_run_checks(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_http_check_follows_its_status_and_writes_only_changes() {
     let (node, target) = (launch::node(), Target::start());
     let check = json!({ "HTTP": target.url(), "Interval": "1s", "Method": "POST", "Header": { "X-Key": ["secret"] } });
@@ -117,6 +118,7 @@ fn tcp_grpc_and_tls_checks_reach_real_servers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checks_spread_over_the_nodes_and_move_when_one_dies() {
     let ([first, second, third], target) = (launch::ring(), Target::start());
     let checks = vec![json!({ "HTTP": target.url(), "Interval": "1s" }); 40];
@@ -130,6 +132,7 @@ fn checks_spread_over_the_nodes_and_move_when_one_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_node_finds_while_it_is_cut_off_marks_nothing_critical() {
     let (nodes, target) = (launch::ring::<3>(), Target::start());
     let checks = vec![json!({ "HTTP": target.url(), "Interval": "1s" }); 40];
@@ -146,7 +149,7 @@ fn what_a_node_finds_while_it_is_cut_off_marks_nothing_critical() {
 }
 
 #[test]
-#[ignore = "waits for a minute"]
+#[ignore = "slow"]
 fn an_instance_that_stays_critical_is_deregistered_after_at_least_a_minute() {
     let (node, began) = (launch::node(), Instant::now());
     for status in ["passing", "critical"] {
@@ -159,6 +162,7 @@ fn an_instance_that_stays_critical_is_deregistered_after_at_least_a_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn register_lists_a_failing_instance_only_with_the_flag() {
     let (node, target) = (launch::node(), Target::start());
     let register = |name, flags: &[&str]| {

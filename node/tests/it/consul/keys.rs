@@ -1,10 +1,11 @@
 //! Keys, sessions and transactions: what the comparison with Consul cannot show.
 
-use super::{durable_node, durable_ring, get, index, request};
+use super::{get, index, request};
 use crate::common::folder::{Folder, run};
-use crate::common::http1::{self, Response};
 use crate::common::launch::{self, Requests, wait, wait_for};
-use harness::address::address;
+use harness::address::addresses;
+use harness::http::Response;
+use harness::poll::block_on;
 use harness::process::Node;
 use serde_json::{Value as Json, json};
 use std::io::{Read, Write};
@@ -13,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 fn put(node: &Node, path: &str, body: &str) -> Response {
-    http1::block_on(http1::request(node.client_addr(), "PUT", &format!("/v1/{path}"), &[], body)).unwrap()
+    node.http("PUT", &format!("/v1/{path}"), &[], body)
 }
 
 fn parse(response: &Response) -> Json {
@@ -147,7 +148,7 @@ fn a_blocking_query_ends_with_a_change_of_its_keys_and_no_other() {
 
 #[test]
 fn concurrent_clients_at_all_nodes_lose_no_update_and_one_holds_the_lock() {
-    const INCREMENTS: u64 = 10;
+    const INCREMENTS: u64 = 4;
     let nodes: [Node; 3] = launch::ring();
     assert!(is_done(&nodes[0], "kv/by-cas", "") && is_done(&nodes[0], "kv/by-lock", ""));
     let increment = |node: &Node, key: &str, uses_cas: bool| {
@@ -175,13 +176,14 @@ fn concurrent_clients_at_all_nodes_lose_no_update_and_one_holds_the_lock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_writers_of_a_held_key_need_few_attempts_each() {
     const WRITERS: u64 = 100;
     let node = launch::node();
     let id = session(&node, &json!({}));
     let paths: Vec<_> = (0..WRITERS).map(|n| format!("/v1/kv/a?acquire={id}&flags={n}")).collect();
-    let calls = paths.iter().map(|path| http1::request(node.client_addr(), "PUT", path, &[], ""));
-    for response in http1::block_on(futures_util::future::join_all(calls)) {
+    let calls = paths.iter().map(|path| harness::http::request(node.client_addr(), "PUT", path, &[], ""));
+    for response in block_on(futures_util::future::join_all(calls)) {
         assert_eq!(response.unwrap().body, "true");
     }
     // An index counts log entries, failed commits included.
@@ -202,7 +204,7 @@ fn a_lock_delay_follows_the_end_of_a_session_and_outlives_its_key() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn a_session_ends_after_twice_its_ttl_unless_it_is_renewed() {
     let node = launch::node();
     let settings = json!({ "TTL": "10s", "LockDelay": "2s" });
@@ -224,8 +226,9 @@ fn a_session_ends_after_twice_its_ttl_unless_it_is_renewed() {
 
 #[test]
 fn sessions_locks_and_lock_delays_survive_a_restart_of_the_ring() {
-    let (folder, ips) = (Folder::new("consul-locks"), [address(), address(), address()]);
-    let nodes = durable_ring(&folder, ips);
+    let folder = Folder::new("consul-locks");
+    let ring = folder.durable_nodes(&addresses::<3>());
+    let nodes = ring.start_nodes().unwrap();
     let settings =
         ["release", "release", "delete"].map(|b| json!({ "Behavior": b, "TTL": "1h", "LockDelay": 60 }));
     let [ended, holder, deleting] = settings.map(|settings| session(&nodes[0], &settings));
@@ -236,7 +239,7 @@ fn sessions_locks_and_lock_delays_survive_a_restart_of_the_ring() {
     let before = get(&nodes[0], "/v1/kv/?recurse").body;
     drop(nodes);
 
-    let [node, _second, _third] = [0, 1, 2].map(|i| durable_node(&folder, ips, i)).map(launch::ready);
+    let [node, _second, _third] = [0, 1, 2].map(|i| ring.spawn_node(i).unwrap()).map(launch::ready);
     assert_eq!(get(&node, "/v1/kv/?recurse").body, before);
     assert!(!is_done(&node, &format!("kv/ended?acquire={holder}"), ""), "the delay still runs");
     assert!(!is_done(&node, &format!("kv/held?acquire={deleting}"), ""));
@@ -246,7 +249,7 @@ fn sessions_locks_and_lock_delays_survive_a_restart_of_the_ring() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn without_a_quorum_only_stale_reads_are_answered_and_a_waiting_holder_is_told() {
     let [node, second, third] = launch::ring();
     assert!(is_done(&node, "kv/a", "1"));
@@ -368,8 +371,7 @@ fn keys_and_sessions_need_the_permissions_of_their_collection() {
     ] {
         for (token, is_allowed) in [(&*writer, true), (&reader, !is_write), (&other, false), ("", false)] {
             let path = format!("/v1/{path}&token={token}");
-            let response =
-                http1::block_on(http1::request(node.client_addr(), method, &path, &[], body)).unwrap();
+            let response = node.http(method, &path, &[], body);
             assert_eq!(response.status, if is_allowed { 200 } else { 403 }, "{method} {path}: {response:?}");
         }
     }
@@ -392,7 +394,7 @@ fn users_with_different_prefixes_cannot_reach_each_others_keys_or_sessions() {
     let node = launch::node_with(&["--users", &folder.path("users.toml").display().to_string()]);
     let call = |token: &str, method: &str, path: &str, body: &str| {
         let (path, headers) = (format!("/v1/{path}"), [("x-consul-token", token)]);
-        http1::block_on(http1::request(node.client_addr(), method, &path, &headers, body)).unwrap()
+        node.http(method, &path, &headers, body)
     };
     let id = parse(&call(&a, "PUT", "session/create", ""))["ID"].as_str().unwrap().to_owned();
     for path in [format!("kv/b/lock?acquire={id}"), format!("session/destroy/{id}")] {

@@ -1,17 +1,17 @@
 //! Registration over HTTP: agents, TTL checks, maintenance, permissions, and what other interfaces show.
 
-use super::{durable_ring, get, index, request};
+use super::{get, index, request};
 use crate::common::folder::Folder;
-use crate::common::http1::{self, Headers, Response};
 use crate::common::launch::{self, Requests, wait, wait_for};
-use harness::address::address;
+use harness::address::addresses;
+use harness::http::{Headers, Response};
 use harness::process::Node;
 use serde_json::{Value as Json, json};
 use std::thread;
 
 pub(super) fn put(node: &Node, route: &str, headers: Headers<'_>, body: &Json) -> Response {
     let (path, body) = (format!("/v1/{route}"), body.to_string());
-    http1::block_on(http1::request(node.client_addr(), "PUT", &path, headers, &body)).unwrap()
+    node.http("PUT", &path, headers, &body)
 }
 
 pub(super) fn write(node: &Node, route: &str, body: Json) {
@@ -96,9 +96,11 @@ fn an_unchanged_heartbeat_writes_nothing_and_a_missing_one_ends_a_blocking_query
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_is_the_caller_at_every_node_and_survives_a_restart_of_the_ring() {
-    let (folder, ips) = (Folder::new("consul-agents"), [address(), address(), address()]);
-    let nodes = durable_ring(&folder, ips);
+    let folder = Folder::new("consul-agents");
+    let ring = folder.durable_nodes(&addresses::<3>());
+    let nodes = ring.start_nodes().unwrap();
     let other = [("x-kvnode-agent", "10.2.1.9")];
     write(&nodes[0], "agent/service/register", web("1h"));
     write(&nodes[1], "agent/check/pass/service:a/1", Json::Null);
@@ -108,7 +110,7 @@ fn an_agent_is_the_caller_at_every_node_and_survives_a_restart_of_the_ring() {
         200
     );
     drop(nodes);
-    for node in &durable_ring(&folder, ips) {
+    for node in &ring.start_nodes().unwrap() {
         assert_eq!(read(node, "agent/services")["a/1"]["Service"], "web");
         assert_eq!(read(node, "agent/checks")["service:a/1"]["Status"], "passing");
         assert!(!request(node, "GET", "/v1/agent/services", &other).body.contains("web"));

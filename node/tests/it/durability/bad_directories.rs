@@ -67,7 +67,7 @@ fn an_unusable_directory_is_refused_and_not_modified() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
     let (folder, at) = (Folder::new("damaged"), addresses());
     let [a, b, c] = Process::ring(&folder, at);
@@ -81,7 +81,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
     let a = Process::spawn(&folder, "a", at[0], &[], &[]);
     a.wait_log("some partitions have no quorum without it");
     assert!(a.log().contains(&format!("{file} at offset 512")), "{}", a.log());
-    assert!(a.page("/readyz", &[]).contains("the data directory is damaged"));
+    assert!(a.page("/readyz").contains("the data directory is damaged"));
     assert!(damaged == contents(&folder.path("a")), "it was modified");
 
     let b = Process::spawn(&folder, "b", at[1], &at, &[]);
@@ -94,7 +94,7 @@ fn a_damaged_node_is_replaced_only_once_the_others_have_a_quorum() {
 }
 
 #[test]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 fn an_old_copy_never_votes_and_does_not_displace_its_original() {
     let (folder, at) = (Folder::new("copy"), addresses());
     let [a, b, _c] = Process::ring(&folder, at);
@@ -125,6 +125,7 @@ fn an_old_copy_never_votes_and_does_not_displace_its_original() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_whose_directory_is_deleted_acknowledges_no_write_says_so_and_stops_promptly() {
     let folder = Folder::new("vanishing");
     let node = Process::spawn(&folder, "a", address(), &[], &[]);
@@ -137,7 +138,7 @@ fn a_node_whose_directory_is_deleted_acknowledges_no_write_says_so_and_stops_pro
     assert_eq!(status["durability"]["survives_restart"], false);
     assert_eq!(node.cli(&["status"]).0, Some(8));
     assert!(node.cli(&["members"]).1.contains("disk_gone"));
-    assert!(node.page("/readyz", &[]).ends_with("not ready\n"));
+    assert!(node.page("/readyz").ends_with("not ready\n"));
     assert!(node.ok(&["get", "k", "--stale"]).starts_with('v'));
     node.terminate();
     assert!(!node.exits_with(0).contains("handover timed out"));

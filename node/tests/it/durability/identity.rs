@@ -31,6 +31,7 @@ fn image(folder: &Folder, has_data: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_from_an_image_without_data_form_one_ring() {
     let folder = Folder::new("image-empty");
     let id = image(&folder, false);
@@ -39,6 +40,7 @@ fn machines_from_an_image_without_data_form_one_ring() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_with_data_does_not_start_while_its_duplicate_serves() {
     let (folder, at) = (Folder::new("image-data"), addresses::<2>());
     let id = image(&folder, true);
@@ -50,6 +52,7 @@ fn a_copy_with_data_does_not_start_while_its_duplicate_serves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_two_copies_that_serve_the_later_one_stops_at_first_contact() {
     let (folder, at) = (Folder::new("image-late"), addresses::<2>());
     image(&folder, true);
@@ -61,6 +64,7 @@ fn of_two_copies_that_serve_the_later_one_stops_at_first_contact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
     let (folder, at) = (Folder::new("live-copy"), addresses());
     let [original, other, _third] = Process::ring(&folder, at);
@@ -95,6 +99,7 @@ fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removal_without_a_quorum_is_pending_until_salvage_and_recovery_undoes_it() {
     let (folder, at) = (Folder::new("pending"), addresses());
     let [survivor, b, c] = Process::ring(&folder, at);

@@ -1,7 +1,7 @@
 //! The client port while a node reads its data directory.
 
 use super::process::Process;
-use crate::common::folder::{Folder, TLS_FLAGS, curl, run};
+use crate::common::folder::{Folder, TLS_FLAGS, run};
 use harness::address::address;
 use std::fs;
 use std::process::Command;
@@ -24,13 +24,13 @@ fn a_loading_node_reports_progress_under_the_tls_rules_of_a_running_one() {
     });
     for node in [&required, &optional] {
         node.wait_log("reading the data directory");
-        let page = |path| curl(&folder, &[&format!("https://{}:8000{path}", node.ip)]).1;
+        let page = |path| folder.https(&node.node, None, path, &[], None).unwrap().body;
         assert_eq!(page("/livez"), "ok\n");
         assert_eq!(page("/readyz"), "loaded: not ok: reading the data directory: 0%\nnot ready\n");
     }
-    assert_eq!(optional.page("/livez", &[]), "ok\n");
+    assert_eq!(optional.page("/livez"), "ok\n");
     for path in ["/livez", "/readyz", "/metrics"] {
-        let page = required.page(path, &[]);
+        let page = required.page(path);
         assert!(page.contains("KV-TLS-007") && !page.contains("data directory"), "{path}: {page}");
     }
     let (code, printed) = required.cli(&["get", "k"]);

@@ -1,14 +1,14 @@
 //! A node process with a data directory, which a test can stop and start again.
 
-use crate::common::folder::{ExitAndOutput, Folder, curl, run};
-use crate::common::launch::{self, wait_for};
+use crate::common::folder::{ExitAndOutput, Folder, run};
+use crate::common::launch::{self, Requests, wait_for};
 use harness::process::Node;
 use std::net::Ipv4Addr;
 
 /// Dropping it is `kill -9`.
 pub(super) struct Process<'a> {
     folder: &'a Folder,
-    node: Node,
+    pub(super) node: Node,
     /// The data directory within the folder.
     dir: String,
     pub(super) ip: String,
@@ -23,7 +23,8 @@ impl<'a> Process<'a> {
         join: &[Ipv4Addr],
         flags: &[&str],
     ) -> Process<'a> {
-        let node = launch::spawn_program(folder.kvnode(), ip, join, &[&["--data-dir", dir], flags].concat());
+        let node = folder.hosts(launch::nodes_at(&[ip])).flags(&["--data-dir", dir]).flags(flags);
+        let node = node.spawn_joining(0, join).unwrap();
         Process { folder, node, dir: dir.to_owned(), ip: ip.to_string() }
     }
 
@@ -42,12 +43,12 @@ impl<'a> Process<'a> {
         self.node.wait_log(part, launch::TIMEOUT).unwrap();
     }
 
-    pub(super) fn page(&self, path: &str, args: &[&str]) -> String {
-        curl(self.folder, &[args, &[&format!("http://{}:8000{path}", self.ip)]].concat()).1
+    pub(super) fn page(&self, path: &str) -> String {
+        self.node.http_get(path).map(|response| response.body).unwrap_or_default()
     }
 
     pub(super) fn wait_ready(&self) {
-        wait_for("it is ready", || match self.page("/readyz", &[]) {
+        wait_for("it is ready", || match self.page("/readyz") {
             page if page == "ready\n" => Ok(()),
             page => Err(format!("{page}\n{}", self.log())),
         });

@@ -2,9 +2,8 @@
 
 use super::{TIMEOUT, Watch, channel, everything, kv, put, watch_everything, with_metadata};
 use crate::common::folder::Folder;
-use crate::common::http1;
 use crate::common::launch::{self, Requests};
-use harness::address::address;
+use crate::common::{http_get, http_post};
 use harness::process::Node;
 use proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -23,13 +22,7 @@ use tonic::{Code, Request};
 
 /// A node whose ports 2379 and 2380 are bound to `blue` and `green`.
 fn node_with_listeners(flags: &[&str]) -> Node {
-    let ip = address();
-    let (blue, green) = (format!("{ip}=blue"), format!("{ip}:2380=green"));
-    launch::ready(launch::spawn(
-        ip,
-        &[ip],
-        &[&["--etcd-listen", &blue, "--etcd-listen", &green], flags].concat(),
-    ))
+    launch::node_with(&[&["--etcd-listen", "{ip}=blue", "--etcd-listen", "{ip}:2380=green"], flags].concat())
 }
 
 fn port(node: &Node, port: u16) -> Channel {
@@ -63,7 +56,7 @@ async fn bound_users_share_an_endpoint_and_see_nothing_of_each_other() {
     kv.put(by(&green, write("green"))).await.unwrap();
     assert_eq!(watch.next().await.unwrap().events[0].kv.as_ref().unwrap().value, "green");
     let headers = [("authorization", green.as_str())];
-    let json = http1::post((node.ip(), 8000).into(), "/v3/kv/range", &headers, r#"{"key":"aw=="}"#).await;
+    let json = http_post((node.ip(), 8000).into(), "/v3/kv/range", &headers, r#"{"key":"aw=="}"#).await;
     assert!(json.body.contains("Z3JlZW4="), "{}", json.body);
 
     let mut maintenance = MaintenanceClient::new(channel(&node));
@@ -150,7 +143,7 @@ async fn a_quota_raises_the_alarm_of_its_own_key_space_only() {
         let mut raised = Vec::new();
         for number in [2379, 2380, 8000] {
             let alarm = MaintenanceClient::new(port(&node, number)).alarm(AlarmRequest::default()).await;
-            let health = http1::get((node.ip(), number).into(), "/health").await;
+            let health = http_get((node.ip(), number).into(), "/health").await;
             let is_raised = !alarm.unwrap().into_inner().alarms.is_empty();
             assert_eq!(health.body.contains("ALARM NOSPACE"), is_raised, "{}", health.body);
             raised.extend(is_raised.then_some(number));

@@ -1,7 +1,6 @@
 //! Ranges, transactions and watch events that exceed the size of one page or one peer message.
 
 use super::{Watch, everything, kv, put, range_op, watch_everything};
-use crate::common::http1;
 use crate::common::launch;
 use bytes::Bytes;
 use client::{Client, Span};
@@ -36,7 +35,7 @@ fn keys_of(range: &RangeResponse) -> Vec<String> {
 /// Watches a key that is never written, through the JSON gateway, until the response is dropped.
 async fn json_watch(node: &Node) -> http::Response<Incoming> {
     let body = r#"{"create_request":{"key":"eg=="}}"#;
-    let response = http1::open(node.client_addr(), "POST", "/v3/watch", &[], body).await.unwrap();
+    let response = harness::http::send(node.client_addr(), "POST", "/v3/watch", &[], body).await.unwrap();
     assert_eq!(response.status(), 200);
     response
 }
@@ -62,7 +61,7 @@ async fn assert_lists_in_pages(kv: &mut KvClient<Channel>, keys: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn more_than_64_mib_can_be_listed_and_its_deletion_watched() {
     // With two nodes, one of them gets everything from the other in peer messages.
     let nodes = launch::ring::<2>();
@@ -141,7 +140,7 @@ async fn watchers_count_towards_the_memory_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
     let node = launch::node_with(&["--max-memory", "100MiB"]);
     let create = WatchCreateRequest { key: vec![b'k'; VALUE_BYTES].into(), ..Default::default() };

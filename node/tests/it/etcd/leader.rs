@@ -31,7 +31,7 @@ async fn status(node: &Node) -> StatusResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_none() {
     let nodes = launch::ring::<3>();
     let node = &nodes[0];
@@ -92,7 +92,7 @@ async fn without_a_quorum_only_clients_that_require_a_leader_are_told_there_is_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask test runs it"]
+#[ignore = "slow"]
 async fn a_watch_that_is_created_without_a_quorum_gets_every_later_event_once() {
     let nodes = launch::ring::<3>();
     let (node, mut kv) = (&nodes[0], kv(&nodes[0]));
@@ -127,6 +127,7 @@ async fn a_watch_that_is_created_without_a_quorum_gets_every_later_event_once() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_that_has_left_sends_its_clients_elsewhere() {
     let nodes = launch::ring::<2>();
     let node = &nodes[1];
@@ -173,6 +174,7 @@ async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_watch_does_not_continue_across_a_salvage() {
     let mut nodes = Vec::from(launch::ring::<3>());
     let mut kv = kv(&nodes[0]);

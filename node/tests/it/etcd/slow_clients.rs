@@ -4,7 +4,6 @@ use super::{TIMEOUT, Watch, everything, put, watch_everything};
 use crate::common::http2::{self, DATA, END_STREAM, SETTINGS};
 use crate::common::launch;
 use core::time::Duration;
-use harness::address::address;
 use harness::process::Node;
 use prost::Message;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -33,9 +32,7 @@ fn slow(node: &Node) -> Channel {
 
 /// A node with 5 MB in the key space `slow`, and its resident memory.
 async fn filled_node() -> (Node, u64) {
-    let ip = address();
-    let flags = ["--etcd-listen", &format!("{ip}=slow"), "--max-memory", "64MiB"];
-    let node = launch::ready(launch::spawn(ip, &[ip], &flags));
+    let node = launch::node_with(&["--etcd-listen", "{ip}=slow", "--max-memory", "64MiB"]);
     let mut kv = KvClient::new(slow(&node));
     for number in 0..KEYS {
         put(&mut kv, &format!("k{number}"), vec![b'v'; 100_000]).await;
@@ -62,6 +59,7 @@ async fn assert_others_have_room(node: &Node, before_mib: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn watchers_that_do_not_read_their_history_leave_memory_for_other_tenants() {
     let (node, before_mib) = filled_node().await;
     let mut watches = Vec::new();
@@ -80,6 +78,7 @@ async fn watchers_that_do_not_read_their_history_leave_memory_for_other_tenants(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn snapshots_that_are_not_read_leave_memory_for_other_tenants() {
     let (node, before_mib) = filled_node().await;
     let (mut snapshots, mut refused) = (Vec::new(), 0);
@@ -97,6 +96,7 @@ async fn snapshots_that_are_not_read_leave_memory_for_other_tenants() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn uploads_that_stall_on_new_connections_leave_memory_for_other_tenants() {
     let (node, before_mib) = filled_node().await;
     let mut upload = start_of_put(1_400_000);
@@ -112,6 +112,7 @@ async fn uploads_that_stall_on_new_connections_leave_memory_for_other_tenants() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_upload_that_was_admitted_is_not_refused_halfway() {
     let (node, _) = filled_node().await;
     let request =
@@ -143,6 +144,7 @@ async fn an_upload_that_was_admitted_is_not_refused_halfway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_burst_of_ranges_is_not_built_at_once() {
     let nodes = launch::ring::<3>();
     let mut kv = super::kv(&nodes[0]);

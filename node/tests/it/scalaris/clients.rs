@@ -1,6 +1,16 @@
 //! The quirks of each Scalaris client, and requests that none of them would send.
 
 use super::*;
+use serde_json::Value as Json;
+
+/// Whether a body is a call without an id, or a batch of such calls.
+fn has_only_notifications(body: &str) -> bool {
+    let is_notification = |call: &Json| call["method"].is_string() && call.get("id").is_none();
+    match serde_json::from_str(body) {
+        Ok(Json::Array(calls)) => !calls.is_empty() && calls.iter().all(is_notification),
+        other => other.as_ref().is_ok_and(is_notification),
+    }
+}
 
 socket_tests! {
     fn the_python_client_encodes_its_whole_body_and_keeps_its_connection(t) {
@@ -169,7 +179,8 @@ socket_tests! {
             let answer = socket.borrow_mut().post(path, &body);
             prop_assert!(answer.head.starts_with("HTTP/1.1 200 OK\r\n"), "{}", answer.head);
             let line = answer.body.strip_suffix('\n').unwrap();
-            prop_assert!(line.is_empty() || serde_json::from_str::<serde_json::Value>(line).is_ok(), "{line}");
+            let is_json = !line.contains('\n') && serde_json::from_str::<Json>(line).is_ok();
+            prop_assert!(is_json || line.is_empty() && has_only_notifications(&body), "{line:?}");
             Ok(())
         });
         answered.unwrap();

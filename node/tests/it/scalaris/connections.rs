@@ -25,8 +25,11 @@ fn written(id: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_closed_connection_is_released_even_if_the_core_never_replies() {
-    let mut stream = tokio::net::TcpStream::connect(server(None).await).await.unwrap();
+    let node = FaultyNode::start().await;
+    node.inject(|_| Some(Fault::Hold));
+    let mut stream = tokio::net::TcpStream::connect(node.addr).await.unwrap();
     stream.write_all(write("", "").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     stream.shutdown().await.unwrap();
@@ -49,7 +52,7 @@ socket_tests! {
         let id = |n: u64| format!("{n:015000}");
         let is_done = |n: u64| (0..1000).any(|_| {
             std::thread::sleep(Duration::from_millis(1));
-            t.node.changes.load(Ordering::SeqCst) == n
+            t.node.changes() == n
         });
         let held_up = (1..10_000).find(|n| {
             t.socket.send(write(&id(*n), "").as_bytes());
@@ -90,7 +93,7 @@ socket_tests! {
         other.send(count(1, "Connection: TE\r\n").as_bytes());
         other.answer();
         let seen = |a: RawResponse| (a.head.split("Date: ").next().map(str::to_owned), a.body);
-        for key in ["k", DEAD_KEY, LOST_KEY, crate::common::LOCKED_KEY] {
+        for key in ["k", DEAD_KEY, LOST_KEY, LOCKED_KEY] {
             for value in ["7".to_owned(), r#""a\"\nü""#.to_owned(), format!("\"{}\"", "v".repeat(20_000))] {
                 let write = format!(r#""write","params":["{key}",{{"type":"as_is","value":{value}}}]"#);
                 for call in [write, format!(r#""read","params":["{key}"]"#)] {

@@ -7,6 +7,7 @@ use std::fs;
 use std::process::Command;
 
 #[test]
+#[ignore = "needs bash"]
 fn pasting_the_fix_of_a_permission_error_adds_that_permission_and_keeps_the_others() {
     let ring = NodeWithUsers::start();
     let keys = ["orders/1", "-a b", "it's $HOME; `echo`\n\u{1b}[1m ä"];
