@@ -440,12 +440,12 @@ proptest! {
         for (key, text) in [(&key, &text), (&text, &key)] {
             let json = json!({ "key": key, "collection": text, "value": key }).to_string();
             prop_assert_eq!(round_trip(json.as_bytes()), [(key.clone().into_bytes(), Value::string(key))]);
-            // The first letter keeps an apostrophe from being the guard of a formula.
-            let (key, text) = (format!("a{key}"), format!("a{text}"));
-            let csv = format!("key,value\n\"{}\",\"{}\"", key.replace('"', "\"\""), text.replace('"', "\"\""));
-            prop_assert_eq!(round_trip(csv.as_bytes()), [(key.clone().into_bytes(), Value::string(&text))]);
             // Without quotes, the row may be invalid.
-            round_trip(format!("key,value\n{},{}", &key[1..], &text[1..]).as_bytes());
+            round_trip(format!("key,value\n{key},{text}").as_bytes());
+            // Text has no NUL, and the first letter keeps an apostrophe from being the guard of a formula.
+            let [key, text] = [key, text].map(|cell| format!("a{}", cell.replace('\0', "")));
+            let csv = format!("key,value\n\"{}\",\"{}\"", key.replace('"', "\"\""), text.replace('"', "\"\""));
+            prop_assert_eq!(round_trip(csv.as_bytes()), [(key.into_bytes(), Value::string(&text))]);
         }
     }
 
