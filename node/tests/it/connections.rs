@@ -1,8 +1,8 @@
 //! What real clients do to a connection: bursts, cancellations, odd authorities and half-closes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::http2::{self, DATA, END_STREAM, RST_STREAM, WINDOW_UPDATE, literal};
-use crate::common::launch::{self, wait};
+use crate::common::http2::{self, DATA, END_STREAM, HEADERS, PING, RST_STREAM, WINDOW_UPDATE, literal};
+use crate::common::launch::{self, Requests, wait};
 use bytes::BytesMut;
 use harness::process::Node;
 use prost::Message;
@@ -55,6 +55,8 @@ fn all_streams_on_offer_can_be_opened_at_once() {
 #[test]
 fn a_burst_of_small_messages_on_one_stream_is_served() {
     let node = launch::node();
+    // The first call of etcd's API enables its fast path.
+    assert_eq!(node.http("POST", "/v3/lease/grant", &[], r#"{"TTL":600}"#).status, 200);
     // Acknowledging the node's SETTINGS opens the larger stream window.
     let ack = http2::frame(http2::SETTINGS, 1, 0, &[]);
     let mut burst = [http2::preface(), ack, http2::call(1, "/etcdserverpb.Lease/LeaseKeepAlive")].concat();
@@ -72,6 +74,10 @@ fn a_burst_of_small_messages_on_one_stream_is_served() {
             (DATA, 1) => received.extend_from_slice(&frame.payload),
             // The put was sent last, so the node has read the whole burst.
             (DATA, 3) => socket.write_all(&http2::frame(WINDOW_UPDATE, 0, 1, &[1, 0, 0, 0])).unwrap(),
+            (HEADERS, 1) => {
+                assert_eq!(frame.flags & END_STREAM, 0, "it ends after {} renewals", renewed.len())
+            }
+            (PING, _) => socket.write_all(&http2::frame(PING, 1, 0, &frame.payload)).unwrap(),
             _ => {}
         }
         while let Some(message) = take_message(&mut received) {
@@ -89,7 +95,7 @@ fn a_backlog_of_cancelled_calls_does_not_close_the_connection() {
     let mut backlog = http2::preface();
     for stream in (1..40_000).step_by(2) {
         // POST, http, /: short enough for thousands to fit into the socket's buffer.
-        backlog.extend(http2::frame(http2::HEADERS, 4, stream, &[0x83, 0x86, 0x84]));
+        backlog.extend(http2::frame(HEADERS, 4, stream, &[0x83, 0x86, 0x84]));
         backlog.extend(http2::frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
     }
     backlog.extend([http2::call(40_001, PUT), http2::message(40_001, END_STREAM, &put())].concat());
