@@ -12,6 +12,8 @@ ARG RUST=rust:1.95-bookworm
 # An empty directory. Without a shell, only COPY can give it an owner.
 FROM scratch AS empty
 WORKDIR /data
+# Buildah keeps the directory only if a later step creates a layer. Each context has one of these files.
+COPY LICENS[E] kvnod[e] /
 
 # What both images have in common. No shell, no libc, no user database: the user is a number.
 FROM scratch AS base
