@@ -28,7 +28,7 @@ jobs:
   full:
     needs: list
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:

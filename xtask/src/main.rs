@@ -8,8 +8,13 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   dist             build the static binary that is shipped, and print its path
   image [TAG]      build a container image from that binary, without a registry (default tag: kvnode)
   packages         build the archive and the Debian package from that binary, into target/packages
-  test [ARGS]      run all tests, including the system tests; ARGS go to cargo test
-  test --gate      run what cargo test runs, and one system test for each feature and protocol
+  test [SUITE [FILTER]...]
+                   run all tests, or those of one suite:
+                     quick    what cargo test --workspace runs
+                     slow     the tests that it ignores, except those of core
+                     core     the long tests of the simulator and of Paxos, optimised
+                     system   the end-to-end tests and chaos runs
+                     gate     the main system tests, against the README's quick build
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions [COMMIT]
@@ -20,7 +25,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
                    a store (kvnode, etcd), a size (3, 5) or a fault (paused, inbound, outbound, link, stalled-disk,
                    full-disk, dead, crash-loop, deleted-data)
 
-test, chaos, mixed-versions and lasting-faults build a static release binary, unless WIRE_TEST_BINARY names one.";
+The system tests, chaos, mixed-versions and lasting-faults build a static release binary, unless WIRE_TEST_BINARY names one.";
 
 /// The exit code of a chaos run that is not possible.
 const CHAOS_SKIPPED: u8 = 77;
@@ -48,9 +53,8 @@ fn main() -> ExitCode {
         ["image"] => image("kvnode"),
         ["image", tag] if !tag.starts_with('-') => image(tag),
         ["packages"] => packages(),
-        ["test"] => test_all(),
-        ["test", "--gate", args @ ..] => cargo_test("gate", args),
-        ["test", args @ ..] => cargo_test("full", args),
+        ["test"] => ["quick", "slow", "core", "system"].map(|suite| test(suite, &[])).into_iter().collect(),
+        ["test", suite, filters @ ..] => test(suite, filters),
         ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
         ["chaos", args @ ..] => run(&mut release_run("kvnode-chaos", args)),
         ["mixed-versions"] => mixed_versions(None),
@@ -116,27 +120,39 @@ fn packages() -> Result {
     run(script("deploy/debian/build").args([&binary, &folder]))
 }
 
-fn binary_under_test() -> Result<PathBuf> {
-    std::env::var_os("WIRE_TEST_BINARY").map_or_else(|| build_static("release"), |given| Ok(given.into()))
+fn binary_under_test(profile: &str) -> Result<PathBuf> {
+    std::env::var_os("WIRE_TEST_BINARY").map_or_else(|| build_static(profile), |given| Ok(given.into()))
 }
 
-/// `scope` is a value of `WIRE_TEST_SCOPE`: `gate` or `full`.
-fn cargo_test(scope: &str, args: &[&str]) -> Result {
-    let binary = binary_under_test()?;
+fn test(suite: &str, filters: &[&str]) -> Result {
+    match suite {
+        "quick" => run(cargo_test("--workspace --").args(filters)),
+        "slow" => run(cargo_test("--workspace --lib --test it --test wal -- --ignored").args(filters)),
+        "core" => {
+            run(cargo_test("--release -p kvnode-sim -p kvnode-paxos --tests -- --ignored").args(filters))
+        }
+        "system" => system_tests("full", "release", filters),
+        "gate" => system_tests("gate", "quick", filters),
+        _ => Err(Error::Message(format!("there is no suite {suite}; cargo xtask help lists them"))),
+    }
+}
+
+/// `scope` is a value of `WIRE_TEST_SCOPE`.
+fn system_tests(scope: &str, profile: &str, filters: &[&str]) -> Result {
+    let binary = binary_under_test(profile)?;
     if build_previous("dev", None).is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
-    run(cargo()
-        .args(["test", "--workspace", "--locked", "--no-fail-fast"])
-        .args(args)
+    run(cargo_test("--workspace --test e2e --test short --")
+        .args(filters)
         .env("WIRE_TEST_BINARY", binary)
         .env("WIRE_TEST_SCOPE", scope))
 }
 
-fn test_all() -> Result {
-    let result = cargo_test("full", &[]);
-    // The slow integration tests, which a plain `cargo test` ignores.
-    result.and(cargo_test("full", &["--test", "it", "--", "--ignored"]))
+fn cargo_test(args: &str) -> Command {
+    let mut command = cargo();
+    command.args(["test", "--locked", "--no-fail-fast"]).args(args.split(' '));
+    command
 }
 
 fn mixed_versions(commit: Option<&str>) -> Result {
@@ -151,9 +167,11 @@ fn mixed_versions(commit: Option<&str>) -> Result {
             }
         }
     }
-    ["previous_release", "release_0_3", "life_cycle::", "upgrade_paths::"].into_iter().try_for_each(
-        |filter| run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1").envs(previous_release(commit))),
-    )
+    ["previous_release", "release_0_3", "compatibility::", "life_cycle::", "upgrade_paths::"]
+        .into_iter()
+        .try_for_each(|filter| {
+            run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1").envs(previous_release(commit)))
+        })
 }
 
 fn lasting_faults(parts: &[&str]) -> Result {
@@ -166,7 +184,7 @@ fn lasting_faults(parts: &[&str]) -> Result {
 fn e2e(filter: &str) -> Result<Command> {
     let mut command = cargo();
     command.args(["test", "--workspace", "--locked", "--test", "e2e", "--", filter]);
-    command.env("WIRE_TEST_BINARY", binary_under_test()?);
+    command.env("WIRE_TEST_BINARY", binary_under_test("release")?);
     Ok(command)
 }
 

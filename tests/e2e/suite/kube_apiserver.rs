@@ -3,7 +3,7 @@
 //! `kube-apiserver`, `kubeadm` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it with 1 GiB of
 //! secrets instead of 70 MB, which takes about 10 GiB of memory:
 //!
-//!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test --test e2e kube_apiserver::it_restarts
+//!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test system kube_apiserver::it_restarts
 
 pub(crate) mod key_spaces;
 pub(crate) mod kubeadm;
