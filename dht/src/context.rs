@@ -1,50 +1,42 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 
 pub(crate) mod boots;
+pub(crate) mod disk;
 pub(crate) mod fitness;
 pub(crate) mod journal;
 mod links;
-pub(crate) mod overrides;
+mod memory;
+mod overrides;
 pub(crate) mod peers;
 mod placement;
 mod ranking;
-pub(crate) mod refusals;
 mod restarts;
 mod round_trips;
-pub(crate) mod space;
-pub(crate) mod syncs;
 
 use crate::config::Config;
-use crate::context::refusals::RefusedWrites;
 use boots::Boots;
 use core::time::Duration;
+use disk::DiskState;
 use journal::Journal;
 use links::Links;
-use messages::api::{Degradation, Effect, Event, Phase, Reply, RequestId};
+use memory::MemoryState;
+use messages::api::{Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
 use messages::trace::Trace;
-use overrides::Overrides;
 use paxos::{BOOT_SHIFT, ProcessState};
 use peers::Peers;
+use placement::PlacementView;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use ranking::Ranking;
-use restarts::Restarts;
-use ring::lookup_cache::LookupCache;
-use ring::members::{Impairment, MemberState, Members};
-use ring::placement::{HashRing, Placement};
-use ring::{NodeId, NodeKind, NodeRef, PartitionId, Partitions, RingId, Time};
-use space::SpaceBudget;
-use std::collections::{BTreeMap, VecDeque};
+use ring::members::{MemberState, Members};
+use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
+use std::collections::VecDeque;
 use store::{CommandResult, Key, SessionSeq};
-use syncs::Syncs;
 
 /// A node that has been dead for this long is no longer expected to return.
 pub(crate) const GONE_AFTER: Duration = Duration::from_secs(30);
-
-/// Once this many effects wait for a stalled disk, further messages that would have to wait are dropped.
-const HELD_EFFECTS_MAX: usize = 4096;
 
 /// A log entry that this node's gateway has asked for.
 #[derive(Clone, Copy, Debug)]
@@ -67,32 +59,16 @@ pub(crate) struct Context {
     pub(crate) partitions: Partitions,
     pub(crate) ring: Option<RingId>,
     pub(crate) members: Members,
-    /// The computed placement on the members that hold replicas.
-    pub(crate) placement: Placement,
-    pub(crate) overrides: Overrides,
-    /// Results of Chord lookups, which are made only in large rings.
-    pub(crate) lookup_cache: LookupCache,
-    /// Members that should not lead partitions, each with the reason.
-    pub(crate) degraded: Vec<(NodeRef, Degradation)>,
+    pub(crate) placement: PlacementView,
     ranking: Ranking,
-    /// When the inputs to placement last changed. `placement_version` counts those changes.
-    pub(crate) placement_changed_at: Time,
-    pub(crate) placement_version: u64,
     pub(crate) process: ProcessState,
     pub(crate) peers: Peers,
     pub(crate) links: Links,
     pub(crate) boots: Boots,
     /// `None` on a memory-only node.
     pub(crate) journal: Option<Box<Journal>>,
-    pub(crate) syncs: Syncs,
-    pub(crate) is_disk_full: bool,
-    pub(crate) is_disk_gone: bool,
-    pub(crate) disk_space: SpaceBudget,
-    pub(crate) restarts: Restarts,
-    /// The members that were impaired when the placement was last refreshed.
-    impaired: Vec<(NodeId, Impairment)>,
-    /// Whether this node has ever known a durable member, itself included.
-    pub(crate) has_durable: bool,
+    pub(crate) disk: DiskState,
+    pub(crate) memory: MemoryState,
     started_at: Time,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) effects: VecDeque<Effect>,
@@ -102,12 +78,6 @@ pub(crate) struct Context {
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
     /// The trace context of the current input.
     pub(crate) trace: Option<Trace>,
-    /// Bytes held by this gateway's pending operations and by incomplete incoming snapshots.
-    pub(crate) in_flight_bytes: usize,
-    /// The part of the memory limit that the process is using outside the core.
-    pub(crate) external_bytes: usize,
-    /// Writes refused for lack of memory, by this node as leader or to this node as gateway.
-    pub(crate) refused_writes: RefusedWrites,
     pub(crate) rounds: Rounds,
     pub(crate) totals: Totals,
     last_id: u64,
@@ -131,34 +101,21 @@ impl Context {
             partitions,
             ring: None,
             members,
-            placement: Placement::new(partitions, HashRing::new(), BTreeMap::new()),
-            overrides: Overrides::default(),
-            lookup_cache: LookupCache::default(),
-            degraded: Vec::new(),
+            placement: PlacementView::new(me, partitions, now),
             ranking: Ranking::default(),
-            placement_changed_at: now,
-            placement_version: 0,
             process: ProcessState::new(me),
             peers: Peers::new(),
             links: Links::default(),
             boots: Boots::after(Vec::new(), 0, me.id.0),
             journal: None,
-            syncs: Syncs::default(),
-            is_disk_full: false,
-            is_disk_gone: false,
-            disk_space: SpaceBudget::default(),
-            restarts: Restarts::default(),
-            impaired: Vec::new(),
-            has_durable: me.id.kind() != NodeKind::Memory,
+            disk: DiskState::default(),
+            memory: MemoryState::default(),
             started_at: now,
             rng,
             effects: VecDeque::new(),
             loopback: VecDeque::new(),
             local_results: VecDeque::new(),
             trace: None,
-            in_flight_bytes: 0,
-            external_bytes: 0,
-            refused_writes: RefusedWrites::default(),
             rounds: Rounds::default(),
             totals: Totals::default(),
             last_id: 0,
@@ -195,27 +152,6 @@ impl Context {
         self.emit(why);
     }
 
-    /// Whether the batch in flight is overdue, or no batch will be synced again.
-    pub(crate) fn is_disk_stalled(&self) -> bool {
-        self.is_sync_slower_than(self.config.disk_stall_after)
-    }
-
-    /// Whether the batch in flight has taken this long, or no batch will be synced again.
-    pub(crate) fn is_sync_slower_than(&self, limit: Duration) -> bool {
-        let issued_at = self.journal.as_ref().and_then(|j| Some(j.in_flight.as_ref()?.1));
-        self.is_disk_gone || issued_at.is_some_and(|at| self.now.since(at) >= limit)
-    }
-
-    /// Whether the disk has stalled, and no more messages may wait for it.
-    pub(crate) fn is_disk_backlogged(&self) -> bool {
-        self.journal.as_ref().is_some_and(|j| j.held_count() >= HELD_EFFECTS_MAX) && self.is_disk_stalled()
-    }
-
-    /// How long recent syncs took; zero on a memory-only node.
-    pub(crate) fn sync_latency(&self) -> Duration {
-        self.journal.as_ref().map_or(Duration::ZERO, |j| j.sync_latency.max(self.syncs.usual()))
-    }
-
     pub(crate) fn send(&mut self, to: NodeRef, message: Message) {
         self.send_traced(self.trace, to, message);
     }
@@ -244,7 +180,8 @@ impl Context {
     /// The current address of a message's receiver, or `None` if the message is to be dropped.
     #[inline]
     fn route(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
-        if !self.has_durable || message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
+        if !self.placement.has_durable() || message.is_cross_ring() || matches!(message, Message::Greeting(_))
+        {
             return Some(to);
         }
         if let Some(m) = self.members.get(to.id).filter(|_| to.id.is_durable()) {
@@ -304,7 +241,7 @@ impl Context {
 
     /// Whether a node should lead partitions: it is responsive and not degraded.
     pub(crate) fn is_eligible_leader(&self, id: NodeId) -> bool {
-        self.is_responsive(id) && !self.degraded.iter().any(|(n, _)| n.id == id) && !self.avoids_leading(id)
+        self.is_responsive(id) && !self.degraded().iter().any(|(n, _)| n.id == id) && !self.avoids_leading(id)
     }
 
     /// Whether a node is stopping or has a slow disk.
@@ -321,7 +258,9 @@ impl Context {
             Some(m) => m.info.incarnation,
             None if gateway == self.me.id => self.members.me().incarnation,
             // A restart forgets the memory-only nodes that were gone by then.
-            None => return self.is_gone(gateway) || self.has_durable && self.uptime() >= GONE_AFTER,
+            None => {
+                return self.is_gone(gateway) || self.placement.has_durable() && self.uptime() >= GONE_AFTER;
+            }
         };
         self.is_gone(gateway) || gateway.is_durable() && nonce >> BOOT_SHIFT < incarnation >> BOOT_SHIFT
     }

@@ -51,7 +51,7 @@ impl WalWriter {
     /// Whether the next batch has to include the node's state.
     pub(crate) fn needs_node_record(&self, ctx: &Context) -> bool {
         ctx.journal.as_ref().is_some_and(|j| j.has_node_changed)
-            || self.node_inputs != (ctx.placement_version, ctx.members.has_data())
+            || self.node_inputs != (ctx.placement.version(), ctx.members.has_data())
     }
 
     /// The next batch, if one is due and none is in flight. `node` is the node's state if it has changed, and
@@ -65,13 +65,13 @@ impl WalWriter {
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
-        ctx.disk_space.in_flight_bytes = core::mem::take(&mut journal.batch_bytes);
-        let saves_space = ctx.disk_space.is_exhausted() && !journal.next.has_barrier;
+        ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
+        let saves_space = ctx.disk.is_exhausted() && !journal.next.has_barrier;
         if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
             journal.has_node_changed = false;
             // Still write the decided indexes. A replica that restarts without them may need a snapshot.
             journal.is_lazy_due |= !journal.lazy.is_empty();
-            self.node_inputs = (ctx.placement_version, ctx.members.has_data());
+            self.node_inputs = (ctx.placement.version(), ctx.members.has_data());
         }
         journal.is_lazy_due |= node.is_some() || !journal.records.is_empty();
         if journal.is_lazy_due || !journal.dirty.is_empty() {
@@ -82,7 +82,7 @@ impl WalWriter {
             }
         }
         let record_count = journal.records.len();
-        if !ctx.disk_space.is_exhausted() {
+        if !ctx.disk.is_exhausted() {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
         }
@@ -103,7 +103,7 @@ impl WalWriter {
         if let Some(node) = node {
             journal.records.push(WalRecord::Node(Box::new(node.clone())));
             self.node = (node, number);
-            self.node_inputs = (ctx.placement_version, ctx.members.has_data());
+            self.node_inputs = (ctx.placement.version(), ctx.members.has_data());
         }
         self.issue(ctx)
     }
@@ -141,11 +141,10 @@ impl WalWriter {
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, replicas: &mut Replicas, end_position: u64) {
         let Some(journal) = &mut ctx.journal else { return };
         let Some((completion, issued_at)) = journal.in_flight.take() else { return };
-        ctx.syncs.record(ctx.now, issued_at);
+        ctx.disk.on_synced(ctx.now, issued_at);
         let latency = ctx.now.since(issued_at).min(ctx.config.disk_stall_after);
         journal.sync_latency = latency.max((journal.sync_latency * 7 + latency) / 8);
         journal.head.position = end_position;
-        ctx.disk_space.in_flight_bytes = 0;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
             // Batches without votes are left out, or reporting and storing marks would keep two disks busy.

@@ -358,7 +358,7 @@ impl Gateway {
                     Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
                         // As leader this node has counted the refusal already.
                         if rejection == Rejection::Full && from.id != ctx.me.id {
-                            ctx.refused_writes.record(ctx.now);
+                            ctx.memory.record_refusal(ctx.now);
                         }
                         if o.unanswered.is_empty() {
                             self.complete(ctx, op_id, OperationResult::Rejected(rejection));

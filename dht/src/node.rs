@@ -212,7 +212,7 @@ impl DhtNode {
 
     /// Sets how much of the memory limit the process uses outside the core, which is unavailable for writes.
     pub fn set_external_bytes(&mut self, bytes: usize) {
-        self.ctx.external_bytes = bytes;
+        self.ctx.memory.set_external_bytes(bytes);
     }
 
     /// Whether to accept this message from a sender in `ring`. From outside, only cross-ring messages pass.
@@ -222,7 +222,7 @@ impl DhtNode {
 
     fn begin_input(&mut self, now: Time) {
         self.advance_clock(now);
-        self.ctx.in_flight_bytes = self.in_flight_bytes();
+        self.ctx.memory.set_in_flight_bytes(self.in_flight_bytes());
         self.needs_flush = true;
     }
 

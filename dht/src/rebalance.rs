@@ -83,10 +83,10 @@ impl Rebalancer {
 
     /// Schedules a check of all partitions for when the placement has stopped changing.
     pub(crate) fn on_placement_change(&mut self, ctx: &Context) {
-        if self.notified_version != ctx.placement_version {
-            self.notified_version = ctx.placement_version;
+        if self.notified_version != ctx.placement.version() {
+            self.notified_version = ctx.placement.version();
             self.schedule_stray_check(ctx);
-            self.schedule(ctx.placement_changed_at + ctx.config.rebalance_delay);
+            self.schedule(ctx.placement.changed_at() + ctx.config.rebalance_delay);
         }
     }
 
@@ -113,12 +113,12 @@ impl Rebalancer {
             return;
         }
         self.next_check = None;
-        let stable_at = ctx.placement_changed_at + ctx.config.rebalance_delay;
+        let stable_at = ctx.placement.changed_at() + ctx.config.rebalance_delay;
         if stable_at > ctx.now && self.checked_version > 0 {
             return self.schedule(stable_at);
         }
-        if self.checked_version != ctx.placement_version {
-            self.checked_version = ctx.placement_version;
+        if self.checked_version != ctx.placement.version() {
+            self.checked_version = ctx.placement.version();
             self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
             self.next_hint = ctx.now;
             // There may be a new node, which knows none.
@@ -183,7 +183,7 @@ impl Rebalancer {
         let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
         let has_dead = present.iter().any(|n| ctx.process.is_dead(n.id));
         let can_wait = || {
-            let holds = |n: &NodeRef| ctx.placement.holder(n.id).is_some();
+            let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
             !has_dead
                 && present.len() == targets.len()
                 && present.iter().all(holds)

@@ -307,7 +307,7 @@ impl Replicas {
         }
         if let Some(rejection) = rejection {
             if rejection == Rejection::Full {
-                ctx.refused_writes.record(ctx.now);
+                ctx.memory.record_refusal(ctx.now);
             }
             return caller.respond(ctx, AttemptResult::Rejected(rejection));
         }
@@ -497,7 +497,7 @@ impl Replicas {
                 p.start_expiry(ctx);
                 self.end_election(id);
                 self.schedule_tick(ctx, id);
-                if ctx.has_durable {
+                if ctx.placement.has_durable() {
                     // Their gateways may have restarted while there was no leader.
                     self.close_dead_sessions(ctx, id);
                 }

@@ -7,9 +7,6 @@ use ring::NodeId;
 use ring::members::{Impairment, Standing};
 use store::Command;
 
-/// A disk hangs, and is not merely slow, when a sync takes this many times as long as usual.
-const HANG_FACTOR: u32 = 3;
-
 /// How well a member would lead, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeaderRank {
@@ -30,12 +27,12 @@ impl Context {
     pub(crate) fn impairment(&self, id: NodeId) -> Option<Impairment> {
         if id != self.me.id {
             self.members.get(id)?.info.impairment()
-        } else if self.is_disk_gone {
+        } else if self.disk.is_gone() {
             Some(Impairment::DiskGone)
         } else if self.is_disk_stalled() {
             Some(Impairment::DiskStalled)
         } else {
-            self.is_disk_full.then_some(Impairment::DiskFull)
+            self.disk.is_full().then_some(Impairment::DiskFull)
         }
     }
 
@@ -53,11 +50,6 @@ impl Context {
     /// Whether a partition has a quorum without the members that are down, are stopping or have a disk that stalls.
     pub(crate) fn has_prompt_quorum(&self, log: &Replica<Command>) -> bool {
         log.has_quorum(&self.process, |id| self.can_vote(id) && !self.avoids_leading(id))
-    }
-
-    /// Whether this node's disk has stalled for much longer than its syncs usually take.
-    pub(crate) fn is_disk_hanging(&self) -> bool {
-        self.is_disk_stalled() && self.is_sync_slower_than(self.syncs.usual() * HANG_FACTOR)
     }
 
     /// Whether a member's syncs usually take about as long as a stall. It then still votes where the quorum needs it.
@@ -92,7 +84,7 @@ impl Context {
             LeaderRank::Unwilling
         } else if !self.is_healthy(id) {
             LeaderRank::DiskFull
-        } else if self.restarts.is_delayed(id) {
+        } else if self.has_restart_delay(id) {
             LeaderRank::Restarted
         } else if !self.is_eligible_leader(id) {
             LeaderRank::Degraded
@@ -110,24 +102,5 @@ impl Context {
             self.members.iter().filter(|m| m.info.node.addr == self.me.addr).count()
         };
         self.uptime() < delay_after(restarts, self.config.restart_delay)
-    }
-
-    /// The part of this node's memory limit that is available for data.
-    pub(crate) fn data_bytes_max(&self) -> usize {
-        self.config.memory_bytes_max.saturating_sub(self.external_bytes)
-    }
-
-    /// Whether so much waits for the next sync that this node takes no further `bytes` for it. Small writes have a
-    /// share of their own, so that large ones cannot stall other partitions.
-    pub(crate) fn is_batch_full(&self, bytes: usize) -> bool {
-        let limit = self.config.wal_batch_bytes_max * if self.config.is_large(bytes) { 1 } else { 2 };
-        self.journal.as_ref().is_some_and(|j| j.batch_bytes >= limit)
-    }
-
-    /// Counts bytes that the next batch will hold.
-    pub(crate) fn count_for_batch(&mut self, bytes: usize) {
-        if let Some(journal) = &mut self.journal {
-            journal.batch_bytes += bytes;
-        }
     }
 }

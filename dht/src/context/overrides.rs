@@ -34,6 +34,10 @@ impl Overrides {
         self.known.insert(new.partition, (new, now));
     }
 
+    pub(crate) fn clear(&mut self) {
+        self.known.clear();
+    }
+
     /// Forgets the overrides whose last announcement is too old.
     pub(crate) fn expire(&mut self, is_expired: impl Fn(Time) -> bool) {
         self.known.retain(|_, (_, at)| !is_expired(*at));

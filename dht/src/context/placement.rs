@@ -1,17 +1,75 @@
 //! Where this node thinks that each partition should be.
 
 use super::Context;
-use messages::api::Event;
-use ring::members::{MemberInfo, MemberState, find_degraded};
+use super::overrides::Overrides;
+use ring::lookup_cache::LookupCache;
+use ring::members::{MemberInfo, MemberState};
 use ring::profile::Overlap;
-use ring::{HashRing, NodeId, NodeRef, PartitionId, Placement};
+use ring::{HashRing, NodeId, NodeKind, NodeRef, PartitionId, Partitions, Placement, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The computed placement, and what refines it.
+#[derive(Debug)]
+pub(crate) struct PlacementView {
+    computed: Placement,
+    overrides: Overrides,
+    lookup_cache: LookupCache,
+    changed_at: Time,
+    version: u64,
+    has_durable: bool,
+}
+
+impl PlacementView {
+    pub(super) fn new(me: NodeRef, partitions: Partitions, now: Time) -> PlacementView {
+        PlacementView {
+            computed: Placement::new(partitions, HashRing::new(), BTreeMap::new()),
+            overrides: Overrides::default(),
+            lookup_cache: LookupCache::default(),
+            changed_at: now,
+            version: 0,
+            has_durable: me.id.kind() != NodeKind::Memory,
+        }
+    }
+
+    /// The placement on the members that hold replicas, without overrides.
+    pub(crate) fn computed(&self) -> &Placement {
+        &self.computed
+    }
+
+    pub(crate) fn overrides(&self) -> &Overrides {
+        &self.overrides
+    }
+
+    pub(crate) fn overrides_mut(&mut self) -> &mut Overrides {
+        &mut self.overrides
+    }
+
+    /// Results of Chord lookups, which are made only in large rings.
+    pub(crate) fn lookups_mut(&mut self) -> &mut LookupCache {
+        &mut self.lookup_cache
+    }
+
+    /// When the inputs to placement last changed.
+    pub(crate) fn changed_at(&self) -> Time {
+        self.changed_at
+    }
+
+    /// Counts the changes of the inputs to placement.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether this node has ever known a durable member, itself included.
+    pub(crate) fn has_durable(&self) -> bool {
+        self.has_durable
+    }
+}
 
 impl Context {
     /// The nodes that hold replicas, by position.
     pub(crate) fn hash_ring(&self) -> &HashRing {
-        self.placement.hash_ring()
+        self.placement.computed.hash_ring()
     }
 
     /// The entry of this node or of another member.
@@ -36,14 +94,14 @@ impl Context {
     /// move partitions back.
     pub(crate) fn is_placement_provisional(&self) -> bool {
         self.is_balanced()
-            && !self.placement.has_all_profiles()
+            && !self.placement.computed.has_all_profiles()
             && self.hash_ring().len() > usize::from(self.partitions.space().replicas())
     }
 
     /// Whether the ring is so large that the member table may lag behind Chord. A durable ring never counts as such,
     /// because Chord knows nothing about absent members.
     fn is_large(&self) -> bool {
-        !self.has_durable && self.hash_ring().len() > self.config.table_members_max
+        !self.placement.has_durable && self.hash_ring().len() > self.config.table_members_max
     }
 
     /// Whether the placement is computed from the member table. In a large ring at level 0, Chord provides it.
@@ -54,9 +112,9 @@ impl Context {
     /// A partition's placement according to the member table and any override. Good enough for display at any ring
     /// size.
     pub(crate) fn table_placement(&self, partition: PartitionId) -> Vec<NodeRef> {
-        match self.overrides.members(partition) {
-            [] => self.placement.members(partition),
-            wanted => self.placement.overridden(partition, wanted),
+        match self.placement.overrides.members(partition) {
+            [] => self.placement.computed.members(partition),
+            wanted => self.placement.computed.overridden(partition, wanted),
         }
     }
 
@@ -88,7 +146,11 @@ impl Context {
     /// The nodes that Chord has found at a partition's positions.
     fn looked_up(&self, partition: PartitionId) -> Option<Vec<NodeRef>> {
         let stays = |id| self.member_info(id).is_none_or(|m| m.state == MemberState::Alive);
-        self.lookup_cache.target_members(partition, self.partitions.space().replicas().into(), stays)
+        self.placement.lookup_cache.target_members(
+            partition,
+            self.partitions.space().replicas().into(),
+            stays,
+        )
     }
 
     /// The nodes that a gateway asks for a partition's leader. In a large ring, a retry also asks the nodes that
@@ -96,9 +158,9 @@ impl Context {
     pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_retry: bool) -> Vec<NodeRef> {
         let mut nodes = self.target_members(partition);
         if !self.uses_member_table() {
-            self.lookup_cache.request_lookup(partition, self.now);
+            self.placement.lookup_cache.request_lookup(partition, self.now);
         } else if is_retry && self.is_large() {
-            self.lookup_cache.request_lookup(partition, self.now);
+            self.placement.lookup_cache.request_lookup(partition, self.now);
             let mut found = self.looked_up(partition).unwrap_or_default();
             found.retain(|n| !nodes.contains(n));
             nodes.extend(found);
@@ -113,19 +175,9 @@ impl Context {
 
     /// Updates the placement, the list of degraded members and the ranking from the member table.
     pub(crate) fn refresh_placement(&mut self) {
-        // Absent members count for the median, or each restart of a crashing one could move leadership between the others.
-        let absent: Vec<&MemberInfo> = self.members.absent().map(|m| &m.info).collect();
-        let mut degraded = find_degraded(self.members.live_infos().chain(absent.iter().copied()));
-        degraded.retain(|(node, _)| absent.iter().all(|m| m.node.id != node.id));
-        let impaired: Vec<_> =
-            self.members.live_infos().filter_map(|m| Some((m.node.id, m.impairment()?))).collect();
-        let mut has_changed = degraded != self.degraded || impaired != self.impaired;
-        self.impaired = impaired;
-        let before = core::mem::replace(&mut self.degraded, degraded.clone());
-        for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
-            self.emit(Event::MemberDegraded(node, why));
-        }
-        self.has_durable = self.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
+        let mut has_changed = self.refresh_faults();
+        self.placement.has_durable =
+            self.placement.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
         let replicas = usize::from(self.partitions.space().replicas());
         if let Some(holders) = self.members.poll_hash_ring(self.now, replicas, self.config.replace_after) {
             let profile = |(_, n): (_, NodeRef)| Some((n.id, self.member_info(n.id)?.profile.clone()?));
@@ -134,8 +186,9 @@ impl Context {
             } else {
                 BTreeMap::new()
             };
-            if !self.placement.is_of(self.partitions, &holders, &profiles) {
-                (self.placement, has_changed) = (Placement::new(self.partitions, holders, profiles), true);
+            if !self.placement.computed.is_of(self.partitions, &holders, &profiles) {
+                (self.placement.computed, has_changed) =
+                    (Placement::new(self.partitions, holders, profiles), true);
             }
         }
         if self.refresh_ranking() || has_changed {
@@ -145,7 +198,7 @@ impl Context {
 
     /// Makes the leaders on this node check their members and their own eligibility.
     pub(crate) fn recheck_placement(&mut self) {
-        self.placement_changed_at = self.now;
-        self.placement_version += 1;
+        self.placement.changed_at = self.now;
+        self.placement.version += 1;
     }
 }

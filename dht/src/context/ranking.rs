@@ -5,18 +5,61 @@
 //! 2. No member is outranked while one has an older protocol, because that one would hand leadership back.
 
 use super::Context;
-use ring::members::{MemberInfo, Standing};
+use super::restarts::Restarts;
+use messages::api::{Degradation, Event};
+use ring::members::{Impairment, MemberInfo, Standing, find_degraded};
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeMap;
 
 /// The members that would lead worse than others.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct Ranking {
     is_in_force: bool,
     outranked: BTreeMap<NodeId, Standing>,
+    degraded: Vec<(NodeRef, Degradation)>,
+    /// The members that were impaired at the last refresh.
+    impaired: Vec<(NodeId, Impairment)>,
+    restarts: Restarts,
 }
 
 impl Context {
+    /// Updates the degraded and the impaired members from the member table, and returns whether they have changed.
+    pub(super) fn refresh_faults(&mut self) -> bool {
+        // Absent members count for the median, or each restart of a crashing one could move leadership between the others.
+        let absent: Vec<&MemberInfo> = self.members.absent().map(|m| &m.info).collect();
+        let mut degraded = find_degraded(self.members.live_infos().chain(absent.iter().copied()));
+        degraded.retain(|(node, _)| absent.iter().all(|m| m.node.id != node.id));
+        let impaired: Vec<_> =
+            self.members.live_infos().filter_map(|m| Some((m.node.id, m.impairment()?))).collect();
+        let has_changed = degraded != self.ranking.degraded || impaired != self.ranking.impaired;
+        self.ranking.impaired = impaired;
+        let before = core::mem::replace(&mut self.ranking.degraded, degraded.clone());
+        for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
+            self.emit(Event::MemberDegraded(node, why));
+        }
+        has_changed
+    }
+
+    /// Members that should not lead partitions, each with the reason.
+    pub(crate) fn degraded(&self) -> &[(NodeRef, Degradation)] {
+        &self.ranking.degraded
+    }
+
+    pub(crate) fn record_restart(&mut self, node: NodeRef) {
+        self.ranking.restarts.record(self.now, node);
+    }
+
+    pub(super) fn has_restart_delay(&self, id: NodeId) -> bool {
+        self.ranking.restarts.is_delayed(id)
+    }
+
+    /// Lets the restarted members lead whose delay has passed.
+    pub(crate) fn end_restart_delays(&mut self) {
+        if self.ranking.restarts.expire(self.now, self.config.restart_delay) {
+            self.recheck_placement();
+        }
+    }
+
     /// Updates the ranking from the member table, and returns whether leaders may have to move.
     pub(super) fn refresh_ranking(&mut self) -> bool {
         // An entry that was read from disk has no report until its member has been greeted.
@@ -24,16 +67,17 @@ impl Context {
             self.members.live_infos().all(|m| m.leadership.is_some() || self.is_ungreeted(m.node.id));
         let standings = self.members.live_infos().filter_map(|m| Some((m.node.id, m.fitness()?.standing)));
         let best = self.live_holders().filter_map(MemberInfo::fitness).map(|f| f.standing).min();
-        let outranked = standings
+        let outranked: BTreeMap<_, _> = standings
             .filter(|(_, standing)| is_in_force && best.is_some_and(|best| *standing > best))
             .collect();
-        let before = core::mem::replace(&mut self.ranking, Ranking { is_in_force, outranked });
-        before != self.ranking
+        let has_changed = self.ranking.is_in_force != is_in_force || self.ranking.outranked != outranked;
+        (self.ranking.is_in_force, self.ranking.outranked) = (is_in_force, outranked);
+        has_changed
     }
 
     /// The members that the placement gives replicas, without the dead ones.
     pub(crate) fn live_holders(&self) -> impl Iterator<Item = &MemberInfo> + Clone {
-        self.members.live_infos().filter(|m| self.placement.holder(m.node.id).is_some())
+        self.members.live_infos().filter(|m| self.placement.computed().holder(m.node.id).is_some())
     }
 
     /// A member's standing, if another member has a better one.

@@ -110,7 +110,7 @@ impl FitnessReporter {
             },
             is_caught_up,
             distance_ms: distance.map(|d| steady_ms(before.distance_ms.unwrap_or(0), d)),
-            sync_ms: steady_ms(before.sync_ms, ctx.syncs.usual()),
+            sync_ms: steady_ms(before.sync_ms, ctx.disk.usual_sync()),
             full_links: own_full_links(ctx),
         };
         if fitness != *before {
@@ -155,8 +155,8 @@ fn shortest_distance(ctx: &Context) -> Option<Duration> {
 
 /// Whether this node keeps syncing, and a majority of the members is much faster at it.
 fn is_slow_to_sync(ctx: &Context) -> bool {
-    let own = ctx.syncs.usual();
-    if own <= SLOW_SYNC_MARGIN || ctx.now.since(ctx.syncs.completed_at) > own + ONSET / 3 {
+    let own = ctx.disk.usual_sync();
+    if own <= SLOW_SYNC_MARGIN || ctx.now.since(ctx.disk.synced_at()) > own + ONSET / 3 {
         return false;
     }
     let reports = ctx.live_holders().filter_map(MemberInfo::fitness);

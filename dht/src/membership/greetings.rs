@@ -40,7 +40,8 @@ pub(crate) struct Greetings {
 impl Greetings {
     /// Schedules a round, because a member may not be up to date.
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
-        let is_needed = ctx.has_durable || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
+        let is_needed =
+            ctx.placement.has_durable() || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
         if is_needed && ctx.config.peer_protocol_max >= 3 {
             self.next_round = Some(ctx.now + delay);
         }
@@ -131,7 +132,7 @@ fn greet(ctx: &mut Context, to: NodeRef) {
         feature_level_max: ctx.config.feature_level_max(),
         mark: ctx.boots.current(),
         // An older protocol has no other way to say that the disk is full.
-        avoids_leading: ctx.avoids_leading(ctx.me.id) || ctx.is_disk_full && ctx.peers.protocol(to.id) < 4,
+        avoids_leading: ctx.avoids_leading(ctx.me.id) || ctx.disk.is_full() && ctx.peers.protocol(to.id) < 4,
         retired: ctx.peers.retired.iter().copied().collect(),
         revision: ctx.peers.revision,
     };
@@ -210,7 +211,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     }
     let is_new_boot = before.as_ref().map_or(mark.boot > 0, |b| b.boot < mark.boot);
     if is_new_boot && before.is_some() {
-        ctx.restarts.record(ctx.now, from);
+        ctx.record_restart(from);
         // It may have been back before it was suspected, and it no longer leads anything.
         replicas.on_node_lost(ctx, from.id);
     }

@@ -57,12 +57,12 @@ impl Routing {
                 self.process_outputs(ctx, &mut chord);
             }
             *self = Routing { joined_as, ..Routing::default() };
-            ctx.lookup_cache = LookupCache::default();
+            *ctx.placement.lookups_mut() = LookupCache::default();
             if let Some((_, position)) = joined_as {
                 self.begin(ctx, position, true);
             }
         }
-        while let Some(id) = ctx.lookup_cache.poll_pending() {
+        while let Some(id) = ctx.placement.lookups_mut().poll_pending() {
             self.look_up(ctx, [id].into());
         }
     }
@@ -209,7 +209,7 @@ fn peer(info: &MemberInfo) -> Peer {
 
 /// Caches the successors of a partition's position in one slot.
 fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
-    if ctx.lookup_cache.record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect())
+    if ctx.placement.lookups_mut().record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect())
         && !ctx.is_balanced()
     {
         ctx.recheck_placement();

@@ -5,7 +5,6 @@ use crate::admin::forced_recovery;
 use crate::admin::inspection;
 use crate::admin::removal;
 use crate::context::GONE_AFTER;
-use crate::context::overrides::Overrides;
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
 use crate::membership::greetings;
@@ -205,7 +204,7 @@ impl DhtNode {
         self.gateway.forget_ring(&mut self.ctx);
         self.snapshots = SnapshotTransfers::default();
         self.snapshot_sender = SnapshotSender::default();
-        self.ctx.overrides = Overrides::default();
+        self.ctx.placement.overrides_mut().clear();
         self.ctx.peers.states.clear();
         self.ctx.peers.pending_removals.clear();
         self.greetings.schedule(&self.ctx, Duration::ZERO);
@@ -368,7 +367,7 @@ impl DhtNode {
         if let (MemberEvent::Up(_), Some(node)) = (event, node) {
             let is_predecessor = |m: &Member| m.info.node.addr == node.addr && m.info.node.id != id;
             if !id.is_durable() && ctx.members.iter().any(is_predecessor) {
-                ctx.restarts.record(ctx.now, node);
+                ctx.record_restart(node);
             }
             // Earlier members at the same address may be dead, and a probe can now prove it.
             let at_address = ctx.members.iter().map(|m| m.info.node).filter(|n| n.addr == node.addr);
@@ -434,7 +433,7 @@ impl DhtNode {
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
         self.gateway.doubt_sessions_after_outage(ctx, gone < self.gone);
         // A session may be opened after its gateway has restarted, by an entry that was still undecided.
-        let is_sweep_due = ctx.has_durable && ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
+        let is_sweep_due = ctx.placement.has_durable() && ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
         if is_sweep_due {
             self.sessions_swept_at = ctx.now;
         }
@@ -453,16 +452,14 @@ impl DhtNode {
         let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
         // A member of an older protocol does not learn that this node is impaired.
-        let is_full = is_full || ctx.is_disk_full && ctx.has_member_without_health();
+        let is_full = is_full || ctx.disk.is_full() && ctx.has_member_without_health();
         let (late_ms, packet_bytes) =
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
         let load = self.snapshots.room.reported(load);
         ctx.members.set_relay_candidates(self.routing.neighbours());
-        if ctx.restarts.expire(ctx.now, ctx.config.restart_delay) {
-            ctx.recheck_placement();
-        }
+        ctx.end_restart_delays();
         let health = self.check_health();
         let ctx = &mut self.ctx;
         ctx.members.update_me(ctx.now, |m| {

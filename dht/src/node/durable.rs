@@ -117,7 +117,7 @@ impl DhtNode {
     /// Sets whether the disk is nearly full. The node is then impaired, and votes while its reserve lasts.
     pub fn set_disk_full(&mut self, is_full: bool) {
         let ctx = &mut self.ctx;
-        if core::mem::replace(&mut ctx.is_disk_full, is_full) == is_full {
+        if !ctx.disk.set_full(is_full) {
             return;
         }
         // The other leaders go on using this node's reserve until they know.
@@ -129,13 +129,13 @@ impl DhtNode {
 
     /// Reports that the WAL's files were deleted or replaced. No further sync completes, so the node votes no more.
     pub fn set_disk_gone(&mut self) {
-        self.ctx.is_disk_gone = true;
+        self.ctx.disk.set_gone();
     }
 
     /// Sets the space that is left for the WAL. When it is exhausted, checkpoints pause, because they could use up the
     /// preallocated space before they free anything, and elections and deletes need it.
     pub fn set_wal_space(&mut self, space: WalSpace) {
-        self.ctx.disk_space.set(space);
+        self.ctx.disk.set_space(space);
     }
 
     /// Whether this node lists `node` as a durable member that is declared dead.

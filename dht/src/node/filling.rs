@@ -53,8 +53,14 @@ impl DhtNode {
     fn missing_targets(&self) -> BTreeSet<PartitionId> {
         let ctx = &self.ctx;
         let is_missing = |id: &PartitionId| !self.is_member_of(*id);
-        if ctx.uses_member_table() && ctx.overrides.iter().next().is_none() {
-            return ctx.placement.partitions_on(ctx.me.id).into_iter().filter(is_missing).collect();
+        if ctx.uses_member_table() && ctx.placement.overrides().iter().next().is_none() {
+            return ctx
+                .placement
+                .computed()
+                .partitions_on(ctx.me.id)
+                .into_iter()
+                .filter(is_missing)
+                .collect();
         }
         let is_target = |id: &PartitionId| ctx.target_members(*id).iter().any(|n| n.id == ctx.me.id);
         ctx.partitions.all().filter(is_missing).filter(is_target).collect()
@@ -71,7 +77,9 @@ impl DhtNode {
             || self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_gone(m.info.node.id));
         let (mut endangered, mut has_loss) = (BTreeSet::new(), false);
         for c in self.configurations() {
-            if self.is_member_of(c.partition) || ctx.has_durable && !targets.contains(&c.partition) {
+            if self.is_member_of(c.partition)
+                || ctx.placement.has_durable() && !targets.contains(&c.partition)
+            {
                 continue;
             }
             let (is_lost, is_doubtful) = match c.is_presumed {
@@ -120,7 +128,7 @@ impl DhtNode {
         }
         let (ctx, room) = (&self.ctx, &mut self.snapshots.room);
         let is_open = room.stage == FillStage::Restoring
-            || !ctx.has_durable && live_claims(ctx).any(|(_, claims)| claims.is_restoring);
+            || !ctx.placement.has_durable() && live_claims(ctx).any(|(_, claims)| claims.is_restoring);
         if core::mem::replace(&mut room.is_reserve_open, is_open) != is_open {
             self.next_load_report = ctx.now;
         }

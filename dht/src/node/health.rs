@@ -2,7 +2,8 @@
 
 use super::DhtNode;
 use super::configurations::{claimants, do_all_claim};
-use crate::context::{Context, space};
+use crate::context::Context;
+use crate::context::disk::space;
 use crate::partition::Partition;
 use core::time::Duration;
 use messages::Event;

@@ -136,7 +136,7 @@ impl DhtNode {
             members_alive: alive.len(),
             members_lost: lost + suspected,
             members_suspected: suspected,
-            degraded: ctx.degraded.clone(),
+            degraded: ctx.degraded().to_vec(),
             tolerated_failures: s.tolerated,
             is_fully_replicated: s.under_replicated == 0,
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
@@ -146,7 +146,7 @@ impl DhtNode {
             leases: ring::to_u64(self.replicas.leases()),
             bytes: ring::to_u64(self.replicas.bytes()),
             bytes_max: u64::try_from(ctx.config.memory_bytes_max).unwrap_or(u64::MAX),
-            writes_refused: ctx.refused_writes.recent(ctx.now),
+            writes_refused: ctx.memory.recent_refusals(ctx.now),
             replicas: self.replicas.iter().count(),
             operations_open: self.gateway.count(),
             foreign_ring: self.joining.other_ring(ctx),
@@ -172,7 +172,8 @@ impl DhtNode {
     fn durability_status(&self, configurations: &[Configuration]) -> DurabilityStatus {
         let ctx = &self.ctx;
         let is_volatile = |c: &&Configuration| {
-            !ctx.has_durable || c.members.iter().filter(|id| !id.is_durable()).count() > c.members.len() / 2
+            !ctx.placement.has_durable()
+                || c.members.iter().filter(|id| !id.is_durable()).count() > c.members.len() / 2
         };
         DurabilityStatus {
             feature_level: ctx.peers.feature_level,
@@ -182,7 +183,7 @@ impl DhtNode {
             partitions_volatile: configurations.iter().filter(is_volatile).count(),
             partitions_recovering: self.replicas.recovering_count(),
             partitions_damaged: self.replicas.damaged.len(),
-            is_disk_full: ctx.is_disk_full,
+            is_disk_full: ctx.disk.is_full(),
             is_disk_stalled: ctx.peers.has_slow_disk,
         }
     }

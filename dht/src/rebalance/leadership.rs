@@ -1,8 +1,8 @@
 //! Moves the leadership of a partition to the member that should have it.
 
 use crate::context::Context;
+use crate::context::disk::SYNC_MAX;
 use crate::context::fitness::LeaderRank;
-use crate::context::syncs::SYNC_MAX;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -104,7 +104,7 @@ fn successor(ctx: &Context, members: impl Iterator<Item = NodeRef>, is_urgent: b
 /// Whether a handover does more good than harm. An election that needs a slow vote interrupts the reads, which need no
 /// disk, and the next leader's writes would wait for the same vote.
 fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
-    let must_go = ctx.peers.is_stopping || ctx.is_disk_full || ctx.members.me().state != MemberState::Alive;
+    let must_go = ctx.peers.is_stopping || ctx.disk.is_full() || ctx.members.me().state != MemberState::Alive;
     let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);
     must_go
         || ctx.has_prompt_quorum(&p.log)

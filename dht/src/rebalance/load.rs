@@ -74,7 +74,7 @@ fn is_settled(ctx: &Context, replicas: &Replicas) -> bool {
 
 /// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
-    let (computed, present) = (ctx.placement.members(p.id), p.log.members());
+    let (computed, present) = (ctx.placement.computed().members(p.id), p.log.members());
     let share =
         |n: &NodeRef, bytes| share_with(ctx.member_info(n.id).map(|m| m.load).unwrap_or_default(), bytes);
     let leaving = present.nodes.iter().filter(|n| !computed.contains(n)).map(|n| share(n, 0)).min();
@@ -130,7 +130,7 @@ impl LoadBalancer {
         }
         let rounds = u32::try_from(ctx.hash_ring().len().div_ceil(ANNOUNCE_MEMBERS)).unwrap_or(1).max(1);
         let now = ctx.now;
-        ctx.overrides.expire(|at| now.since(at) > ROUND * rounds * ANNOUNCEMENTS_MISSED_MAX);
+        ctx.placement.overrides_mut().expire(|at| now.since(at) > ROUND * rounds * ANNOUNCEMENTS_MISSED_MAX);
         if self.next_announcement <= now {
             self.next_announcement = now + ROUND * rounds;
             overrides::announce(ctx, replicas);
@@ -180,7 +180,8 @@ impl LoadBalancer {
         };
         let is_receiver = |m: &&MemberInfo| {
             let id = m.node.id;
-            let is_holder = id != ctx.me.id && ctx.placement.holder(id).is_some() && ctx.is_responsive(id);
+            let is_holder =
+                id != ctx.me.id && ctx.placement.computed().holder(id).is_some() && ctx.is_responsive(id);
             is_holder && !m.is_full && m.impairment().is_none() && can_take(m.load, 0)
         };
         let candidates: Vec<&Partition> = replicas.iter().filter(is_worth_moving).collect();
@@ -251,7 +252,7 @@ impl LoadBalancer {
         leader: NodeRef,
         request: BalanceMessage,
     ) {
-        if !ctx.is_disk_full
+        if !ctx.disk.is_full()
             && may_move(ctx)
             && self.next_replica_accept <= ctx.now
             && is_settled(ctx, replicas)
@@ -273,7 +274,7 @@ impl LoadBalancer {
             };
             p.log.is_serving()
                 && !p.records.placement_override().is_empty()
-                && ctx.placement.members(p.id).iter().all(can_take)
+                && ctx.placement.computed().members(p.id).iter().all(can_take)
                 && returns_evenly(ctx, p)
         };
         let quiet =
@@ -312,7 +313,8 @@ impl LoadBalancer {
             BalanceMessage::Overrides(mut all) => {
                 let replicas = usize::from(ctx.partitions.space().replicas());
                 all.retain(|o| ctx.partitions.contains(o.partition) && o.members.len() <= replicas);
-                all.into_iter().for_each(|announced| ctx.overrides.on_announced(ctx.now, announced));
+                all.into_iter()
+                    .for_each(|announced| ctx.placement.overrides_mut().on_announced(ctx.now, announced));
             }
             _ if !ctx.is_balanced() => {}
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {

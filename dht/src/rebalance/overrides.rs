@@ -16,10 +16,10 @@ use store::Command;
 /// Copies the override of a partition that this node leads to the context. Returns whether that changed it.
 pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
     let members = p.records.placement_override();
-    let has_changed = ctx.overrides.members(p.id) != members;
+    let has_changed = ctx.placement.overrides().members(p.id) != members;
     if has_changed || !members.is_empty() {
         let new = PlacementOverride { partition: p.id, index: p.log.chosen(), members: members.to_vec() };
-        ctx.overrides.set(ctx.now, new);
+        ctx.placement.overrides_mut().set(ctx.now, new);
     }
     has_changed
 }
@@ -27,7 +27,7 @@ pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
 /// Sends the overrides of the partitions that this node leads to all members.
 pub(super) fn announce(ctx: &mut Context, replicas: &Replicas) {
     let is_led = |o: &&PlacementOverride| replicas.get(o.partition).is_some_and(|p| p.log.is_serving());
-    let led: Vec<PlacementOverride> = ctx.overrides.iter().filter(is_led).cloned().collect();
+    let led: Vec<PlacementOverride> = ctx.placement.overrides().iter().filter(is_led).cloned().collect();
     if led.is_empty() {
         return;
     }
@@ -47,7 +47,7 @@ pub(super) fn is_proposed(p: &Partition) -> bool {
 /// A partition's target members, if these are its members and all respond.
 pub(super) fn settled_members(ctx: &Context, p: &Partition) -> Option<Vec<NodeRef>> {
     let (targets, present) = (ctx.target_members(p.id), p.log.members());
-    let is_settled = ctx.overrides.members(p.id) == p.records.placement_override()
+    let is_settled = ctx.placement.overrides().members(p.id) == p.records.placement_override()
         && targets.len() == present.nodes.len()
         && targets.iter().all(|n| present.contains(n.id) && ctx.is_responsive(n.id));
     is_settled.then_some(targets)
@@ -56,7 +56,7 @@ pub(super) fn settled_members(ctx: &Context, p: &Partition) -> Option<Vec<NodeRe
 /// Whether a partition with the members `present` survives as much with `next`, and the placement accepts those.
 pub(super) fn is_allowed(ctx: &Context, id: PartitionId, present: &[NodeRef], next: &[NodeRef]) -> bool {
     let ids: Vec<NodeId> = next.iter().map(|n| n.id).collect();
-    ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.overridden(id, &ids) == next
+    ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.computed().overridden(id, &ids) == next
 }
 
 /// Proposes the members that `change` makes of the present ones, if this node leads the partition and may do so.

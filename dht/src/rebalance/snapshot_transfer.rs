@@ -13,8 +13,8 @@
 //! Source: `docs/design/protocol.md`, "Reconfiguration".
 
 use crate::context::Context;
+use crate::context::disk::space;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
-use crate::context::space;
 use crate::rebalance::room::{Room, has_room};
 use crate::rebalance::snapshot_sender::{
     CHECK_INTERVAL, PROBE_NUMBER, aborts_explicitly, outlasts_suspicion, silence_max,
@@ -217,7 +217,7 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        if has_room(self.room.reported(load), bytes) && !ctx.is_disk_full {
+        if has_room(self.room.reported(load), bytes) && !ctx.disk.is_full() {
             return true;
         }
         self.incoming.remove(&id);

@@ -2,7 +2,8 @@
 
 use super::Replicas;
 use super::backlog::Input;
-use crate::context::{Context, space};
+use crate::context::Context;
+use crate::context::disk::space;
 use crate::partition::{Caller, Partition};
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};

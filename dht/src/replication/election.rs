@@ -2,9 +2,9 @@
 
 use super::Replicas;
 use crate::context::Context;
+use crate::context::disk::SYNC_MAX;
+use crate::context::disk::space::is_starved;
 use crate::context::fitness::LeaderRank;
-use crate::context::space::is_starved;
-use crate::context::syncs::SYNC_MAX;
 use crate::partition::Partition;
 use core::time::Duration;
 use messages::counters::RoundKind;

@@ -50,10 +50,7 @@ impl Replicas {
 
     /// The headroom: the memory limit minus live data, requests and responses.
     fn headroom_bytes(&self, ctx: &Context) -> usize {
-        ctx.config
-            .memory_bytes_max
-            .saturating_sub(self.live_bytes() + ctx.in_flight_bytes)
-            .saturating_sub(ctx.external_bytes)
+        ctx.data_bytes_max().saturating_sub(self.live_bytes() + ctx.memory.in_flight_bytes())
     }
 
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
@@ -89,7 +86,7 @@ impl Replicas {
         // The reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition over
         // or has learnt that the other disks are full too.
         let leads_better = |n: &NodeRef| ctx.leader_rank(n.id) < LeaderRank::DiskFull;
-        let saves_reserve = ctx.is_disk_full && p.log.members().nodes.iter().any(leads_better);
+        let saves_reserve = ctx.disk.is_full() && p.log.members().nodes.iter().any(leads_better);
         let fits = !is_member_full && !saves_reserve && size + self.reclaimable_bytes() < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None
@@ -136,7 +133,7 @@ impl Replicas {
 /// Whether some member's disk is full, and the members that have space are no quorum.
 fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
     let is_full = |id| ctx.impairment(id) == Some(Impairment::DiskFull);
-    ctx.has_durable
+    ctx.placement.has_durable()
         && p.log.members().nodes.iter().any(|n| is_full(n.id) && ctx.is_live(n.id))
         && !p.log.has_quorum(&ctx.process, |id| ctx.is_healthy(id))
 }

@@ -7,7 +7,7 @@
 //! 1. Entries that add no data, such as those of elections and deletes, are never turned away.
 //! 2. Neither are undecided entries for which the quorum needs this node.
 
-use super::Context;
+use crate::context::Context;
 use messages::storage::WalSpace;
 use paxos::{Entry, EntryPayload, Index, PaxosBody, Replica};
 use ring::PartitionId;
@@ -21,10 +21,8 @@ const CHUNK_OVERHEAD_BYTES: usize = 512;
 
 /// The space that is left for a node's WAL.
 #[derive(Debug, Default)]
-pub(crate) struct SpaceBudget {
+pub(super) struct SpaceBudget {
     space: WalSpace,
-    /// The data in the batch that is being written.
-    pub(crate) in_flight_bytes: usize,
     /// What snapshots and entries have taken of the preallocated segment since the space was exhausted.
     snapshot_bytes: usize,
     entry_bytes: usize,
@@ -35,31 +33,30 @@ pub(crate) struct SpaceBudget {
 }
 
 impl SpaceBudget {
-    pub(crate) fn set(&mut self, space: WalSpace) {
+    pub(super) fn set(&mut self, space: WalSpace) {
         if !core::mem::replace(&mut self.space, space).is_exhausted {
             (self.snapshot_bytes, self.entry_bytes) = (0, 0);
         }
     }
 
-    /// Whether only the preallocated space is left, which elections and deletes need.
-    pub(crate) fn is_exhausted(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.space.is_exhausted
     }
 }
 
 /// Whether `bytes` fit into the free space, or else into an allowance of which `taken_bytes` are used.
 fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
-    let (Some(journal), Some(position_max)) = (&ctx.journal, ctx.disk_space.space.position_max) else {
+    let (Some(journal), Some(position_max)) = (&ctx.journal, ctx.disk.budget.space.position_max) else {
         return true;
     };
-    let unsynced_bytes = ctx.disk_space.in_flight_bytes + journal.batch_bytes + bytes;
+    let unsynced_bytes = ctx.disk.in_flight_bytes + journal.batch_bytes + bytes;
     ring::to_u64(unsynced_bytes) <= position_max.saturating_sub(journal.head.position)
         || taken_bytes + bytes <= ctx.config.wal_slack_bytes / ALLOWANCE_DIVISOR
 }
 
 /// Whether it is worth asking for the snapshot of a replica that now has `replica_bytes`.
 pub(crate) fn may_fit_snapshot(ctx: &Context, id: PartitionId, replica_bytes: usize) -> bool {
-    let budget = &ctx.disk_space;
+    let budget = &ctx.disk.budget;
     let refused_bytes = budget.refused_chunks.get(&id).copied().unwrap_or(0);
     fits(ctx, refused_bytes.max(if budget.is_exhausted() { replica_bytes } else { 0 }), budget.snapshot_bytes)
 }
@@ -73,8 +70,8 @@ pub(crate) fn admit_chunk(
 ) -> bool {
     let bytes = chunk.size_bytes() + CHUNK_OVERHEAD_BYTES;
     let fits =
-        fits(ctx, bytes, ctx.disk_space.snapshot_bytes) && (is_member || !ctx.disk_space.is_exhausted());
-    let budget = &mut ctx.disk_space;
+        fits(ctx, bytes, ctx.disk.budget.snapshot_bytes) && (is_member || !ctx.disk.budget.is_exhausted());
+    let budget = &mut ctx.disk.budget;
     if fits {
         budget.refused_chunks.remove(&id);
         budget.snapshot_bytes = budget.snapshot_bytes.saturating_add(bytes);
@@ -118,17 +115,18 @@ pub(crate) fn admit_entries(
     body: &PaxosBody<Command>,
 ) -> bool {
     let bytes = optional_bytes(ctx, log, body);
-    let fits = bytes == 0 || fits(ctx, bytes, ctx.disk_space.entry_bytes);
+    let fits = bytes == 0 || fits(ctx, bytes, ctx.disk.budget.entry_bytes);
     if fits {
-        ctx.disk_space.entry_bytes = ctx.disk_space.entry_bytes.saturating_add(bytes);
+        ctx.disk.budget.entry_bytes = ctx.disk.budget.entry_bytes.saturating_add(bytes);
     } else {
-        ctx.disk_space.refused_entries.insert(id, (log.last(), bytes));
+        ctx.disk.budget.refused_entries.insert(id, (log.last(), bytes));
     }
     fits
 }
 
 /// Whether a replica has no space for its next entries. It then neither hears from its leader nor could lead.
 pub(crate) fn is_starved(ctx: &Context, id: PartitionId, log: &Replica<Command>) -> bool {
-    let refused = ctx.disk_space.refused_entries.get(&id);
-    refused.is_some_and(|(last, bytes)| *last == log.last() && !fits(ctx, *bytes, ctx.disk_space.entry_bytes))
+    let refused = ctx.disk.budget.refused_entries.get(&id);
+    refused
+        .is_some_and(|(last, bytes)| *last == log.last() && !fits(ctx, *bytes, ctx.disk.budget.entry_bytes))
 }

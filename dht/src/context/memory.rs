@@ -1,0 +1,59 @@
+//! The memory that this node uses outside its replicas, and the writes that were refused for lack of memory.
+
+use super::Context;
+use ring::Time;
+use std::collections::VecDeque;
+
+/// A refusal is reported for this many seconds.
+const WINDOW_S: u64 = 60;
+
+/// The inputs to the memory limit that no replica counts.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryState {
+    in_flight_bytes: usize,
+    /// The part of the memory limit that the process is using outside the core.
+    external_bytes: usize,
+    /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
+    refusals: VecDeque<(u64, u64)>,
+}
+
+fn second(now: Time) -> u64 {
+    now.0 / 1_000_000
+}
+
+impl MemoryState {
+    /// Bytes held by this gateway's pending operations and by incomplete incoming snapshots.
+    pub(crate) fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
+    pub(crate) fn set_in_flight_bytes(&mut self, bytes: usize) {
+        self.in_flight_bytes = bytes;
+    }
+
+    pub(crate) fn set_external_bytes(&mut self, bytes: usize) {
+        self.external_bytes = bytes;
+    }
+
+    /// Counts a write that was refused by this node as leader, or to this node as gateway.
+    pub(crate) fn record_refusal(&mut self, now: Time) {
+        let now = second(now);
+        while self.refusals.pop_front_if(|(at, _)| *at + WINDOW_S <= now).is_some() {}
+        match self.refusals.back_mut() {
+            Some((at, count)) if *at == now => *count += 1,
+            Some(_) | None => self.refusals.push_back((now, 1)),
+        }
+    }
+
+    /// The refusals of the last minute.
+    pub(crate) fn recent_refusals(&self, now: Time) -> u64 {
+        self.refusals.iter().filter(|(at, _)| *at + WINDOW_S > second(now)).map(|(_, count)| count).sum()
+    }
+}
+
+impl Context {
+    /// The part of this node's memory limit that is available for data.
+    pub(crate) fn data_bytes_max(&self) -> usize {
+        self.config.memory_bytes_max.saturating_sub(self.memory.external_bytes)
+    }
+}
