@@ -35,6 +35,7 @@ mod round_trip;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod verdict;
 
 pub use claims::Claims;
 pub use degraded::{Degradation, find_degraded};

@@ -1,0 +1,209 @@
+//! A restore is complete or invisible, can be repeated, and never issues a version twice.
+
+use super::support::{
+    ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, load,
+    populate, put_item, restore, revision, write_keys,
+};
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
+use messages::collections::Query;
+use messages::{Reply, Request};
+use sim::hosts::{Hosts, get, put};
+use std::sync::LazyLock;
+use store::backup::BackupEntry;
+use store::restore::RestoreState;
+use store::{Key, StoreError, Value};
+
+static BACKUP: LazyLock<Vec<BackupEntry>> = LazyLock::new(|| {
+    let mut h = empty_ring(1, 3, 3);
+    populate(&mut h);
+    back_up(&mut h, 1).expect("an idle ring is backed up")
+});
+
+fn watch(after: u64) -> Request {
+    Request::Query {
+        collection: Key::new(b"items"),
+        query: Query::Changes { after, include_previous: false },
+    }
+}
+
+fn is_compacted(reply: Option<Reply>) -> bool {
+    matches!(reply, Some(Reply::Queried(result)) if matches!(*result, Err(StoreError::Compacted(_))))
+}
+
+fn version(reply: Reply) -> u64 {
+    let Reply::Changed { version, .. } = reply else { panic!("a write was answered {reply:?}") };
+    version
+}
+
+#[test]
+fn a_restored_ring_has_every_entry_and_continues_above_the_first_version() {
+    for (nodes, replicas) in [(1, 1), (3, 3), (5, 5)] {
+        let mut h = empty_ring(2, nodes, replicas);
+        let old_watcher = h.submit(1, watch(1000));
+        // Keys come before their lease.
+        restore(&mut h, 1, &BACKUP);
+        assert!(is_compacted(h.reply(old_watcher)));
+        assert_eq!(back_up(&mut h, nodes).as_ref(), Ok(&*BACKUP));
+        assert!(version(h.call(1, put("key 000"))) > FIRST_VERSION);
+        assert!(revision(h.call(1, put_item("items", "new"))) > FIRST_VERSION);
+        assert!(revision(h.call(1, put_item("another collection", "new"))) > FIRST_VERSION);
+
+        h.advance_ms(15_000);
+        assert_eq!(back_up(&mut h, 1).map(|all| all.len()), Ok(BACKUP.len() + 2), "something expired early");
+        h.advance_ms(7000);
+        assert_eq!(
+            back_up(&mut h, 1).map(|all| all.len()),
+            Ok(BACKUP.len() - 1),
+            "a TTL or lease did not expire"
+        );
+    }
+}
+
+#[test]
+fn an_interrupted_restore_stays_closed_through_restarts_and_is_repeated() {
+    let mut h = empty_ring(2, 3, 3);
+    let (first, _) = begin_restore(&mut h, 1, 1).expect("the ring is empty");
+    load(&mut h, 1, first, &BACKUP).expect("it loads");
+    h.cut_all_power();
+    h.restart(&ALL);
+    h.start_durable(4, &[1]);
+    h.until("the new node has its replicas", |h| h.is_fully_replicated(4));
+    for request in [get("key 000"), put("key 000"), put_item("items", "new"), watch(1)] {
+        assert!(matches!(h.call(4, request), Reply::Failed(_)));
+    }
+    assert_eq!(back_up(&mut h, 1), Err(BackupError::Restoring));
+    h.advance_ms(30_000);
+
+    // Another backup takes over, and nothing of the first is left.
+    let (second, is_loaded) = begin_restore(&mut h, 2, 2).expect("it takes over");
+    assert!(!is_loaded);
+    assert_eq!(load(&mut h, 1, first, &BACKUP), Err(BackupError::Superseded));
+    let part = &BACKUP[20..];
+    (0..2).for_each(|_| load(&mut h, 3, second, part).expect("a load can be repeated"));
+    (0..2).for_each(|_| {
+        _ = backup_step(&mut h, 4, BackupRequest::FinishRestore { restore: second }).expect("so can this")
+    });
+    for _ in 0..2 {
+        assert_eq!(back_up(&mut h, 1).as_deref(), Ok(part));
+        h.cut_all_power();
+        h.restart(&[1, 2, 3, 4]);
+        h.advance_ms(2000);
+    }
+}
+
+#[test]
+fn a_restore_that_has_opened_some_partitions_only_opens_the_rest() {
+    let mut h = empty_ring(2, 3, 3);
+    let (restore, _) = begin_restore(&mut h, 1, 1).expect("the ring is empty");
+    load(&mut h, 1, restore, &BACKUP).expect("it loads");
+    h.mute(&[1], &[2], "Attempt");
+    assert!(backup_step(&mut h, 1, BackupRequest::FinishRestore { restore }).is_err());
+    h.heal();
+    let closed = |h: &Hosts| h.node(2).partitions().filter(|p| p.records.is_restoring()).count();
+    assert!((1..32).contains(&closed(&h)));
+
+    assert_eq!(begin_restore(&mut h, 2, 2), Err(BackupError::NotEmpty), "another backup cannot complete it");
+    assert_eq!(begin_restore(&mut h, 2, 1), Ok((restore, true)));
+    backup_step(&mut h, 2, BackupRequest::FinishRestore { restore }).expect("it finishes");
+    assert_eq!(back_up(&mut h, 3).as_ref(), Ok(&*BACKUP));
+    assert_eq!(begin_restore(&mut h, 2, 1), Err(BackupError::NotEmpty));
+}
+
+#[test]
+fn a_write_that_races_with_a_restore_is_either_refused_or_kept() {
+    let (mut kept, mut refused) = (0, 0);
+    for delay_ms in 0..24 {
+        let mut h = empty_ring(2, 3, 3);
+        let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
+        let begin = h.submit(1, Request::Backup(Box::new(request)));
+        h.advance_ms(delay_ms);
+        let write = h.put(2, "racing");
+        let (begun, written) = (h.reply(begin), h.reply(write));
+        if matches!(written, Some(Reply::Changed { .. })) {
+            kept += 1;
+            assert_eq!(begun, Some(Reply::Backup(Box::new(Err(BackupError::NotEmpty)))));
+            assert!(h.has(3, "racing"));
+            h.advance_ms(500);
+            assert!(h.node(1).partitions().all(|p| p.records.restore_state() == RestoreState::None));
+        } else {
+            refused += 1;
+            assert!(matches!(begun, Some(Reply::Backup(result)) if result.is_ok()));
+        }
+    }
+    assert!(kept > 0 && refused > 0, "{kept} kept, {refused} refused");
+}
+
+#[test]
+fn restored_versions_outlive_checkpoints_and_the_loss_of_whole_partitions() {
+    let mut h = empty_ring(2, 2, 1);
+    restore(&mut h, 1, &BACKUP);
+    let keys = write_keys(&mut h, 1, "more", 300);
+    h.cut_all_power();
+    h.restart(&[1, 2]);
+    assert!(h.has(1, "key 000"));
+    let versions =
+        |h: &mut Hosts| keys[..40].iter().map(|key| version(h.call(1, put(key)))).collect::<Vec<_>>();
+    let before = versions(&mut h);
+    assert!(before.iter().all(|version| *version > FIRST_VERSION));
+
+    let lost = h.at(2);
+    h.cluster.wipe(2);
+    h.advance_ms(10_000);
+    h.remove(1, lost);
+    h.call(1, Request::ForceRecovery { is_dry_run: false });
+    h.advance_ms(1000);
+    assert!(versions(&mut h).iter().zip(before).all(|(after, before)| *after > before));
+    assert_eq!(h.node(1).partitions().count(), 32);
+    assert!(h.node(1).partitions().all(|p| p.records.version_at(0) > FIRST_VERSION / 2));
+}
+
+#[test]
+fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
+    let mut h = empty_ring(1, 3, 3);
+    populate(&mut h);
+    let before = back_up(&mut h, 1);
+    let request = BackupRequest::RaiseRevision { collection: Key::new(b"items"), above: 5_000_000 };
+    assert_eq!(backup_step(&mut h, 2, request), Ok(BackupReply::Revision(5_000_001)));
+    assert_eq!(back_up(&mut h, 1), before);
+    h.cut_all_power();
+    h.restart(&ALL);
+    h.advance_ms(2000);
+    assert!(is_compacted(Some(h.call(1, watch(4_999_000)))));
+    let current = h.submit(3, watch(5_000_001));
+    assert!(revision(h.call(1, put_item("items", "new"))) > 5_000_001);
+    assert!(matches!(h.reply(current), Some(Reply::Queried(result)) if result.is_ok()));
+}
+
+#[test]
+fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
+    let mut h = empty_ring(2, 3, 3);
+    let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
+    let begin = h.submit(1, Request::Backup(Box::new(request)));
+    let closed = |h: &Hosts| h.node(3).partitions().filter(|p| p.records.is_restoring()).count();
+    let is_inspected =
+        |h: &mut Hosts| h.node(1).partitions().any(|p| p.records.sessions().iter().count() > 0);
+    h.step_until("the restore opens its sessions", is_inspected);
+    h.mute(&[1], &[2], "Attempt");
+    assert!(matches!(h.reply(begin), Some(Reply::Backup(result)) if result.is_err()));
+    h.heal();
+    assert!((1..32).contains(&closed(&h)));
+    let is_written = |i| matches!(h.call(3, put(&format!("key {i}"))), Reply::Changed { .. });
+    assert!((0..30).any(is_written));
+
+    assert_eq!(begin_restore(&mut h, 2, 1), Err(BackupError::NotEmpty));
+    h.advance_ms(500);
+    assert_eq!(closed(&h), 0);
+    assert_eq!(back_up(&mut h, 1).map(|all| all.len()), Ok(1));
+}
+
+#[test]
+fn a_half_restored_ring_answers_no_stale_read() {
+    let mut h = empty_ring(1, 3, 3);
+    let (restore, _) = begin_restore(&mut h, 1, 1).expect("the ring is empty");
+    let entry = BackupEntry::Key { key: Key::new(b"loaded"), value: Value::int(1), version: 5, ttl_ms: None };
+    load(&mut h, 1, restore, &[entry]).expect("it loads");
+    h.advance_ms(1000);
+    for key in ["loaded", "missing"] {
+        assert_no_stale_answer(&mut h, 2, key);
+    }
+}

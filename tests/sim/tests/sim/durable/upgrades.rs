@@ -1,0 +1,193 @@
+//! Upgrades from earlier releases. An *old* node speaks only peer protocol 2, and one of the *previous* release 3.
+
+use super::support::{ALL, assert_has_all, config, hosts, node_record, ring, stats, write_keys};
+use core::time::Duration;
+use dht::Config;
+use messages::message::JoinRefusal;
+use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, WalRecord, WriteBatch};
+use messages::{Event, Reply, Request};
+use sim::hosts::Hosts;
+use sim::network::NetworkConditions;
+use sim::process::Release;
+use sim::volume::{DATA_DIR, DiskSettings, Exit};
+use std::path::Path;
+use std::sync::Arc;
+use storage::DataDir;
+
+fn old_ring(mut h: Hosts) -> Hosts {
+    h.start_old(1, &[1], true);
+    h.write(1, "first");
+    [2, 3].into_iter().for_each(|host| _ = h.start_old(host, &[1], false));
+    h.until("the ring formed", |h| h.is_fully_replicated(3));
+    h
+}
+
+/// Replaces the process of each host in a ring of three.
+fn roll<T>(h: &mut Hosts, hosts: &[u16], start: impl Fn(&mut Hosts, u16) -> T) {
+    for host in hosts {
+        h.leave(*host);
+        start(h, *host);
+        h.until("the node is back", |h| h.is_fully_replicated(3));
+    }
+}
+
+fn upgrade(h: &mut Hosts, hosts: &[u16]) {
+    roll(h, hosts, |h, host| h.start(host, &[1, 2, 3, 4], false));
+}
+
+#[test]
+fn a_durable_node_is_refused_until_the_upgrade_is_finished() {
+    let mut h = old_ring(hosts());
+    h.start_durable(5, &ALL);
+    h.advance_ms(2000);
+    assert_eq!(h.status(5).ring, None, "old nodes have no protocol in common with it");
+
+    h.crash(5);
+    upgrade(&mut h, &ALL);
+    h.start_durable(5, &ALL);
+    h.advance_ms(2000);
+    let is_refusal =
+        |e: &Event| matches!(e, Event::JoinDenied { refusal: JoinRefusal::UpgradeNotFinished, .. });
+    assert!(h.events(5).iter().any(is_refusal) && h.status(5).ring.is_none());
+    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    h.until("the durable node joins", |h| h.is_fully_replicated(4));
+}
+
+#[test]
+fn an_old_node_is_refused_once_the_upgrade_is_finished() {
+    let mut h = ring(hosts(), 1);
+    h.start(2, &[1], false);
+    h.until("the memory-only node joins", |h| h.is_fully_replicated(2));
+    h.start_old(3, &ALL, false);
+    h.advance_ms(5000);
+    assert!(h.events(2).iter().any(|e| matches!(e, Event::OldNodeRefused(_))));
+    assert_eq!(h.status(1).members_alive, 2);
+    assert!(!h.events(3).iter().any(|e| matches!(e, Event::Joined { .. })), "it creates no ring either");
+}
+
+#[test]
+fn a_fully_upgraded_ring_can_be_rolled_back_until_the_upgrade_is_finished() {
+    let mut h = old_ring(hosts());
+    upgrade(&mut h, &ALL);
+    h.advance_ms(5000);
+    assert_eq!(h.finish_upgrade(1, true).level, 0);
+    roll(&mut h, &[2], |h, host| h.start_old(host, &ALL, false));
+    let report = h.finish_upgrade(1, false);
+    assert_eq!((report.level, report.old.len()), (0, 1));
+    roll(&mut h, &[1, 3], |h, host| h.start_old(host, &ALL, false));
+    assert!(h.has(1, "first"));
+}
+
+#[test]
+fn a_node_does_not_start_at_a_feature_level_that_it_does_not_know() {
+    let mut h = ring(hosts(), 1);
+    h.cut_power(1);
+    let record = NodeRecord { feature_level: FEATURE_LEVEL_MAX + 1, ..node_record(&mut h, 1) };
+    let mut batch =
+        WriteBatch { number: 0, retain_from: 0, records: vec![WalRecord::Node(Box::new(record))] };
+    let dir = DataDir::open(Arc::new(h.volume(1).disk().clone()), Path::new(DATA_DIR)).expect("it opens");
+    let replayed = dir.replay(|last, _, _| {
+        (batch.number, batch.retain_from) = (last.number + 1, last.retain_from);
+        Ok::<(), String>(())
+    });
+    let wal = replayed.and_then(|r| r.into_wal(DiskSettings::default().segment_bytes));
+    wal.and_then(|mut wal| wal.append(&batch)).expect("a newer release writes its level");
+    drop(dir);
+
+    let contents = |h: &mut Hosts| {
+        let disk = h.copy(1);
+        disk.files().into_iter().map(|(path, _)| disk.contents(&path)).collect::<Vec<_>>()
+    };
+    let before = contents(&mut h);
+    assert_eq!(h.start_from(1, 1, &[]), Err(Exit::FeatureLevel));
+    assert!(contents(&mut h) == before, "the directory was modified");
+}
+
+/// Restarts durable members one by one with another release.
+fn reinstall(h: &mut Hosts, hosts: &[u16], release: Release) {
+    for host in hosts {
+        let id = h.at(*host);
+        h.stop(*host);
+        h.install(&[*host], release);
+        assert_eq!(h.start_durable(*host, &[]), id);
+        h.until("the node is back", |h| h.is_fully_replicated(3));
+        h.advance_ms(1000);
+    }
+}
+
+#[test]
+fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_is_finished() {
+    let mut h = hosts();
+    h.install(&ALL, Release::V0_3);
+    let mut h = ring(h, 3);
+    reinstall(&mut h, &ALL, Release::Current);
+    let mut keys = write_keys(&mut h, 1, "upgraded", 5);
+    assert_eq!(h.status(1).durability.feature_level, 1);
+
+    reinstall(&mut h, &[2], Release::V0_3);
+    let report = h.finish_upgrade(1, false);
+    assert_eq!((report.level, report.old.len()), (1, 1));
+    keys.extend(write_keys(&mut h, 2, "rolled back", 5));
+
+    reinstall(&mut h, &[2], Release::Current);
+    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    h.until("the level is stored", Hosts::are_disks_idle);
+    h.stop(3);
+    h.install(&[3], Release::V0_3);
+    assert_eq!(h.start_from(3, 3, &[]), Err(Exit::FeatureLevel));
+    assert_has_all(&mut h, 2, &keys);
+}
+
+/// etcd #19557 and #20793.
+#[test]
+fn member_changes_on_the_old_release_hold_after_the_upgrade_and_a_restart() {
+    let mut h = old_ring(Hosts::with(1, Config { partitions: 4, ..config() }));
+    h.start_old(4, &ALL, false);
+    h.until("the fourth node joins", |h| h.is_fully_replicated(4));
+    h.leave(1);
+    let keys = write_keys(&mut h, 2, "key", 10);
+    let members = [2, 3, 4];
+    upgrade(&mut h, &members);
+    assert_eq!(h.finish_upgrade(2, false).level, FEATURE_LEVEL_MAX);
+    roll(&mut h, &members, |h, host| h.start_durable(host, &members));
+    let mut ids = members.map(|host| h.at(host));
+    ids.sort_unstable();
+
+    h.cut_all_power();
+    h.restart(&members);
+    assert_has_all(&mut h, 2, &keys);
+    h.until("the ring is back", |h| h.is_fully_replicated(3));
+    for host in members {
+        let Reply::Members(views) = h.call(host, Request::Members) else { panic!("there are no members") };
+        let mut known: Vec<_> = views.iter().map(|m| m.info.node.id).collect();
+        known.sort_unstable();
+        assert_eq!(known, ids, "at host {host}");
+    }
+}
+
+/// TigerBeetle pull requests 2745 and 2763. The simulator compares the replicas' states at equal indexes.
+#[test]
+fn an_old_node_catches_up_from_a_new_one_and_its_late_messages_do_no_harm() {
+    let mut h = old_ring(Hosts::with(1, Config { log_bytes_max: 0, ..config() }));
+    upgrade(&mut h, &[1, 2]);
+    let installed = stats(&mut h, 3).totals.snapshots_installed;
+    let cut = h.isolate(3);
+    let mut keys = write_keys(&mut h, 1, "missed", 40);
+    h.reconnect(cut);
+    h.cluster.network().set_conditions(NetworkConditions {
+        replay_per_mille: 300,
+        replay_delay_max: Duration::from_secs(20),
+        ..NetworkConditions::reliable(Duration::from_millis(1))
+    });
+    h.until("the old node catches up", |h| h.is_fully_replicated(3) && h.has_applied(3, "missed 039"));
+    assert!(stats(&mut h, 3).totals.snapshots_installed > installed);
+
+    upgrade(&mut h, &[3]);
+    h.heal();
+    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    keys.extend(write_keys(&mut h, 3, "later", 5));
+    h.advance_ms(20_000);
+    assert_has_all(&mut h, 3, &keys);
+    assert!(h.is_fully_replicated(3) && h.cluster.network().tally().replayed > 10);
+    assert_eq!(h.cluster.check_all_records(), Ok(()));
+}

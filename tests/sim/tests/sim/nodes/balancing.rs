@@ -1,0 +1,189 @@
+//! Deviations from the computed placement: full nodes shed partitions, and the leaders of busy collections spread out.
+
+use super::memory::{delete_below, put_in, write};
+use super::placement::{settle, spans_three_zones, three_zones};
+use dht::Config;
+use messages::api::OverrideReason;
+use messages::collections::Query;
+use messages::{Event, Reply, Request};
+use ring::PartitionId;
+use sim::hosts::Hosts;
+use sim::layout::Layout;
+use std::collections::BTreeSet;
+use store::Key;
+
+const LIMIT: usize = 128 << 10;
+const VALUE_BYTES: usize = 600;
+const SIX: [u16; 6] = [1, 2, 3, 4, 5, 6];
+
+fn config() -> Config {
+    let override_hold = core::time::Duration::from_secs(10);
+    Config { partitions: 64, memory_bytes_max: LIMIT, override_hold, ..Config::default() }
+}
+
+/// Every second host has twice the limit.
+fn unequal(seed: u64, config: Config, layout: Layout) -> Hosts {
+    let mut h = Hosts::with(seed, config);
+    h.cluster.set_layout(Layout { sizes: vec![1, 2], ..layout });
+    h
+}
+
+fn collection(n: usize) -> String {
+    format!("collection-{}", n % 20)
+}
+
+/// Grows twenty collections until a write is refused or `percent_max` of all limits is used. Returns that percentage.
+fn fill(h: &mut Hosts, percent_max: usize) -> usize {
+    let percent = |h: &Hosts| {
+        let replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
+        let led = replicas.filter(|p| p.log.is_serving()).map(|p| p.records.bytes());
+        led.sum::<usize>() * 3 * 100 / (9 * LIMIT)
+    };
+    let mut i = 0;
+    while percent(h) < percent_max
+        && write(h, put_in(&collection(i), &format!("key-{i}"), VALUE_BYTES)).is_some()
+    {
+        h.advance_ms(25);
+        i += 1;
+    }
+    percent(h)
+}
+
+fn moves(h: &Hosts) -> Vec<OverrideReason> {
+    let reason = |e: &Event| if let Event::PlacementOverridden(_, why) = e { Some(*why) } else { None };
+    SIX.iter().flat_map(|host| h.events(*host)).filter_map(reason).collect()
+}
+
+fn overridden(h: &Hosts) -> BTreeSet<PartitionId> {
+    let replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
+    replicas.filter(|p| !p.records.placement_override().is_empty()).map(|p| p.id).collect()
+}
+
+#[test]
+fn twenty_large_collections_fill_most_of_six_unequal_nodes() {
+    for seed in 0..2 {
+        let has_zones = seed % 2 == 1;
+        let mut h =
+            unequal(seed, config(), if has_zones { three_zones() } else { Layout::default() }).formed(6);
+        settle(&mut h, &SIX);
+        let percent = fill(&mut h, 100);
+        println!("seed {seed}: {percent} % full after {} moves", moves(&h).len());
+        assert!(percent >= 70, "seed {seed}: only {percent} %");
+        assert!(!has_zones || spans_three_zones(&h));
+    }
+}
+
+#[test]
+fn shedding_ends_and_is_undone_when_the_data_is_deleted() {
+    let mut h = unequal(2, config(), Layout::default()).formed(6);
+    settle(&mut h, &SIX);
+    fill(&mut h, 70);
+    settle(&mut h, &SIX);
+    let (before, shed) = (moves(&h), overridden(&h));
+    assert!(!shed.is_empty() && before.len() <= 20, "{before:?}");
+    h.advance_ms(30_000);
+    assert_eq!((moves(&h), overridden(&h)), (before, shed));
+
+    // A node that has only just joined finds every collection.
+    h.start_gateway(7, &[1]);
+    h.until("it has joined", |h| h.cluster.serving().len() == 7);
+    for n in 0..20 {
+        let reply = h.call(7, delete_below(&collection(n), "z", false));
+        assert!(matches!(&reply, Reply::Edited(edited) if edited.is_ok()), "{reply:?}");
+        // The deleted values are history from the next revision on.
+        write(&mut h, put_in(&collection(n), "small", 1));
+    }
+    h.until("the overrides are removed", |h| overridden(h).is_empty());
+    settle(&mut h, &[1, 2, 3, 4, 5, 6, 7]);
+}
+
+#[test]
+fn zones_and_overrides_survive_a_restart_of_all_nodes() {
+    let mut h = unequal(1, Config { wal_slack_bytes: 16 << 10, ..config() }, three_zones()).formed_durable(6);
+    fill(&mut h, 70);
+    settle(&mut h, &SIX);
+    let transfers = |h: &mut Hosts| h.cluster.coverage().reached().get("message SnapshotChunk").copied();
+    let before = (overridden(&h), transfers(&mut h));
+    assert!(!before.0.is_empty());
+    h.cut_all_power();
+    h.restart(&SIX[..5]);
+    h.advance_ms(3000);
+    h.restart(&SIX[5..]);
+    settle(&mut h, &SIX);
+    assert_eq!((overridden(&h), transfers(&mut h)), before);
+}
+
+#[test]
+fn the_leaders_of_busy_collections_spread_out() {
+    let mut h = Hosts::with(1, Config { busy_operations_per_second: 10, ..config() }).formed(3);
+    settle(&mut h, &[1, 2, 3]);
+    let mut partition_of = |name: &String| match h.call(1, Request::Locate { key: Key::new(name.as_bytes()) })
+    {
+        Reply::Located(location) => location.partition,
+        other => panic!("{other:?}"),
+    };
+    let mut names: Vec<(PartitionId, String)> =
+        (0..20).map(collection).map(|n| (partition_of(&n), n)).collect();
+    let leads = |h: &Hosts, host, id| h.node(host).partitions().any(|p| p.id == id && p.log.is_serving());
+    names.sort();
+    names.dedup_by_key(|name| name.0);
+    names.retain(|(id, _)| leads(&h, 1, *id));
+    names.truncate(3);
+    let led = |h: &Hosts| [1, 2, 3].map(|host| names.iter().filter(|(id, _)| leads(h, host, *id)).count());
+    assert_eq!(led(&h), [3, 0, 0]);
+    for _ in 0..600 {
+        names.iter().for_each(|(_, name)| _ = write(&mut h, put_in(name, "key", 1)));
+        h.advance_ms(35);
+    }
+    assert_eq!((led(&h), moves(&h).len()), ([1, 1, 1], 2));
+    h.until("the leaders return when the collections are idle", |h| led(h) == [3, 0, 0]);
+}
+
+#[test]
+fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
+    let config = Config {
+        partitions: 256,
+        spread_bytes_min: 4 << 10,
+        busy_operations_per_second: 10,
+        ..Config::default()
+    };
+    let mut h = Hosts::with(1, config).formed(3);
+    let names: Vec<String> = (0..100).map(|n| format!("tenant-{n}")).collect();
+    names.iter().for_each(|name| _ = write(&mut h, put_in(name, "data", 20 << 10)));
+    // Reads each key space four times a second. Returns the most that any node then holds, and leads.
+    let load = |h: &mut Hosts, seconds| {
+        let read =
+            |name: &String| Request::Query { collection: Key::new(name.as_bytes()), query: Query::Leases };
+        for _ in 0..seconds * 4 {
+            // In one burst, the reads would raise or lower all rates of a measurement together.
+            let mut reads = Vec::new();
+            for some in names.chunks(4) {
+                reads.extend(some.iter().map(|name| h.submit(1, read(name))));
+                h.advance_ms(10);
+            }
+            reads.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Queried(_)))));
+        }
+        let most = |only_led: bool| {
+            let counts = h.cluster.processes().map(|node| {
+                let replicas = node.machine.partitions().filter(|p| !only_led || p.log.is_serving());
+                replicas.map(|p| p.records.collections().iter().count()).sum::<usize>()
+            });
+            counts.max().unwrap_or(0)
+        };
+        (most(false), most(true))
+    };
+    let before = load(&mut h, 20);
+    (4..=9).for_each(|host| _ = h.start(host, &[1], false));
+    let after = load(&mut h, 60);
+    println!("most key spaces held and led: {before:?} on 3 nodes, {after:?} on 9");
+    assert!(before.0 * 2 >= after.0 * 5 && before.1 * 2 >= after.1 * 5, "{before:?} {after:?}");
+
+    // Nothing moves back and forth, under load or when idle.
+    let settled = moves(&h).len();
+    assert_eq!((load(&mut h, 15), moves(&h).len()), (after, settled));
+    h.advance_ms(120_000);
+    let idle = moves(&h).len();
+    h.advance_ms(130_000);
+    assert_eq!(moves(&h).len(), idle);
+    assert!(load(&mut h, 0).0 <= after.0);
+}
