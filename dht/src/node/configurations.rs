@@ -10,6 +10,7 @@ use crate::partition::Partition;
 use core::time::Duration;
 use ring::members::{Claims, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A failover and the gossip of its result take up to this many times `dead_after`, and this many round trips.
@@ -106,6 +107,18 @@ pub(super) fn claimants(ctx: &Context) -> Vec<Option<NodeRef>> {
         }
     }
     all
+}
+
+/// The partitions that are claimed only by members which are alive, but out of this node's reach.
+pub(super) fn claimed_out_of_reach(ctx: &Context) -> BTreeSet<PartitionId> {
+    let unreached: Vec<&MemberInfo> = ctx.members.out_of_reach(ctx.now).map(|m| &m.info).collect();
+    let groups = unreached.iter().filter_map(|m| claims_of(m)).flat_map(|c| c.groups(ctx.partitions.count()));
+    let mut partitions: BTreeSet<PartitionId> = groups.flat_map(|(_, partitions)| partitions).collect();
+    if !partitions.is_empty() {
+        let claimed = claimants(ctx);
+        partitions.retain(|id| claimed[id.index()].is_none_or(|n| unreached.iter().any(|m| m.node == n)));
+    }
+    partitions
 }
 
 fn failover_time(ctx: &Context) -> Duration {

@@ -1,7 +1,7 @@
 //! Watches this node for lasting faults, gossips them, and reports those of the whole ring.
 
 use super::DhtNode;
-use super::configurations::{claimants, do_all_claim};
+use super::configurations::{claimants, claimed_out_of_reach, do_all_claim};
 use crate::context::Context;
 use crate::context::disk::space;
 use crate::partition::Partition;
@@ -145,13 +145,13 @@ impl DhtNode {
     /// The partitions in which this node finds no leader, although one serves the other nodes.
     fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
         let is_shared = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
-        let mut unserved: Vec<PartitionId> =
+        let mut unserved: BTreeSet<PartitionId> =
             self.overdue_replicas().filter(|p| !is_shared(p)).map(|p| p.id).collect();
         if !unserved.is_empty() && do_all_claim(&self.ctx) {
             let claimed = claimants(&self.ctx);
             unserved.retain(|id| claimed[id.index()].is_some());
         }
-        unserved.len()
+        unserved.union(&claimed_out_of_reach(&self.ctx)).count()
     }
 
     /// The lasting faults that the members report.

@@ -8,7 +8,7 @@
 //!
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
-use super::Members;
+use super::{Member, Members};
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
 use core::time::Duration;
@@ -67,6 +67,17 @@ impl Members {
         let lasting =
             self.detours.iter().filter(move |(_, d)| d.is_in_use() && now.since(d.since) >= duration);
         lasting.map(|(id, _)| *id).filter(|id| self.is_live(*id))
+    }
+
+    /// The members that others reach and this node does not, not even through a relay. They leave its pings unanswered,
+    /// yet refute their death in gossip.
+    pub fn out_of_reach(&self, now: Time) -> impl Iterator<Item = &Member> {
+        self.iter().filter(move |m| {
+            let is_refuted = m.timeout_doublings > 0 && m.is_silent();
+            // Probing starts over with each further death and refutation.
+            let is_refuted_again = m.timeout_doublings > 1 && now.since(m.since) < self.config.suspect_after;
+            m.is_overdue(&self.config, now) && (is_refuted || is_refuted_again)
+        })
     }
 
     /// Pings each member with a detour directly, and probes those that have fallen silent.

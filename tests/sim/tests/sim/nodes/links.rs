@@ -118,3 +118,30 @@ fn a_leader_that_cannot_receive_does_not_drop_its_near_member() {
     h.advance_ms(20_000);
     assert_serve(&mut h, &[2, 3]);
 }
+
+#[test]
+fn a_node_that_is_two_relays_away_from_a_leader_is_not_ready() {
+    let mut h = Hosts::with(1, dht::Config { partitions: 1, ..dht::Config::default() }).formed(3);
+    h.start_gateway(4, &[1]);
+    h.start_gateway(5, &[1]);
+    h.advance_ms(3000);
+    h.write(5, "first");
+    let leader = (1..=3).find(|host| h.leads(*host)).expect("one leads");
+    // Host 5 reaches the followers, which are a quorum, through host 4.
+    h.separate(&[5], &[1, 2, 3]);
+    h.separate(&[4], &[leader]);
+    h.advance_ms(5000);
+    let id = h.put(5, "second");
+    for _ in 0..200 {
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(|host| h.status(host).availability.partitions_unserved),
+            [0, 0, 0, 0, 1]
+        );
+        h.advance_ms(100);
+    }
+    assert!(matches!(h.reply(id), Some(Reply::Failed(_))) && !h.status(5).is_serving());
+    h.write(4, "third");
+    h.heal();
+    h.advance_ms(2000);
+    assert!(h.status(5).is_serving());
+}
