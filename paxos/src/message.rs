@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// A message between two replicas. The transport adds the partition, the sender and the receiver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PaxosMessage<C> {
-    /// The sender's current membership. Ballots and votes are valid only within one membership.
+    /// The sender's current membership. Proposals and votes are valid only within one membership.
     pub membership: Index,
     /// The content.
     pub body: PaxosBody<C>,

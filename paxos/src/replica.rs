@@ -112,7 +112,11 @@ pub enum ElectionDelay {
 
 #[derive(Clone, Debug)]
 enum Role<C> {
-    Follower { leader: Option<NodeRef> },
+    Follower {
+        leader: Option<NodeRef>,
+    },
+    /// It led the previous membership, and a majority of this one has promised its ballot.
+    Incumbent,
     Candidate(Box<Candidate<C>>),
     Leader(Box<Leader>),
 }
@@ -318,7 +322,7 @@ impl<C: Payload> Replica<C> {
     pub fn leader(&self) -> Option<NodeRef> {
         match &self.role {
             Role::Follower { leader } => *leader,
-            Role::Candidate(_) => None,
+            Role::Incumbent | Role::Candidate(_) => None,
             Role::Leader(l) => Some(l.me),
         }
     }

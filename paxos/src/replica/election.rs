@@ -26,10 +26,14 @@ impl<C> Candidate<C> {
 }
 
 impl<C: Payload> Replica<C> {
-    /// Starts an election with a new ballot, unless this replica is the leader or not a member.
+    /// Starts an election with a new ballot, unless this replica is the leader or not a member. The leader of the
+    /// previous membership resumes at once instead, if it still has the promises that it needs.
     pub fn campaign(&mut self, process: &mut ProcessState, out: &mut Outbox<C>) {
         if !self.is_member(process) || self.is_leader() {
             return;
+        }
+        if matches!(self.role, Role::Incumbent) && self.log.last() == self.members.index {
+            return self.become_leader(process, self.promised, &[], out);
         }
         let ballot = Ballot { round: self.round.saturating_add(1), node: process.me.id };
         self.promise(process, ballot);
@@ -78,7 +82,7 @@ impl<C: Payload> Replica<C> {
         let own = match &self.role {
             Role::Candidate(c) => c.ballot,
             Role::Leader(l) => l.ballot,
-            Role::Follower { .. } => return,
+            Role::Follower { .. } | Role::Incumbent => return,
         };
         if own == ballot && promised > own {
             self.round = self.round.max(promised.round);
@@ -95,33 +99,43 @@ impl<C: Payload> Replica<C> {
         let Role::Candidate(c) = std::mem::replace(&mut self.role, Role::Follower { leader: None }) else {
             return;
         };
-        let (recovered, has_ended) = self.recover_entries(&c.promises);
+        self.become_leader(process, c.ballot, &c.promises, out);
+    }
+
+    fn become_leader(
+        &mut self,
+        process: &ProcessState,
+        ballot: Ballot,
+        promises: &[(NodeRef, Promise<C>)],
+        out: &mut Outbox<C>,
+    ) {
+        let (recovered, has_ended) = self.recover_entries(promises);
         self.log.truncate_suffix(self.chosen);
         let mut index = self.chosen;
         for entry in recovered {
             index += 1;
-            self.log.put(index, c.ballot, entry);
+            self.log.put(index, ballot, entry);
         }
         let mut first_index = Index::MAX;
         if !has_ended {
             first_index = index + 1;
             self.log.put(
                 first_index,
-                c.ballot,
-                Arc::new(Entry { created_by: c.ballot, command: EntryPayload::NewLeader }),
+                ballot,
+                Arc::new(Entry { created_by: ballot, command: EntryPayload::NewLeader }),
             );
         }
         self.accepted_up_to = self.log.last();
         let follower = |node: &NodeRef| {
-            let reported = c.promises.iter().find(|p| p.0.id == node.id).map(|p| p.1.chosen);
+            let reported = promises.iter().find(|p| p.0.id == node.id).map(|p| p.1.chosen);
             FollowerProgress::new(
                 *node,
                 reported.unwrap_or(self.chosen).clamp(self.log.truncated(), self.accepted_up_to),
             )
         };
-        let followers = self.members.nodes.iter().filter(|n| n.id != me).map(follower).collect();
+        let followers = self.members.nodes.iter().filter(|n| n.id != process.me.id).map(follower).collect();
         self.role =
-            Role::Leader(Box::new(Leader::new(process.me, c.ballot, first_index, has_ended, followers)));
+            Role::Leader(Box::new(Leader::new(process.me, ballot, first_index, has_ended, followers)));
         self.announce_leadership(process, out);
         self.replicate(process, out);
         self.decide(process, out);

@@ -6,6 +6,9 @@
 //! 2. A quorum of the next membership consists of caught-up current members. As an exception, a sole member
 //!    may add a second one.
 //! 3. A removed member keeps its replica until the next membership has decided an entry.
+//! 4. A leader skips phase 1 in the next membership only if a majority of it has voted under its ballot in the previous
+//!    one. Promises outlast a membership, and those voters had accepted nothing in the next, so each such vote is an empty
+//!    promise. That state is not stored, so a ballot is never used again after a restart.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entry::{EntryPayload, Index, Membership, Payload};
@@ -197,6 +200,10 @@ impl<C: Payload> Replica<C> {
         if let Role::Leader(l) = std::mem::replace(&mut self.role, Role::Follower { leader: None }) {
             if self.members.contains(l.me.id) {
                 wait = ElectionDelay::None;
+                let voters = l.followers.iter().filter(|f| f.up_to > 0 && self.members.contains(f.node.id));
+                if l.is_sealed && 1 + voters.count() >= self.members.quorum() {
+                    self.role = Role::Incumbent;
+                }
             }
             // The leader announces the decision now, because it no longer acts in the old membership.
             for f in &l.followers {

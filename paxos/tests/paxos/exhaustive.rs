@@ -6,7 +6,7 @@
 use crate::support::scripted::{A, B, C, ScriptedGroup, node};
 use core::fmt::Write;
 use core::hash::Hasher;
-use paxos::{Entry, Index, Outbox, PaxosMessage, ProcessState, Replica};
+use paxos::{ElectionDelay, Entry, Index, Outbox, PaxosMessage, ProcessState, Replica, ReplicaEvent};
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ struct State {
     candidates: Vec<usize>,
     writes: Vec<usize>,
     changes: Vec<usize>,
+    /// Whether a leader goes on in the next membership.
+    resumes: bool,
 }
 
 impl State {
@@ -49,6 +51,9 @@ impl State {
     ) {
         let mut out = Outbox::default();
         call(&mut self.replicas[n], &mut self.processes[n], &mut out);
+        if out.events.contains(&ReplicaEvent::Leaderless(ElectionDelay::None)) && self.resumes {
+            self.replicas[n].campaign(&mut self.processes[n], &mut out);
+        }
         while let Some(decided) = self.replicas[n].next_decided() {
             self.decided[n].push(decided);
         }
@@ -109,11 +114,17 @@ impl State {
 
 #[test]
 fn replicas_agree_under_every_message_order() {
-    println!("{} states", search(&[A]));
+    println!("{} states", search(false));
+}
+
+#[test]
+#[ignore = "slow"]
+fn replicas_agree_under_every_message_order_when_a_leader_resumes() {
+    println!("{} states", search(true));
 }
 
 /// Visits every reachable state and returns their number.
-fn search(changes: &[usize]) -> usize {
+fn search(resumes: bool) -> usize {
     let stage = ScriptedGroup::new(3, 3);
     let start = State {
         processes: stage.processes,
@@ -122,7 +133,8 @@ fn search(changes: &[usize]) -> usize {
         sent: Vec::new(),
         candidates: vec![A, B],
         writes: Vec::new(),
-        changes: changes.to_vec(),
+        changes: vec![A],
+        resumes,
     };
     let (mut seen, mut queue) = (BTreeSet::new(), vec![start]);
     let mut changed = 0;

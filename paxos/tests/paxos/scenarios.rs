@@ -164,13 +164,60 @@ fn the_log_continues_after_a_reconfiguration() {
     assert_eq!(s.call(A, |r, _, _| r.propose('!')), None, "nothing is proposed after a reconfiguration");
     s.run();
     assert!(s.events.contains(&(A, ReplicaEvent::Leaderless(ElectionDelay::None))));
-    assert!(!s.replicas[A].is_leader(), "a ballot is valid in only one membership");
+    assert!(!s.replicas[A].is_leader(), "a term ends with its membership");
     s.elect(A);
     s.write(A, "z");
     s.tick(A);
     assert_eq!(s.applied[D], "xyz");
     let over = s.replicas[A].members().clone();
     assert!(s.events.contains(&(C, ReplicaEvent::Removed(over))), "C may drop its replica");
+}
+
+/// A has replaced C with D, and has yet to campaign.
+fn after_a_replacement() -> ScriptedGroup {
+    let mut s = ScriptedGroup::new(4, 3);
+    s.elect(B);
+    s.elect(A);
+    s.send_snapshot(A, D);
+    s.propose_members(A, &[A, B, D]).expect("D has a snapshot");
+    s.run();
+    s
+}
+
+#[test]
+fn a_leader_resumes_without_phase_one_and_no_lower_ballot_wins_meanwhile() {
+    let mut s = after_a_replacement();
+    s.isolated = vec![A];
+    s.elect(D);
+    assert!(s.replicas[D].promised() < s.replicas[A].promised() && !s.replicas[D].is_leader());
+    s.isolated.clear();
+    s.call(A, |r, p, out| r.campaign(p, out));
+    s.write(A, "x");
+    assert_eq!(s.applied, ["x", "x", "", "x"]);
+}
+
+#[test]
+fn a_leader_that_resumes_after_a_higher_ballot_decides_nothing() {
+    let mut s = after_a_replacement();
+    s.isolated = vec![A];
+    s.elect(B);
+    s.write(B, "x");
+    s.isolated.clear();
+    s.call(A, |r, p, out| r.campaign(p, out));
+    assert!(s.replicas[A].is_leader());
+    s.write(A, "!");
+    s.tick(B);
+    assert_eq!(s.applied, ["x", "x", "", "x"]);
+}
+
+#[test]
+fn a_leader_needs_phase_one_if_its_voters_are_no_majority_of_the_next_members() {
+    let mut s = ScriptedGroup::new(2, 1);
+    s.elect(A);
+    s.send_snapshot(A, B);
+    s.propose_members(A, &[A, B]).expect("a sole member may add a second");
+    s.call(A, |r, p, out| r.campaign(p, out));
+    assert!(s.replicas[A].is_candidate());
 }
 
 #[test]
