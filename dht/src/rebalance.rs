@@ -40,6 +40,9 @@ const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Rebalancer {
     pending: BTreeSet<PartitionId>,
+    /// The pending partitions that have changed since their last check. The others wait for `next_sweep`.
+    changed: BTreeSet<PartitionId>,
+    next_sweep: Time,
     next_check: Option<Time>,
     /// The latest placement version for which a check was scheduled.
     notified_version: u64,
@@ -69,6 +72,7 @@ impl Rebalancer {
     /// Queues a check of a partition whose leader or membership has changed.
     pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
         self.pending.insert(id);
+        self.changed.insert(id);
         self.schedule(ctx.now);
     }
 
@@ -120,14 +124,18 @@ impl Rebalancer {
         if self.checked_version != ctx.placement.version() {
             self.checked_version = ctx.placement.version();
             self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
-            self.next_hint = ctx.now;
+            (self.next_hint, self.next_sweep) = (ctx.now, ctx.now);
             // There may be a new node, which knows none.
             self.has_new_override = true;
         }
-        self.unplaced.clear();
-        for id in core::mem::take(&mut self.pending) {
-            if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Pending {
-                self.pending.insert(id);
+        if self.next_sweep <= ctx.now {
+            self.next_sweep = ctx.now + ctx.config.rebalance_interval;
+            self.changed.clone_from(&self.pending);
+        }
+        for id in core::mem::take(&mut self.changed) {
+            self.unplaced.remove(&id);
+            if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Done {
+                self.pending.remove(&id);
             }
         }
         if core::mem::take(&mut self.has_new_override) {
@@ -135,7 +143,7 @@ impl Rebalancer {
         }
         if !self.pending.is_empty() {
             self.send_leader_hints(ctx, replicas);
-            self.schedule(ctx.now + ctx.config.rebalance_interval);
+            self.schedule(self.next_sweep);
         }
     }
 

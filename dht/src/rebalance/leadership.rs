@@ -13,10 +13,16 @@ use std::collections::BTreeMap;
 /// How long to wait for a leadership transfer before trying it again.
 const LEADERSHIP_TRANSFER_WAIT: Duration = Duration::from_millis(500);
 
+/// A transfer delays its partition's writes for two round trips. Those that only spread the leaders start at this rate, so
+/// that few writes meet one.
+const SPREADING_TRANSFERS_PER_ROUND_TRIP: u32 = 2;
+
 /// The leadership transfers that this node has started.
 #[derive(Debug, Default)]
 pub(super) struct LeaderBalancer {
     transfer_started: BTreeMap<PartitionId, Time>,
+    /// The time that the transfers between equally fit members have used up.
+    paced_until: Time,
 }
 
 impl LeaderBalancer {
@@ -67,31 +73,40 @@ impl LeaderBalancer {
         } else {
             Some(leader)
         };
-        if let Some(next) = next {
+        let Some(next) = next else { return false };
+        if ctx.leader_rank(next.id) < own_rank || targets.iter().all(|n| n.id != ctx.me.id) {
             self.transfer_leadership(ctx, replicas, id, next.id);
+        } else if self.paced_until < ctx.now + ctx.config.rebalance_interval
+            && self.transfer_leadership(ctx, replicas, id, next.id)
+        {
+            let round_trip = ctx.members.get(next.id).and_then(Member::distance).unwrap_or_default();
+            self.paced_until =
+                self.paced_until.max(ctx.now) + round_trip / SPREADING_TRANSFERS_PER_ROUND_TRIP;
         }
         false
     }
 
+    /// Returns whether a transfer has started.
     fn transfer_leadership(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         id: PartitionId,
         to: NodeId,
-    ) {
+    ) -> bool {
         let is_recent = self
             .transfer_started
             .get(&id)
             .is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT + 2 * ctx.round_trip(to));
-        if !is_recent
+        let has_started = !is_recent
             && ctx.is_responsive(to)
             && replicas.get(id).is_some_and(|p| is_worth_an_election(ctx, p))
             && replicas.checkpoint_for_handover(ctx, id)
-            && replicas.transfer_leadership(ctx, id, to)
-        {
+            && replicas.transfer_leadership(ctx, id, to);
+        if has_started {
             self.transfer_started.insert(id, ctx.now);
         }
+        has_started
     }
 }
 

@@ -1,4 +1,4 @@
-//! Holds attempts during a planned change of membership or leader, which takes about two round trips.
+//! Holds attempts during a planned change of membership or leader, which takes one or two round trips.
 //!
 //! A gateway that is turned away asks the other members in turn. Over long links that takes far longer than the change.
 //!
@@ -14,7 +14,7 @@ use messages::message::PartitionOp;
 use ring::{PartitionId, Time};
 use std::collections::BTreeMap;
 
-/// Below this round trip, a retry costs less than the gateway's backoff.
+/// Below this round trip, a gateway finds a new leader quickly by itself.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
 const ROUND_TRIPS_MAX: u32 = 4;
 /// The attempts that one node holds. Each is a small write.
@@ -44,7 +44,8 @@ impl Replicas {
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
         let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
         let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
-        if round_trip >= ROUND_TRIP_MIN {
+        if round_trip >= ROUND_TRIP_MIN || self.all.get(id).is_some_and(|p| p.log.is_sealed()) {
+            let round_trip = round_trip.max(ROUND_TRIP_MIN);
             let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
             if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
                 self.handovers.all.insert(id, Handover { until, held: Vec::new() });

@@ -245,9 +245,72 @@ fn a_write_waits_only_for_the_round_trips_of_a_reconfiguration() {
         h.advance_ms(10);
         open.retain(|(id, _)| !matches!(h.take(*id), Some(Some(Reply::Changed { .. }))));
         assert!(
-            open.iter().all(|(_, began)| h.cluster.now().since(*began) < Duration::from_millis(400)),
+            open.iter().all(|(_, began)| h.cluster.now().since(*began) < Duration::from_millis(200)),
             "at {i}"
         );
     }
     assert!(h.is_fully_replicated(3));
+}
+
+/// The 99th percentile of the latency of small writes at hosts 1 and 2, which start at a fixed rate until `is_done`.
+fn write_p99(h: &mut Hosts, is_done: impl Fn(&Hosts, u16) -> bool) -> Duration {
+    let (mut open, mut latencies, mut is_ending) = (Vec::new(), Vec::new(), false);
+    for ms in 0..u16::MAX {
+        is_ending |= ms % 200 == 0 && is_done(h, ms);
+        if is_ending && open.is_empty() {
+            latencies.sort_unstable();
+            return latencies[latencies.len() * 99 / 100];
+        } else if !is_ending && ms % 10 == 0 {
+            open.push((h.put(1 + ms / 10 % 2, &format!("small {}", ms % 1000)), h.cluster.now()));
+        }
+        h.advance_ms(1);
+        open.retain(|(id, began)| {
+            let Some(reply) = h.take(*id) else { return true };
+            assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+            latencies.push(h.cluster.now().since(*began));
+            false
+        });
+    }
+    panic!("not done within a minute");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_join_at_most_doubles_the_p99_of_small_writes() {
+    for (mbit, round_trip_ms) in [(20, 80), (100, 0)] {
+        let mut h = Hosts::with_segment_bytes(1, Config::default(), 1 << 20);
+        h.cluster.set_records_check_interval(100_000);
+        let mut h = h.formed_durable(2);
+        let value = value(mbit * 250);
+        let writes: Vec<_> = (0..1000).map(|i| h.submit(1, put(&format!("key {i}"), &value))).collect();
+        writes.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Changed { .. }))));
+        write_p99(&mut h, |_, ms| ms >= 1000);
+        h.limit_rate(&[1, 2], &[3], mbit * MBIT);
+        h.delay(&[1, 2, 3], Duration::from_millis(round_trip_ms / 2));
+        h.advance_ms(20_000);
+        let before = write_p99(&mut h, |_, ms| ms >= 2000);
+        h.start_durable(3, &[1]);
+        let began = h.cluster.now();
+        let joining = write_p99(&mut h, |h, _| {
+            h.node(3).partitions().filter(|p| p.log.members().nodes.len() == 3).count() == 1024
+        });
+        let time = h.cluster.now().since(began);
+        let spreading = write_p99(&mut h, |h, ms| {
+            ms >= 1000 && h.node(3).partitions().filter(|p| p.log.is_serving()).count() > 330
+        });
+        println!("{mbit} Mbit/s: {before:?}, {joining:?} in a join of {time:?}, then {spreading:?}");
+        assert!(joining.max(spreading) <= before * 2);
+        assert!(time < Duration::from_millis(3500), "the data needs two seconds");
+    }
+}
+
+#[test]
+fn leaders_move_to_a_new_member_a_few_at_a_time_over_long_links() {
+    let mut h = before_join(64, 1, &value(1), 20 * MBIT, 200);
+    h.advance_ms(20_000);
+    h.start(3, &[1], false);
+    let led = |h: &Hosts| h.node(3).partitions().filter(|p| p.log.is_serving()).count();
+    h.until("the first leader moves", |h| led(h) > 0);
+    let time = h.until("the leaders are spread", |h| led(h) >= 20);
+    assert!((600..3000).contains(&time.as_millis()), "{time:?}");
 }
