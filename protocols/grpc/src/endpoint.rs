@@ -26,7 +26,7 @@ use runtime::{offload, task};
 use service::limits::TRANSACTION_BYTES_MAX;
 use service::readiness::Health;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -85,8 +85,9 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
             .register_encoded_file_descriptor_set(proto::etcd::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let v1 = reflection().build_v1().map_err(io::Error::other)?;
-    let v1alpha = reflection().build_v1alpha().map_err(io::Error::other)?;
+    // Indexing the descriptors would be a large part of a node's start.
+    let v1 = LazyLock::new(move || reflection().build_v1().expect("the descriptors are generated"));
+    let v1alpha = LazyLock::new(move || reflection().build_v1alpha().expect("the descriptors are generated"));
     let reporter = HealthReporter::new();
     task::spawn(publish_health(setup.readiness.health(), reporter.clone()));
     let health = HealthServer::new(HealthService::from_health_reporter(reporter));
