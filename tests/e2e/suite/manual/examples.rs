@@ -152,7 +152,7 @@ fn for_pages(select: impl Fn(&Path) -> bool, test: impl Fn(&Page) -> Res<()>) ->
     report(&pages.iter().filter_map(|page| test(page).err()).collect::<Vec<_>>())
 }
 
-/// Every block says whether it is run. This needs no private network, so a plain `cargo test` checks it.
+/// Every block says whether it is run.
 pub(crate) fn are_marked() -> Res<()> {
     for_pages(|_| true, |page| steps(page).map(|_| ()))
 }
