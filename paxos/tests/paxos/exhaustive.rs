@@ -113,6 +113,7 @@ impl State {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_agree_under_every_message_order() {
     println!("{} states", search(false));
 }

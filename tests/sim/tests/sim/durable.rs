@@ -1,6 +1,6 @@
 //! Scripted schedules for durable nodes: crashes, power cuts and disk faults at the step where each rule matters.
 //!
-//! `docs/design/testing.md` maps failure scenarios to these tests. In a ring of three, `a` is the first leader.
+//! In a ring of three, `a` is the first leader.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "a script expects few of the cases")]
 

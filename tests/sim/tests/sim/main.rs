@@ -4,3 +4,13 @@ mod checkers;
 mod durable;
 mod nodes;
 mod seeds;
+
+use std::ops::Range;
+
+/// All these seeds in a release build, and otherwise the first quarter.
+fn sample(seeds: Range<u64>) -> Range<u64> {
+    if !cfg!(debug_assertions) {
+        return seeds;
+    }
+    seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4)
+}

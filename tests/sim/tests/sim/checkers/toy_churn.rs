@@ -8,7 +8,7 @@ use sim::{Profile, Scenario, Settings};
 fn a_store_outside_all_processes_survives_every_fault() {
     let mut faults = std::collections::BTreeMap::new();
     for profile in [Profile::Churn, Profile::Crash, Profile::All] {
-        for seed in 1..=60 {
+        for seed in crate::sample(1..61) {
             let s = Settings::draw(seed, profile, Scenario::Load, 5, 300);
             let o = run_with::<Shared>(None, &s);
             assert_eq!(o.violation, None, "seed {seed}");
@@ -36,7 +36,7 @@ fn a_key_lost_with_a_leaving_node_is_caught() {
 
 #[test]
 fn a_ring_grows_and_shrinks() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let s = Settings::draw(seed, Profile::Steady, Scenario::GrowShrink, 9, 300);
         assert_eq!(run_with::<Shared>(None, &s).violation, None, "seed {seed}");
     }

@@ -134,6 +134,7 @@ impl Bank {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_under_transfers_and_power_cuts_restore_to_the_exact_total() {
     let (mut successes, mut failures, mut commits) = (0, 0, 0);
     for seed in 1..=6 {

@@ -118,7 +118,7 @@ fn overload(h: &mut Hosts, draw: &mut SimRng, rounds: u32) {
 
 #[test]
 fn nodes_that_join_under_overload_get_all_replicas() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let mut draw = SimRng::new(seed, RngStream::Nemesis);
         let latency = Duration::from_millis(draw.pick(&[2, 20, 100]).expect("there is a choice"));
         let mut h = Hosts::with_sync_latency(seed, Config { partitions: 16, ..config() }, latency);
@@ -163,7 +163,7 @@ fn replace_a_ring_behind_its_founders_back(seed: u64) -> Hosts {
 #[test]
 fn a_founder_does_not_leave_its_ring_for_the_one_that_it_replaced() {
     let mut older_wins = 0;
-    for seed in 1..=8 {
+    for seed in crate::sample(1..9) {
         let mut h = replace_a_ring_behind_its_founders_back(seed);
         let ids = ALL.map(|host| h.at(host));
         // Of two empty rings, the one with the higher id gives way.
@@ -191,7 +191,7 @@ fn two_empty_rings(seed: u64) -> Hosts {
 #[test]
 fn a_founder_that_returns_as_a_new_node_retires_its_old_id() {
     let mut returns = 0;
-    for seed in 1..=6 {
+    for seed in crate::sample(1..7) {
         let mut h = two_empty_rings(seed);
         let (old_id, first_ring) = (h.at(2), h.status(1).ring);
         let cut = h.separate(&[1, 3], &[2, 4, 5]);

@@ -59,6 +59,7 @@ fn a_restored_ring_has_every_entry_and_continues_above_the_first_version() {
     }
 }
 
+/// etcd issue 16028 and Consul issue 6991.
 #[test]
 fn an_interrupted_restore_stays_closed_through_restarts_and_is_repeated() {
     let mut h = empty_ring(2, 3, 3);

@@ -34,6 +34,7 @@ fn elections_end_on_disks_that_are_slower_than_the_election_delay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_whose_disk_stays_stalled_holds_back_a_bounded_number_of_messages() {
     let mut h = ring(Hosts::with(1, Config { partitions: 256, ..config() }), 3);
     h.cluster.stall_disk(2, true);

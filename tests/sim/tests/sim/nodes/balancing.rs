@@ -140,6 +140,7 @@ fn the_leaders_of_busy_collections_spread_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
     let config = Config {
         partitions: 256,

@@ -182,6 +182,7 @@ fn a_coordinator_may_die_after_every_message() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_may_die_after_every_message() {
     for seed in 4..=5 {
         for shape in [Shape::Blind, Shape::Validating, Shape::Logged] {

@@ -51,7 +51,7 @@ fn status(h: &mut Hosts, host: u16) -> messages::api::NodeStatus {
 
 #[test]
 fn members_of_a_dissolved_ring_join_the_other_ring() {
-    for seed in 1..20 {
+    for seed in crate::sample(1..20) {
         let mut h = two_rings(seed);
         let report = dissolve(&mut h, 4, true);
         assert_eq!((report.members, report.keys), (2, 1), "seed {seed}: {report:?}");
@@ -99,7 +99,7 @@ fn dissolve_answers_pending_requests() {
 /// Two operators force recovery concurrently at different nodes. All nodes must then see the same data.
 #[test]
 fn two_salvages_at_once_leave_one_ring() {
-    for seed in 1..=40 {
+    for seed in crate::sample(1..41) {
         let mut h = Hosts::ring(seed, 5);
         let keys: Vec<String> = (0..12).map(|i| format!("{seed}-{i}")).collect();
         keys.iter().for_each(|k| h.write(1, k));

@@ -60,7 +60,7 @@ fn delays_while_a_node_sends_snapshots_do_not_cost_it_its_leaderships() {
 
 #[test]
 fn a_new_node_finds_replicas_outside_the_target_placement() {
-    for seed in 3..=5 {
+    for seed in crate::sample(3..6) {
         let (mut h, keys) = filled_ring(seed);
         (4..=9).for_each(|host| {
             h.start(host, &[1], false);

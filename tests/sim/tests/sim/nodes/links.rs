@@ -25,7 +25,7 @@ fn led(h: &Hosts, host: u16) -> usize {
 }
 
 fn rings() -> impl Iterator<Item = Hosts> {
-    (1..=3).flat_map(|seed| [Hosts::ring(seed, 3), Hosts::durable_ring(seed, 3)]).map(|mut h| {
+    crate::sample(1..4).flat_map(|seed| [Hosts::ring(seed, 3), Hosts::durable_ring(seed, 3)]).map(|mut h| {
         h.write(1, "first");
         h.advance_ms(1500);
         h

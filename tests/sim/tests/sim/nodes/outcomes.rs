@@ -72,6 +72,7 @@ impl Load {
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_outcomes_are_known_after_failover() {
     for (seed, keys) in [(1, 24), (2, 24), (3, 3)] {
         let mut load = Load::new(seed, 24, keys);

@@ -33,7 +33,7 @@ fn append(op: &str, operand: (&str, Data)) -> Request {
 
 #[test]
 fn appends_are_applied_once_through_lost_messages_and_a_power_cut_at_the_leader() {
-    for seed in 1..=5 {
+    for seed in crate::sample(1..6) {
         let mut h = Hosts::with(seed, Config { partitions: 1, ..durable_config() }).formed_durable(3);
         assert!(matches!(h.call(1, merge("list", Data::List(Vec::new()))), Reply::Changed { .. }));
         let [leader, a, b] = h.roles();

@@ -19,7 +19,7 @@ fn host_of(addr: SocketAddr) -> u16 {
 #[test]
 fn random_bootstrap_loses_no_write_and_strands_no_node() {
     let (mut split, mut written) = (0, 0);
-    for seed in 1..=150 {
+    for seed in crate::sample(1..151) {
         let mut h = Hosts::new(seed);
         let mut draw = SimRng::new(seed, RngStream::Nemesis);
         let reliable = NetworkConditions::reliable(draw.millis(1, 60));
@@ -105,7 +105,7 @@ enum HostFault {
 #[test]
 fn single_pauses_crashes_and_leaves_never_split_the_ring() {
     let (mut written, mut fault_counts) = (0, [0; 3]);
-    for seed in 1..=80 {
+    for seed in crate::sample(1..81) {
         let mut h = Hosts::new(seed);
         let mut draw = SimRng::new(seed, RngStream::Nemesis);
         let count = u16::try_from(draw.between(3, 5)).expect("it is small");

@@ -22,7 +22,7 @@ fn leave(h: &mut Hosts, host: u16) {
 
 #[test]
 fn a_first_node_without_join_addresses_rejoins() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let mut h = Hosts::ring(seed, 3);
         h.write(1, "key");
         h.crash(1);
@@ -35,7 +35,7 @@ fn a_first_node_without_join_addresses_rejoins() {
 /// A stalled process accepts no connection, so no rejoin probe is waiting for it when it resumes.
 #[test]
 fn a_stall_during_startup_does_not_use_up_the_wait_for_the_old_ring() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let mut h = Hosts::ring(seed, 3);
         h.write(1, "key");
         let cut = h.cut(&[2, 3], &[1]);
@@ -50,7 +50,7 @@ fn a_stall_during_startup_does_not_use_up_the_wait_for_the_old_ring() {
 
 #[test]
 fn a_first_node_that_stopped_gracefully_rejoins_though_no_member_lists_its_address() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let mut h = Hosts::ring(seed, 2);
         h.write(1, "key");
         h.start(3, &[2], false);

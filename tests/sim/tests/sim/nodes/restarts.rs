@@ -17,7 +17,7 @@ fn filled(seed: u64, count: u16) -> (Hosts, Vec<String>) {
 
 #[test]
 fn either_of_two_nodes_may_be_restarted() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         for victim in [1, 2] {
             let (mut h, keys) = filled(seed, 2);
             h.crash(victim);
@@ -33,7 +33,7 @@ fn either_of_two_nodes_may_be_restarted() {
 
 #[test]
 fn three_nodes_survive_repeated_rolling_restarts() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let (mut h, keys) = filled(seed, 3);
         for victim in [1, 2, 3, 1, 2, 3] {
             h.start(victim, &[1, 2, 3], false);
@@ -47,7 +47,7 @@ fn three_nodes_survive_repeated_rolling_restarts() {
 /// The second node restarts after the first one's restart was detected, but before the first has any data.
 #[test]
 fn the_third_node_continues_when_two_are_restarted_in_a_row() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let (mut h, keys) = filled(seed, 3);
         h.start(1, &[1, 2, 3], false);
         h.advance_ms(1200);
@@ -80,7 +80,7 @@ fn a_late_message_of_a_dead_partner_does_not_keep_its_death_from_being_proved() 
 
 #[test]
 fn a_memory_only_node_in_a_crash_loop_campaigns_last() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let mut h = Hosts::with(seed, Config { partitions: 1, ..Config::default() }).formed(3);
         h.write(1, "first");
         let [sick, ..] = h.roles();

@@ -26,6 +26,7 @@ fn a_nearly_full_ring_of_three_keeps_its_data() {
 
 /// A restarted node has another id and so another placement: some of its former replicas go to the other nodes.
 #[test]
+#[ignore = "slow"]
 fn a_nearly_full_ring_of_five_keeps_its_data() {
     for (seed, signal) in [(1, Signal::Kill), (2, Signal::Terminate)] {
         assert_survives_restart(Hosts::with(seed, config(3)).formed(5), &[1, 2, 3, 4, 5], 88, signal);

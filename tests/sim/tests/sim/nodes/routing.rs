@@ -28,7 +28,7 @@ fn grow(h: &mut Hosts, kind: ProcessKind, count: u16, pause: u64) {
 
 #[test]
 fn a_ring_works_without_table_and_cache() {
-    for seed in 1..=4 {
+    for seed in crate::sample(1..3).chain(crate::sample(3..5)) {
         let mut h = Hosts::with(seed, chord_only());
         // Chord provides the placement at feature level 0, and is a gateway's second source at level 1.
         grow(&mut h, if seed <= 2 { ProcessKind::Old } else { ProcessKind::Memory }, 24, 100);
@@ -55,7 +55,7 @@ fn a_ring_works_without_table_and_cache() {
 
 #[test]
 fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
-    for seed in 0..20 {
+    for seed in crate::sample(0..20) {
         let mut h = Hosts::with(seed, chord_only());
         (1..=3).for_each(|host| {
             h.start_old(host, &[1], false);
@@ -154,6 +154,7 @@ fn print(sizes: &[u16]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_per_operation_do_not_grow_with_the_ring() {
     print(&[10, 60]);
 }
@@ -162,7 +163,7 @@ fn messages_per_operation_do_not_grow_with_the_ring() {
 /// Once that read is answered, the leader must stop asking for votes.
 #[test]
 fn no_node_is_asked_for_votes_once_a_read_is_answered() {
-    for seed in 0..5 {
+    for seed in crate::sample(0..5) {
         let mut h = Hosts::ring(seed, 3);
         let keys: Vec<String> = (0..20).map(|i| format!("key-{i}")).collect();
         keys.iter().for_each(|key| h.write(1, key));

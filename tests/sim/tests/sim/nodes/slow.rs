@@ -48,7 +48,7 @@ fn writes(h: &mut Hosts, millis: u64, runs_millis: u64) -> usize {
 #[test]
 fn a_node_that_runs_a_tenth_of_the_time_costs_the_others_less_than_half_of_their_writes() {
     // In these runs messages take longer, so there are fewer of them.
-    for seed in 3..=5 {
+    for seed in crate::sample(3..6) {
         let mut h: Hosts = Hosts::ring(seed, 3);
         let before = writes(&mut h, 5000, PERIOD_MILLIS);
         writes(&mut h, 10_000, PERIOD_MILLIS / 10);

@@ -35,7 +35,7 @@ fn salvage_partitions_without_quorum(h: &mut Hosts) {
 /// A node that lists only itself gets a rejoin probe during its probation, however many others were lost.
 #[test]
 fn a_restarted_first_node_rejoins_after_many_nodes_were_lost() {
-    for seed in 1..=10 {
+    for seed in crate::sample(1..11) {
         let (mut h, ring) = written(seed, 16);
         for host in 4..=16 {
             h.crash(host);
@@ -50,7 +50,7 @@ fn a_restarted_first_node_rejoins_after_many_nodes_were_lost() {
 
 #[test]
 fn founders_that_restart_together_rejoin() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 5);
         h.start(1, &[1, 2], false);
         h.start(2, &[1, 2], false);
@@ -62,7 +62,7 @@ fn founders_that_restart_together_rejoin() {
 /// The founder of an empty ring admitted a node that joined another ring at the same time.
 #[test]
 fn a_founder_rejoins_when_its_only_joiner_joined_another_ring() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 3);
         h.start(4, &[], true);
         let links = [(address(4), address(5))].into();
@@ -79,7 +79,7 @@ fn a_founder_rejoins_when_its_only_joiner_joined_another_ring() {
 /// bootstrapped, and all data must be there when the third resumes.
 #[test]
 fn peers_restart_while_the_last_replica_is_paused() {
-    for seed in 1..=40 {
+    for seed in crate::sample(1..41) {
         let (mut h, ring) = written(seed, 3);
         let last = h.at(3);
         h.cluster.pause(last);
@@ -119,7 +119,7 @@ fn peers_restart_while_the_last_replica_is_paused() {
 /// Two of three replicas restart empty, and the third is unreachable for a while.
 #[test]
 fn empty_nodes_stay_in_the_ring_while_the_last_replica_is_unreachable() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 3);
         h.start(1, &[1], false);
         h.start(2, &[1], false);
@@ -162,7 +162,7 @@ fn a_ring_that_had_keys_is_remembered_longer_than_its_members() {
 /// share one join list, so each could bootstrap a ring, and one of them restarts meanwhile.
 #[test]
 fn a_paused_founder_causes_no_second_ring() {
-    for seed in 1..=160 {
+    for seed in crate::sample(1..161) {
         let mut h = Hosts::new(seed);
         let all = [1, 2, 3];
         let founder = h.start(1, &all, true);
@@ -193,7 +193,7 @@ fn a_paused_founder_causes_no_second_ring() {
 
 #[test]
 fn an_unknown_empty_founder_joins_the_ring_that_it_probes() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 3);
         let cuts = [h.cut(&[1], &[4]), h.cut(&[4], &[1])];
         h.start(4, &[4, 1], false);
@@ -208,7 +208,7 @@ fn an_unknown_empty_founder_joins_the_ring_that_it_probes() {
 /// A ring sends rejoin probes but never admits the node: its last member died, or it is unreachable.
 #[test]
 fn a_founder_keeps_serving_while_it_cannot_rejoin() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 3);
         let cut = h.cut(&[1], &[2, 3]);
         let back = h.cut(&[2, 3], &[1]);

@@ -50,7 +50,7 @@ fn expect_one_ring(h: &Hosts, seed: u64) {
 /// With one join list for all nodes, as the operations manual advises, exactly one ring is bootstrapped.
 #[test]
 fn nodes_that_name_themselves_and_each_other_bootstrap_one_ring() {
-    for seed in 1..=60 {
+    for seed in crate::sample(1..61) {
         let mut h = Hosts::new(seed);
         let pause = [0, 1, 30, 200, 450, 890][usize::try_from(seed % 6).expect("it is small")];
         for host in 1..=5 {
@@ -70,7 +70,7 @@ fn nodes_that_name_themselves_and_each_other_bootstrap_one_ring() {
 
 #[test]
 fn two_empty_rings_of_one_become_one_whichever_knows_the_other() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let mut h = Hosts::new(seed);
         h.start(1, &[1], true);
         h.start(2, &[1], true);
@@ -83,7 +83,7 @@ fn two_empty_rings_of_one_become_one_whichever_knows_the_other() {
 /// ring must become writable without an operator.
 #[test]
 fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
-    for seed in 1..=60 {
+    for seed in crate::sample(1..61) {
         let mut h = Hosts::new(seed);
         let known: &[u16] = if seed % 2 == 0 { &[1] } else { &[1, 2, 3] };
         h.start(1, known, true);
@@ -103,7 +103,7 @@ fn a_founder_that_dies_at_once_and_comes_back_needs_no_operator() {
 /// All nodes join through host 1. It rejoined through a node that is now gone, so it bootstraps again.
 #[test]
 fn a_stranded_founder_bootstraps_again() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let mut h = Hosts::new(seed);
         h.start(1, &[1], false);
         h.start(2, &[1], false);
@@ -122,7 +122,7 @@ fn a_stranded_founder_bootstraps_again() {
 /// admit new nodes to a ring that has no replicas.
 #[test]
 fn an_empty_leaving_node_admits_no_joiner_while_the_founder_is_down() {
-    for seed in 1..=20 {
+    for seed in crate::sample(1..21) {
         let mut h = just_bootstrapped(seed);
         h.crash(1);
         h.put(2, "a");
@@ -145,7 +145,7 @@ fn an_empty_leaving_node_admits_no_joiner_while_the_founder_is_down() {
 /// All nodes are asked to stop, and a supervisor restarts each.
 #[test]
 fn all_nodes_restarted_at_once_are_a_new_ring_soon() {
-    for seed in 1..=30 {
+    for seed in crate::sample(1..31) {
         let mut h = Hosts::ring(seed, 3);
         h.write(1, "old");
         h.advance_ms(seed * 7 % 100);
@@ -182,7 +182,7 @@ fn a_founder_that_is_cut_off_while_a_third_node_joins_bootstraps_no_second_ring(
         at.flat_map(|p| p.machine.partitions()).map(|p| p.log.members().nodes.len()).sum::<usize>()
     };
     let mut behind = 0;
-    for seed in 0..8 {
+    for seed in crate::sample(0..8) {
         let mut h = Hosts::with(seed, dht::Config { partitions: 1, ..dht::Config::default() }).formed(2);
         h.start(3, &[1], false);
         while members(&h, 2) < 3 {

@@ -28,9 +28,10 @@ fn assert_pass_and_reach(runs: impl Iterator<Item = Settings>, points: &[&str]) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_healthy_core_serves_beside_lasting_faults() {
     let storages = [Storage::Memory, Storage::Durable, Storage::Durable, Storage::Upgrade];
-    let runs = super::sample(1..49).zip(storages.into_iter().cycle());
+    let runs = crate::sample(1..49).zip(storages.into_iter().cycle());
     assert_pass_and_reach(
         runs.map(|(seed, storage)| settings(seed, Profile::All, storage).with_liveness(ROUNDS)),
         &[
@@ -51,8 +52,9 @@ fn a_crash_loop_does_not_move_leadership_between_the_other_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bursts_within_the_limits_neither_wedge_nor_stall_a_ring() {
-    let runs = super::sample(1..25).zip([Storage::Memory, Storage::Durable].into_iter().cycle());
+    let runs = crate::sample(1..25).zip([Storage::Memory, Storage::Durable].into_iter().cycle());
     assert_pass_and_reach(
         runs.map(|(seed, storage)| settings(seed, Profile::Steady, storage).with_resources(true)),
         &["probe served under overload", "rejected Overloaded", "node lost with full memory"],

@@ -10,7 +10,7 @@ use store::{Key, LeaseId, Value};
 #[test]
 fn clients_of_collections_see_one_history() {
     for (profile, seeds) in [(Profile::All, 1..13), (Profile::Swarm, 1..13)] {
-        for seed in super::sample(seeds) {
+        for seed in crate::sample(seeds) {
             let settings = Settings::draw(seed, profile, Scenario::Collections, 5, 200);
             let out = run_nodes(&settings, false);
             assert_eq!(out.violation, None, "seed {seed}, profile {}", profile.name());

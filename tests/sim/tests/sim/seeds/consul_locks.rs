@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 fn a_lock_has_one_holder_at_a_time() {
     for storage in [Storage::Memory, Storage::Durable] {
         let (mut handovers, mut has_restarted) = (BTreeSet::new(), false);
-        for seed in super::sample(1..17) {
+        for seed in crate::sample(1..17) {
             let settings =
                 Settings::draw(seed, Profile::Crash, Scenario::ConsulLocks, 3, 300).with_storage(storage);
             let outcome = run_nodes(&settings, false);

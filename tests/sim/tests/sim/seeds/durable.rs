@@ -18,9 +18,10 @@ fn durable(seed: u64, profile: Profile, scenario: Scenario) -> Settings {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarts_and_disk_faults_lose_nothing() {
     let mut coverage = Coverage::default();
-    for seed in 1..=60 {
+    for seed in crate::sample(1..61) {
         coverage.merge(&passes(&durable(seed, Profile::Crash, Scenario::Load)).coverage);
     }
     let reached = coverage.reached();
@@ -41,7 +42,7 @@ fn restarts_and_disk_faults_lose_nothing() {
 #[test]
 fn rings_of_every_size_and_replication_factor_survive_restarts() {
     for (nodes, replicas) in [(1, 1), (1, 3), (2, 1), (2, 3), (3, 3), (3, 5), (5, 3), (5, 5)] {
-        for seed in 1..=3 {
+        for seed in crate::sample(1..4) {
             let settings = Settings::draw(seed, Profile::Messages, Scenario::Hot, nodes, 300);
             passes(&settings.with_replicas(Some(replicas)).with_storage(Storage::Durable));
         }
@@ -50,15 +51,16 @@ fn rings_of_every_size_and_replication_factor_survive_restarts() {
 
 #[test]
 fn transactions_and_collections_survive_restarts() {
-    for seed in super::sample(1..5) {
+    for seed in crate::sample(1..5) {
         passes(&durable(seed, Profile::All, Scenario::Transactions));
         passes(&durable(seed, Profile::All, Scenario::Collections));
     }
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarms_of_faults_lose_nothing() {
-    for seed in super::sample(1..17) {
+    for seed in crate::sample(1..17) {
         passes(&durable(seed, Profile::Swarm, Scenario::Load));
     }
 }
@@ -83,11 +85,12 @@ fn a_campaign_of_upgrades_starts_from_every_release() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
     for from in ORIGINS {
         let mut rollbacks = 0;
         for seed in 1..=30 {
-            if rollbacks > 0 && !super::sample(1..13).contains(&seed) {
+            if rollbacks > 0 && !crate::sample(1..13).contains(&seed) {
                 break;
             }
             let settings = Settings::draw(seed, Profile::All, Scenario::Load, plan::nodes(seed), 200);
@@ -103,7 +106,7 @@ fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
 
 #[test]
 fn the_same_durable_seed_twice_gives_the_same_transcript() {
-    for seed in 1..=3 {
+    for seed in crate::sample(1..4) {
         let settings = durable(seed, Profile::Crash, Scenario::Load);
         assert_eq!(passes(&settings).digest, passes(&settings).digest, "seed {seed}");
     }

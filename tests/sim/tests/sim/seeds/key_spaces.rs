@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 fn a_restore_is_atomic_a_quota_holds_and_a_neighbour_notices_neither() {
     for storage in [Storage::Memory, Storage::Durable] {
         let mut events = BTreeSet::new();
-        for seed in super::sample(1..17) {
+        for seed in crate::sample(1..17) {
             let settings =
                 Settings::draw(seed, Profile::Crash, Scenario::KeySpaces, 4, 800).with_storage(storage);
             let outcome = run_nodes(&settings, false);

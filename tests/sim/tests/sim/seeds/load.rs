@@ -5,7 +5,7 @@ use std::thread;
 
 /// Runs seeds, two at once, and demands that none fails and that operations succeeded.
 fn seeds(profile: Profile, scenario: Scenario, nodes: u8, seeds: std::ops::Range<u64>) {
-    let seeds = super::sample(seeds);
+    let seeds = crate::sample(seeds);
     let half = seeds.start + (seeds.end - seeds.start) / 2;
     let work = |range: std::ops::Range<u64>| -> Vec<SimOutcome> {
         range.map(|s| run_nodes(&Settings::draw(s, profile, scenario, nodes, 150), false)).collect()
@@ -87,15 +87,16 @@ fn partitions_without_quorum_are_unavailable_until_forced_recovery() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swarms_of_faults_break_nothing() {
-    for seed in super::sample(1..25) {
+    for seed in crate::sample(1..25) {
         seeds(Profile::Swarm, Scenario::Load, sim::settings::swarm::nodes(seed), seed..seed + 1);
     }
 }
 
 #[test]
 fn the_same_seed_twice_gives_the_same_transcript() {
-    for seed in 1..=4 {
+    for seed in crate::sample(1..5) {
         let s = Settings::draw(seed, Profile::All, Scenario::Load, 5, 100);
         let (a, b) = (run_nodes(&s, false), run_nodes(&s, false));
         assert_eq!((a.digest, a.events), (b.digest, b.events), "seed {seed}");

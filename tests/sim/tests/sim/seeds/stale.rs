@@ -12,7 +12,7 @@ use store::{Change, Condition, Key, Value};
 fn runs_with_faults_see_outdated_answers_within_their_ages() {
     for scenario in [Scenario::Hot, Scenario::Transactions, Scenario::Collections] {
         let mut outdated = 0;
-        for seed in 1..=4 {
+        for seed in crate::sample(1..5) {
             let outcome = run_nodes(&Settings::draw(seed, Profile::Messages, scenario, 5, 150), false);
             assert_eq!(outcome.violation, None, "{}", outcome.settings.replay_command());
             outdated += outcome.stale_reads.outdated;

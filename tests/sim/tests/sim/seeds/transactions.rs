@@ -5,7 +5,7 @@ use std::thread;
 
 /// Runs seeds on two threads. None may fail, each must commit some transactions, and half must commit overall.
 fn seeds(profile: Profile, seeds: std::ops::Range<u64>) {
-    let seeds = super::sample(seeds);
+    let seeds = crate::sample(seeds);
     let half = seeds.start + (seeds.end - seeds.start) / 2;
     let work = |range: std::ops::Range<u64>| -> Vec<SimOutcome> {
         range.map(|s| run_nodes(&Settings::draw(s, profile, Scenario::Transactions, 5, 150), false)).collect()
@@ -51,7 +51,7 @@ fn crashes_leave_no_lock() {
 
 #[test]
 fn the_same_seed_twice_gives_the_same_transcript() {
-    for seed in 1..=3 {
+    for seed in crate::sample(1..4) {
         let s = Settings::draw(seed, Profile::All, Scenario::Transactions, 5, 100);
         let (a, b) = (run_nodes(&s, false), run_nodes(&s, false));
         assert_eq!((a.digest, a.events), (b.digest, b.events), "seed {seed}");
