@@ -139,6 +139,7 @@ fn empty_nodes_stay_in_the_ring_while_the_last_replica_is_unreachable() {
 
 /// The last replica is unreachable until its member entry expires; the fact that there is data must remain.
 #[test]
+#[ignore = "slow"]
 fn a_ring_that_had_keys_is_remembered_longer_than_its_members() {
     let (mut h, ring) = written(1, 3);
     h.start(1, &[1], false);

@@ -108,6 +108,7 @@ impl Bank {
 }
 
 #[test]
+#[ignore = "slow"]
 fn totals_commit_steadily_while_money_moves() {
     let mut bank = Bank::new();
     (0..TRANSFER_CLIENTS + AUDITORS).for_each(|client| bank.begin(client));

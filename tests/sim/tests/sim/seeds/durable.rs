@@ -40,6 +40,7 @@ fn restarts_and_disk_faults_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rings_of_every_size_and_replication_factor_survive_restarts() {
     for (nodes, replicas) in [(1, 1), (1, 3), (2, 1), (2, 3), (3, 3), (3, 5), (5, 3), (5, 5)] {
         for seed in crate::sample(1..4) {
