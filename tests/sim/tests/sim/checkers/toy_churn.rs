@@ -8,7 +8,7 @@ use sim::{Profile, Scenario, Settings};
 fn a_store_outside_all_processes_survives_every_fault() {
     let mut faults = std::collections::BTreeMap::new();
     for profile in [Profile::Churn, Profile::Crash, Profile::All] {
-        for seed in crate::sample(1..61) {
+        for seed in 1..=60 {
             let s = Settings::draw(seed, profile, Scenario::Load, 5, 300);
             let o = run_with::<Shared>(None, &s);
             assert_eq!(o.violation, None, "seed {seed}");

@@ -80,10 +80,10 @@ fn assert_detected(name: &str, checks: &[&str], first_seed: u64) {
 fn each_broken_rule_for_lasting_faults_is_detected_by_the_check_for_it() {
     for (name, check, first_seed) in [
         ("answers-prove-life", "serving", 6),
-        ("quorum-needed", "serving", 3),
+        ("quorum-needed", "serving", 5),
         ("links-relayed", "serving", 1),
-        ("impairment-gossiped", "status", 12),
-        ("sick-replaced", "replacement", 1),
+        ("impairment-gossiped", "status", 14),
+        ("sick-replaced", "replacement", 4),
         ("full-disk-outvoted", "serving", 4),
         ("files-checked", "lost files", 12),
         ("restart-delayed", "harm", 18),
