@@ -12,7 +12,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
                    run all tests, or those of one suite:
                      quick    what cargo test --workspace runs
                      slow     the tests that it ignores, except those of core
-                     core     the long tests of the simulator and of Paxos, optimised
+                     core     the tests of the simulator and of Paxos, with the long ones and all seeds
                      system   the end-to-end tests and chaos runs
                      gate     the main system tests, against the README's quick build
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
@@ -128,9 +128,9 @@ fn test(suite: &str, filters: &[&str]) -> Result {
     match suite {
         "quick" => run(cargo_test("--workspace --").args(filters)),
         "slow" => run(cargo_test("--workspace --lib --test it --test wal -- --ignored").args(filters)),
-        "core" => {
-            run(cargo_test("--release -p kvnode-sim -p kvnode-paxos --tests -- --ignored").args(filters))
-        }
+        "core" => run(cargo_test("--release -p kvnode-sim -p kvnode-paxos --tests -- --include-ignored")
+            .args(filters)
+            .env("WIRE_TEST_SCOPE", "full")),
         "system" => system_tests("full", "release", filters),
         "gate" => system_tests("gate", "quick", filters),
         _ => Err(Error::Message(format!("there is no suite {suite}; cargo xtask help lists them"))),

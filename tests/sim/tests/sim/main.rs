@@ -7,9 +7,9 @@ mod seeds;
 
 use std::ops::Range;
 
-/// All these seeds in a release build, and otherwise the first quarter.
+/// All these seeds under `cargo xtask test core`, and otherwise the first quarter.
 fn sample(seeds: Range<u64>) -> Range<u64> {
-    if !cfg!(debug_assertions) {
+    if std::env::var("WIRE_TEST_SCOPE").is_ok_and(|scope| scope == "full") {
         return seeds;
     }
     seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4)

@@ -167,6 +167,26 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
+/// Like `a_read_at_a_former_leader`, but a follower's replies from before the election arrive during the read.
+fn a_read_that_meets_late_replies<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
+    let mut s = Schedule::begin(hosts, 3)?;
+    let former = s.next_leader(0)?;
+    let others = s.others(&[former]);
+    let to_former = |hosts: &[u16]| hosts.iter().map(|host| (address(*host), address(former))).collect();
+    s.hosts.cluster.network().clog(to_former(&others[..1]), Duration::from_secs(4));
+    s.write(former, "k")?;
+    s.submit(former, "k", ClientAction::Get)?;
+    s.pass(20)?;
+    s.hosts.cut(&[former], &others);
+    s.hosts.cluster.network().clog(to_former(&others[1..]), Duration::from_secs(10));
+    s.hosts.cluster.jump_clock(s.hosts.at(former), Duration::from_secs(5), false)?;
+    let next = s.next_leader(former)?;
+    s.write(next, "k")?;
+    assert_eq!(s.at(former, |p| p.log.is_serving()), Some(true));
+    s.submit(former, "k", ClientAction::Get)?;
+    order::check(&s.seen)
+}
+
 /// Like `a_read_at_a_former_leader`, but the old leader is reconnected before the read. The others answer its
 /// leadership check, and only their promise counts tell it that they follow another node.
 fn a_read_at_a_reconnected_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
@@ -311,6 +331,11 @@ fn one_partition() -> Config {
 #[test]
 fn reads_are_confirmed() {
     is_noticed!("reads-confirmed", one_partition(), a_read_at_a_former_leader);
+}
+
+#[test]
+fn a_late_reply_confirms_no_later_read() {
+    is_noticed!("check-replies-fresh", one_partition(), a_read_that_meets_late_replies);
 }
 
 #[test]

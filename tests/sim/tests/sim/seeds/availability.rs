@@ -77,6 +77,7 @@ fn assert_detected(name: &str, checks: &[&str], first_seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_broken_rule_for_lasting_faults_is_detected_by_the_check_for_it() {
     for (name, check, first_seed) in [
         ("answers-prove-life", "serving", 6),
@@ -94,6 +95,7 @@ fn each_broken_rule_for_lasting_faults_is_detected_by_the_check_for_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_broken_bound_is_detected_by_the_check_for_it() {
     for (name, checks, first_seed) in [
         ("learner-refuses", &["memory"][..], 1),

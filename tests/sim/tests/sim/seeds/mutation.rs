@@ -10,7 +10,8 @@ const SEEDS: u64 = 500;
 const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
 const LINEARIZABILITY: &[&str] = &["I5"];
 /// Mutations that need rare interleavings. `nodes/rules.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 8] = [
+const RARE: [&str; 9] = [
+    "check-replies-fresh",
     "highest-ballot",
     "reads-confirmed",
     "promise-counts-grow",
