@@ -112,11 +112,18 @@ pub(super) fn claimants(ctx: &Context) -> Vec<Option<NodeRef>> {
 /// The partitions that are claimed only by members which are alive, but out of this node's reach.
 pub(super) fn claimed_out_of_reach(ctx: &Context) -> BTreeSet<PartitionId> {
     let unreached: Vec<&MemberInfo> = ctx.members.out_of_reach(ctx.now).map(|m| &m.info).collect();
+    let is_reached = |id: NodeId| ctx.is_live(id) && unreached.iter().all(|m| m.node.id != id);
     let groups = unreached.iter().filter_map(|m| claims_of(m)).flat_map(|c| c.groups(ctx.partitions.count()));
+    // Without a quorum, the claimant serves no other node either.
+    let groups = groups
+        .filter(|(members, _)| 2 * members.iter().filter(|id| is_reached(**id)).count() > members.len());
     let mut partitions: BTreeSet<PartitionId> = groups.flat_map(|(_, partitions)| partitions).collect();
     if !partitions.is_empty() {
-        let claimed = claimants(ctx);
-        partitions.retain(|id| claimed[id.index()].is_none_or(|n| unreached.iter().any(|m| m.node == n)));
+        for (_, claims) in live_claims(ctx).filter(|(node, _)| is_reached(node.id)) {
+            for id in claims.groups(ctx.partitions.count()).flat_map(|(_, partitions)| partitions) {
+                partitions.remove(&id);
+            }
+        }
     }
     partitions
 }

@@ -145,3 +145,25 @@ fn a_node_that_is_two_relays_away_from_a_leader_is_not_ready() {
     h.advance_ms(2000);
     assert!(h.status(5).is_serving());
 }
+
+#[test]
+fn a_leader_that_wakes_only_to_refute_its_death_makes_no_other_node_unready() {
+    for replication_factor in [3, 1] {
+        let config = dht::Config { partitions: 16, replication_factor, ..dht::Config::default() };
+        let mut h = Hosts::with(1, config).formed_durable(3);
+        h.advance_ms(3000);
+        assert!(h.leads(3));
+        let sick = h.at(3);
+        // Host 1 hears of each refutation only from host 2.
+        h.separate(&[3], &[1]);
+        for round in 0..4 {
+            h.cluster.pause(sick);
+            for _ in 0..200 {
+                h.advance_ms(20);
+                let unserved = [1, 2].map(|host| h.status(host).availability.partitions_unserved);
+                assert_eq!(unserved, [0, 0], "{replication_factor} replicas, round {round}");
+            }
+            h.cluster.resume(sick).expect("no invariant is violated");
+        }
+    }
+}
