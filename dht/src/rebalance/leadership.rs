@@ -21,6 +21,8 @@ const SPREADING_TRANSFERS_PER_ROUND_TRIP: u32 = 2;
 #[derive(Debug, Default)]
 pub(super) struct LeaderBalancer {
     transfer_started: BTreeMap<PartitionId, Time>,
+    /// When each partition last got its turn among the paced transfers.
+    turns: BTreeMap<PartitionId, Time>,
     /// The time that the transfers between equally fit members have used up.
     paced_until: Time,
 }
@@ -41,7 +43,9 @@ impl LeaderBalancer {
         }
         let staying = ctx.leader_order(id, present).filter(|n| targets.iter().any(|t| t.id == n.id));
         let better = staying.filter(|n| ctx.leader_rank(n.id) < own_rank);
-        if let Some(next) = successor(ctx, better, own_rank > LeaderRank::Degraded) {
+        if let Some(next) = successor(ctx, better, own_rank > LeaderRank::Degraded)
+            && self.can_transfer(ctx, replicas, id, next.id)
+        {
             self.transfer_leadership(ctx, replicas, id, next.id);
         }
     }
@@ -74,40 +78,48 @@ impl LeaderBalancer {
             Some(leader)
         };
         let Some(next) = next else { return false };
-        if ctx.leader_rank(next.id) < own_rank || targets.iter().all(|n| n.id != ctx.me.id) {
+        let is_needed = ctx.leader_rank(next.id) < own_rank || targets.iter().all(|n| n.id != ctx.me.id);
+        if self.can_transfer(ctx, replicas, id, next.id) && (is_needed || self.take_turn(ctx, id, next.id)) {
             self.transfer_leadership(ctx, replicas, id, next.id);
-        } else if self.paced_until < ctx.now + ctx.config.rebalance_interval
-            && self.transfer_leadership(ctx, replicas, id, next.id)
-        {
-            let round_trip = ctx.members.get(next.id).and_then(Member::distance).unwrap_or_default();
-            self.paced_until =
-                self.paced_until.max(ctx.now) + round_trip / SPREADING_TRANSFERS_PER_ROUND_TRIP;
         }
         false
     }
 
-    /// Returns whether a transfer has started.
+    /// Whether a paced transfer may proceed. A turn lasts long enough for the checkpoint of the partition's TTLs.
+    fn take_turn(&mut self, ctx: &Context, id: PartitionId, to: NodeId) -> bool {
+        if self.turns.get(&id).is_some_and(|t| ctx.now.since(*t) < 2 * transfer_time(ctx, to)) {
+            return true;
+        }
+        if self.paced_until >= ctx.now + ctx.config.rebalance_interval {
+            return false;
+        }
+        let round_trip = ctx.members.get(to).and_then(Member::distance).unwrap_or_default();
+        self.paced_until = self.paced_until.max(ctx.now) + round_trip / SPREADING_TRANSFERS_PER_ROUND_TRIP;
+        self.turns.insert(id, ctx.now);
+        true
+    }
+
+    fn can_transfer(&self, ctx: &Context, replicas: &Replicas, id: PartitionId, to: NodeId) -> bool {
+        self.transfer_started.get(&id).is_none_or(|t| ctx.now.since(*t) >= transfer_time(ctx, to))
+            && ctx.is_responsive(to)
+            && replicas.get(id).is_some_and(|p| is_worth_an_election(ctx, p))
+    }
+
     fn transfer_leadership(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         id: PartitionId,
         to: NodeId,
-    ) -> bool {
-        let is_recent = self
-            .transfer_started
-            .get(&id)
-            .is_some_and(|t| ctx.now.since(*t) < LEADERSHIP_TRANSFER_WAIT + 2 * ctx.round_trip(to));
-        let has_started = !is_recent
-            && ctx.is_responsive(to)
-            && replicas.get(id).is_some_and(|p| is_worth_an_election(ctx, p))
-            && replicas.checkpoint_for_handover(ctx, id)
-            && replicas.transfer_leadership(ctx, id, to);
-        if has_started {
+    ) {
+        if replicas.checkpoint_for_handover(ctx, id) && replicas.transfer_leadership(ctx, id, to) {
             self.transfer_started.insert(id, ctx.now);
         }
-        has_started
     }
+}
+
+fn transfer_time(ctx: &Context, to: NodeId) -> Duration {
+    LEADERSHIP_TRANSFER_WAIT + 2 * ctx.round_trip(to)
 }
 
 /// The best of these members that has caught up. Only an urgent handover goes to one that has not.

@@ -314,3 +314,25 @@ fn leaders_move_to_a_new_member_a_few_at_a_time_over_long_links() {
     let time = h.until("the leaders are spread", |h| led(h) >= 20);
     assert!((600..3000).contains(&time.as_millis()), "{time:?}");
 }
+
+#[test]
+fn a_partition_logs_its_ttls_only_when_it_is_its_turn_to_move() {
+    let mut h = hosts(128).formed(2);
+    let change = Change::PutFor { value: value(1), condition: Condition::Always, ttl_ms: 200_000 };
+    for i in 0..400 {
+        let key = Key::new(format!("key {i}").as_bytes());
+        let id = h.submit(1, Request::Change { key, change: change.clone() });
+        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    }
+    h.delay(&[1, 2, 3], Duration::from_millis(250));
+    h.advance_ms(20_000);
+    let ends = |h: &Hosts| h.node(1).partitions().map(|p| p.log.last()).collect::<Vec<_>>();
+    let before = ends(&h);
+    h.start(3, &[1], false);
+    h.until("the leaders are spread", |h| {
+        h.node(3).partitions().filter(|p| p.log.is_serving()).count() >= 40
+    });
+    let entries_max = ends(&h).into_iter().zip(before).map(|(after, before)| after - before).max();
+    // The new membership and two new leaders, each after one or two checkpoints.
+    assert!(matches!(entries_max, Some(5..=7)), "{entries_max:?}");
+}
