@@ -1,7 +1,7 @@
 //! Mutation fuzzing of Scalaris' JSON-RPC, starting from real calls with real transaction logs.
 //! Every input must promptly get one line of JSON, and the node must keep serving.
 //!
-//! More cases: `KVNODE_FUZZ_CASES=1000000 cargo test --workspace --test it scalaris_bytes`.
+//! More cases: `KVNODE_FUZZ_CASES=1000000 cargo test --workspace --test it scalaris_bytes -- --ignored`.
 //! `KVNODE_FUZZ_SEED` sets the seed, and `KVNODE_FUZZ_ADDR=127.0.0.1:8000` targets a node of a real ring.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]

@@ -1,6 +1,6 @@
 //! Which of the system tests a run includes.
 
-/// Whether only the tests of the gate run, as under `cargo xtask test --gate`.
+/// Whether only the tests of the gate run, as under `cargo xtask test gate`.
 pub fn is_gate() -> bool {
     std::env::var_os("WIRE_TEST_SCOPE").is_some_and(|scope| scope == "gate")
 }

@@ -17,8 +17,8 @@ const WATCHES: u32 = 4;
 /// Status fields that change from one moment to the next.
 const VOLATILE_FIELDS: [&str; 5] =
     ["link", "uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
-/// Positions on the hash ring, for which tables show partitions.
-const JSON_ONLY_FIELDS: [&str; 4] = ["end", "position", "first_offset", "last_offset"];
+/// In a pipe, tables show positions on the hash ring instead.
+const JSON_ONLY_FIELDS: [&str; 1] = ["partition"];
 /// The number of keys that are checked.
 const KEYS: u32 = 40;
 /// The others detect a killed node within this time.
@@ -171,7 +171,7 @@ pub(crate) fn outputs_agree() -> Res<()> {
     Ok(())
 }
 
-/// The table contains everything in the JSON but positions, and the plain output contains the main facts.
+/// The table contains everything in the JSON but the partition, and the plain output contains the main facts.
 fn same_in_text(args: &[&str], json: &Json) -> Res<()> {
     let table = cli::run(&[args, &["-o", "table"]].concat())?.stdout;
     let plain = cli::run(args)?.stdout;
