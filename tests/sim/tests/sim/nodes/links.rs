@@ -152,7 +152,7 @@ fn a_leader_that_wakes_only_to_refute_its_death_makes_no_other_node_unready() {
         let config = dht::Config { partitions: 16, replication_factor, ..dht::Config::default() };
         let mut h = Hosts::with(1, config).formed_durable(3);
         h.advance_ms(3000);
-        assert!(h.leads(3));
+        assert!(led(&h, 3) > 0);
         let sick = h.at(3);
         // Host 1 hears of each refutation only from host 2.
         h.separate(&[3], &[1]);
