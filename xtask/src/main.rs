@@ -14,7 +14,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
                      slow     the tests that it ignores, except those of core
                      core     the tests of the simulator and of Paxos, with the long ones and all seeds
                      system   the end-to-end tests and chaos runs
-                     gate     the main system tests, against the README's quick build
+                     gate     the main system tests, against the debug build
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions [COMMIT]
@@ -120,8 +120,18 @@ fn packages() -> Result {
     run(script("deploy/debian/build").args([&binary, &folder]))
 }
 
-fn binary_under_test(profile: &str) -> Result<PathBuf> {
-    std::env::var_os("WIRE_TEST_BINARY").map_or_else(|| build_static(profile), |given| Ok(given.into()))
+/// Builds the `kvnode` that `cargo test` uses, and returns its path.
+fn build_debug() -> Result<PathBuf> {
+    run(&mut cargo_test("--workspace --no-run --test it"))?;
+    Ok(target_dir().join("debug/kvnode"))
+}
+
+fn build_release() -> Result<PathBuf> {
+    build_static("release")
+}
+
+fn binary_under_test(build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
+    std::env::var_os("WIRE_TEST_BINARY").map_or_else(build, |given| Ok(given.into()))
 }
 
 fn test(suite: &str, filters: &[&str]) -> Result {
@@ -131,15 +141,14 @@ fn test(suite: &str, filters: &[&str]) -> Result {
         "core" => run(cargo_test("--release -p kvnode-sim -p kvnode-paxos --tests -- --include-ignored")
             .args(filters)
             .env("WIRE_TEST_SCOPE", "full")),
-        "system" => system_tests("full", "release", filters),
-        "gate" => system_tests("gate", "quick", filters),
+        "system" => system_tests("full", &binary_under_test(build_release)?, filters),
+        "gate" => system_tests("gate", &binary_under_test(build_debug)?, filters),
         _ => Err(Error::Message(format!("there is no suite {suite}; cargo xtask help lists them"))),
     }
 }
 
 /// `scope` is a value of `WIRE_TEST_SCOPE`.
-fn system_tests(scope: &str, profile: &str, filters: &[&str]) -> Result {
-    let binary = binary_under_test(profile)?;
+fn system_tests(scope: &str, binary: &Path, filters: &[&str]) -> Result {
     if build_previous("dev", None).is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
@@ -184,7 +193,7 @@ fn lasting_faults(parts: &[&str]) -> Result {
 fn e2e(filter: &str) -> Result<Command> {
     let mut command = cargo();
     command.args(["test", "--workspace", "--locked", "--test", "e2e", "--", filter]);
-    command.env("WIRE_TEST_BINARY", binary_under_test("release")?);
+    command.env("WIRE_TEST_BINARY", binary_under_test(build_release)?);
     Ok(command)
 }
 

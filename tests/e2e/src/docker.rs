@@ -62,13 +62,21 @@ pub fn arguments_to_build(name: &str) -> Res<Vec<String>> {
 pub fn arguments_to_build_from(tree: &Path, program: &Path, name: &str) -> Res<Vec<String>> {
     let context = scratch("image")?;
     std::fs::copy(program, context.join("kvnode")).map_err(|e| format!("cannot copy the program: {e}"))?;
-    let (file, context) = (tree.join("Dockerfile"), context.to_string_lossy().into_owned());
-    let file = file.to_string_lossy();
-    let words = ["build", "--quiet", "--target", "prebuilt", "--tag", name, "--file", &file, &context];
-    Ok(words.map(str::to_owned).to_vec())
+    let mut words = vec!["build", "--quiet", "--target", "prebuilt", "--tag", name];
+    // The gate tests the debug build, which is linked dynamically. For a static program, `ldd` fails or lists no path.
+    let linked = output(Command::new("ldd").arg(program)).unwrap_or_default();
+    let libraries: Vec<&str> = linked.split_whitespace().filter(|word| word.starts_with('/')).collect();
+    if !libraries.is_empty() {
+        output(Command::new("cp").args(["--parents", "--dereference"]).args(libraries).arg(&context))?;
+        words.extend(["--build-arg", "BINARY=."]);
+    }
+    let file = tree.join("Dockerfile");
+    let (file, context) = (file.to_string_lossy(), context.to_string_lossy());
+    words.extend(["--file", &file, &context]);
+    Ok(words.into_iter().map(str::to_owned).collect())
 }
 
-/// The image that the workspace's Dockerfile builds from the static binary.
+/// The image that the workspace's Dockerfile builds from the program under test.
 #[derive(Debug)]
 pub struct Image {
     name: String,
