@@ -1,4 +1,4 @@
-//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that versions 3 and 4 add.
+//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that versions 3 to 5 add.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
@@ -10,6 +10,7 @@ mod patch;
 mod samples;
 mod stale;
 mod version_4;
+mod version_5;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
@@ -24,7 +25,12 @@ const RING: Option<RingId> = Some(RingId(0x0102_0304_0506_0708));
 
 /// The golden byte strings whose label starts with `section/`, by the rest of the label.
 fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
-    let files = [include_str!("version-2.txt"), include_str!("version-3.txt"), include_str!("version-4.txt")];
+    let files = [
+        include_str!("version-2.txt"),
+        include_str!("version-3.txt"),
+        include_str!("version-4.txt"),
+        include_str!("version-5.txt"),
+    ];
     let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
         let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
@@ -82,13 +88,15 @@ fn stale_reads_keep_their_bytes_and_need_version_3() {
 }
 
 #[test]
-fn the_messages_of_version_4_keep_their_bytes_and_need_it() {
-    assert_frames("message-4", &version_4::all());
-    for (label, message) in version_4::all() {
-        assert_eq!(message.protocol_min(), 4, "{label}");
-        let mut adapted = message.clone();
-        assert!(adapted.adapt_to(4) && adapted == message, "{label}");
-        assert!(!adapted.adapt_to(3) || adapted != message, "{label}");
+fn the_messages_of_versions_4_and_5_keep_their_bytes_and_need_their_version() {
+    for (version, samples) in [(4, version_4::all()), (5, version_5::all())] {
+        assert_frames(&format!("message-{version}"), &samples);
+        for (label, message) in samples {
+            assert_eq!(message.protocol_min(), version, "{label}");
+            let mut adapted = message.clone();
+            assert!(adapted.adapt_to(version) && adapted == message, "{label}");
+            assert!(!adapted.adapt_to(version - 1) || adapted != message, "{label}");
+        }
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn all() -> Vec<(String, Message)> {
     groups.into_iter().flatten().map(|(label, message)| (label.to_owned(), message)).collect()
 }
 
-fn attempt(op: PartitionOp) -> Message {
+pub(crate) fn attempt(op: PartitionOp) -> Message {
     Message::Attempt {
         partition: PARTITION,
         operation: 41,
@@ -35,7 +35,7 @@ fn attempt(op: PartitionOp) -> Message {
     }
 }
 
-fn reply(result: AttemptResult) -> Message {
+pub(crate) fn reply(result: AttemptResult) -> Message {
     Message::AttemptReply { operation: 44, attempt: 45, result }
 }
 

@@ -108,6 +108,22 @@ mod tests {
     }
 
     #[test]
+    fn no_damaged_byte_of_a_fragment_yields_a_frame_beyond_the_limit() {
+        let (frame, mut intact) = (Bytes::from("some text, ".repeat(30)), BytesMut::new());
+        let (header, packed) = FragmentHeader::pack(Class::Snapshot, Lane::Snapshots, frame, true);
+        header.put(&mut intact, packed.len());
+        let (intact, mut accepted) = ([&intact[4..], &packed].concat(), 0);
+        for (at, byte) in (0..intact.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut fragment = Bytes::from([&intact[..at], &[byte], &intact[at + 1..]].concat());
+            let Ok(header) = FragmentHeader::take(&mut fragment, 400) else { continue };
+            let Ok(frame) = header.unpack(fragment) else { continue };
+            assert!(frame.len() <= 400, "{:?}", header.lane());
+            accepted += 1;
+        }
+        assert!(accepted >= intact.len(), "the intact fragment is among the cases");
+    }
+
+    #[test]
     fn a_compressed_frame_must_have_the_announced_size() {
         let frame = Bytes::from(vec![7; 10_000]);
         let (header, packed) = FragmentHeader::pack(Class::Snapshot, Lane::Snapshots, frame.clone(), true);
