@@ -20,7 +20,7 @@ use crate::seeds::{StartMode, StartRequest, start_and_resolve};
 use crate::setup::Setup;
 use crate::{PROTOCOLS, welcome};
 use config::log_filter::STARTUP_TARGET;
-use config::{Host, Settings, reachable};
+use config::{Host, Listen, Settings, reachable};
 use core::time::Duration;
 use futures_util::FutureExt;
 use http_server::ClientServer;
@@ -312,8 +312,9 @@ async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
 
 /// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they are.
 fn extend_probation(settings: &mut Settings, own: SocketAddr) {
-    if settings.data_dir.is_none() && !settings.create && !settings.join.is_empty() && !own.ip().is_loopback()
-    {
+    // A container that is given no address at all is taken to be alone, and its clients should not wait.
+    let expects_peers = !settings.join.is_empty() || matches!(settings.listen, Listen::Addr(_));
+    if settings.data_dir.is_none() && !settings.create && expects_peers && !own.ip().is_loopback() {
         settings.core.probation = settings.core.probation.max(DISTANT_PROBATION);
     }
 }
