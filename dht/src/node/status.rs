@@ -280,7 +280,9 @@ impl DhtNode {
         let members = self.members_by_slot(partition);
         let member_in = |slot| members.get(usize::from(slot)).copied();
         let replicas = space.slots().map(|slot| (space.position(slot, offset), member_in(slot))).collect();
-        KeyLocation { partition, preferred_slot: self.ctx.partitions.preferred_slot(partition), replicas }
+        let preferred_slot = self.ctx.partitions.preferred_slot(partition);
+        let round_trip = members.iter().map(|n| self.ctx.round_trip(n.id)).max().unwrap_or_default();
+        KeyLocation { partition, preferred_slot, replicas, round_trip }
     }
 
     /// One page of the local keys between two positions, ordered by position and key, starting after `after`.

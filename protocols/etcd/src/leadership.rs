@@ -20,7 +20,7 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::time::Duration;
 use http::HeaderMap;
 use messages::api::Phase;
-use messages::{Failure, Request};
+use messages::{Failure, Reply, Request};
 use parking_lot::Mutex;
 use runtime::event_loop::PROBE_KEY;
 use runtime::handle::NodeHandle;
@@ -307,10 +307,14 @@ impl Leadership {
         }
     }
 
+    /// Waits for [`TICK`] and one round trip, since a failover and the read after it take several.
     async fn tick(&self) {
         sleep(TICK).await;
         // If the node has stopped, the probe says so.
-        let _ = self.node.request(Request::Locate { key: self.collection.clone() }).await;
+        let located = self.node.request(Request::Locate { key: self.collection.clone() }).await;
+        if let Ok(Reply::Located(location)) = located {
+            sleep(location.round_trip).await;
+        }
     }
 }
 

@@ -25,6 +25,7 @@ mod etcd;
 mod etcd_gateway;
 mod etcd_suites;
 mod expansion;
+mod far_hosts;
 mod file_systems;
 mod gate;
 mod kube_apiserver;
@@ -494,6 +495,12 @@ const CASES: &[Case] = &[
     concurrent("overlay::a_join_restarts_and_a_cut_lose_nothing", overlay::short, Need::Engines),
     case("overlay::memory_only_nodes_outlast_long_cuts", overlay::memory_only, Need::Engines),
     case("overlay::durable_nodes_outlast_long_cuts_and_packet_loss", overlay::durable, Need::Engines),
+    concurrent(
+        "far_hosts::a_first_node_without_join_addresses_rejoins",
+        far_hosts::first_node_without_join_addresses,
+        Need::Faults,
+    ),
+    case("far_hosts::a_failover_is_not_reported_as_etcds_no_leader", far_hosts::etcd_failover, Need::Faults),
     case("debian::a_package_keeps_the_data_when_it_is_upgraded", debian::package, Need::Systemd),
     case(
         "debian::the_previous_release_keeps_its_etcd_data",

@@ -286,4 +286,6 @@ pub struct KeyLocation {
     pub preferred_slot: Slot,
     /// The key's position in each slot, with the node that holds that replica as far as this node knows.
     pub replicas: Vec<(Position, Option<NodeRef>)>,
+    /// The longest usual round trip from this node to one of them.
+    pub round_trip: Duration,
 }
