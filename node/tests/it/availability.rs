@@ -155,7 +155,14 @@ async fn a_node_is_unready_only_if_it_serves_less_than_others_or_lacks_its_repli
         ("some partitions without a quorum", |s| s.partitions_without_quorum = 15, true),
         ("refused replicas", |s| s.availability.replicas_refused.push((s.node, 5)), true),
         ("replicas on their way", |s| s.partitions_awaited = 2, false),
-        ("replicas without a quorum", |s| (s.partitions_awaited, s.partitions_without_quorum) = (2, 2), true),
+        (
+            "durable replicas without a quorum",
+            |s| {
+                (s.partitions_awaited, s.partitions_without_quorum, s.durability.partitions_volatile) =
+                    (2, 2, 0)
+            },
+            true,
+        ),
         (
             "replicas that the disk cannot take",
             |s| (s.partitions_awaited, s.availability.impaired) = (2, vec![(s.node, Impairment::DiskFull)]),
