@@ -43,7 +43,7 @@ pub use detector::DetectorConfig;
 pub use gossip::Gossip;
 pub use health::{Health, Impairment};
 pub use info::{MemberInfo, MemberState};
-pub use leadership::{Fitness, Leadership, Standing, ZonePreference};
+pub use leadership::{Fitness, Handicap, Leadership, Standing, ZonePreference};
 pub use round_trip::ROUND_TRIP_ASSUMED;
 pub use table::Member;
 

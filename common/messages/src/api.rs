@@ -25,6 +25,7 @@ use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
 use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
+use ring::members::Handicap;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
 use store::{Change, ChangeRefusal, CollectionEdit, CommitId, EditResult, Key, StoreError, Value};
@@ -474,6 +475,8 @@ pub enum Event {
     MemberSuspected(NodeRef),
     /// A member is degraded for the given reason, and should not lead partitions.
     MemberDegraded(NodeRef, Degradation),
+    /// A member leaves leadership to others for this reason, or with `None` no longer does.
+    MemberOutranked(NodeRef, Option<Handicap>),
     /// The failure detector declared a member dead.
     MemberDead(NodeRef),
     /// A member left gracefully.

@@ -71,8 +71,22 @@ impl Context {
             .filter(|(_, standing)| is_in_force && best.is_some_and(|best| *standing > best))
             .collect();
         let has_changed = self.ranking.is_in_force != is_in_force || self.ranking.outranked != outranked;
-        (self.ranking.is_in_force, self.ranking.outranked) = (is_in_force, outranked);
+        self.ranking.is_in_force = is_in_force;
+        let before = core::mem::replace(&mut self.ranking.outranked, outranked);
+        if let Some(best) = best.filter(|_| has_changed) {
+            self.report_ranking(&before, best);
+        }
         has_changed
+    }
+
+    /// Emits an event for each member whose entry among the outranked ones has changed.
+    fn report_ranking(&mut self, before: &BTreeMap<NodeId, Standing>, best: Standing) {
+        let has_changed = |node: &NodeRef| before.get(&node.id).copied() != self.outranked(node.id);
+        let changed: Vec<NodeRef> = self.live_holders().map(|m| m.node).filter(has_changed).collect();
+        for node in changed {
+            let handicap = self.outranked(node.id).map(|standing| standing.handicap(best));
+            self.emit(Event::MemberOutranked(node, handicap));
+        }
     }
 
     /// The members that the placement gives replicas, without the dead ones.

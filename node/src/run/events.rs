@@ -48,6 +48,8 @@ impl NodeProcess {
             Event::MemberDegraded(node, Degradation::SmallPackets(size)) => {
                 warn!(member = %node, fix = PACKETS_FIX, "only packets up to {size} bytes pass to this member; it leads no partitions")
             }
+            Event::MemberOutranked(node, Some(why)) => info!(member = %node, "member avoids leading: {why}"),
+            Event::MemberOutranked(node, None) => info!(member = %node, "member may lead again"),
             Event::MemberDead(node) => warn!(member = %node, "member is considered dead"),
             Event::MemberLeft(node) => info!(member = %node, "member left"),
             Event::ProvedDead(node) => {

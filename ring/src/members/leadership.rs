@@ -2,6 +2,7 @@
 
 use super::claims::Claims;
 use crate::ident::NodeId;
+use core::fmt;
 use serde::{Deserialize, Serialize};
 
 /// A member's report about leadership.
@@ -42,6 +43,40 @@ pub struct Standing {
     pub zone: ZonePreference,
     /// Whether it is much farther from the others than some member is.
     pub is_far: bool,
+}
+
+impl Standing {
+    /// The first respect in which this standing is worse than a `better` one.
+    pub fn handicap(self, better: Standing) -> Handicap {
+        if self.is_slow != better.is_slow {
+            Handicap::Slow
+        } else if self.zone != better.zone {
+            Handicap::Zone
+        } else {
+            Handicap::Far
+        }
+    }
+}
+
+/// The field of [`Standing`] by which another member is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handicap {
+    /// [`Standing::is_slow`].
+    Slow,
+    /// [`Standing::zone`].
+    Zone,
+    /// [`Standing::is_far`].
+    Far,
+}
+
+impl fmt::Display for Handicap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Handicap::Slow => "its link is full or its disk is slow",
+            Handicap::Zone => "it is not in the leader zone",
+            Handicap::Far => "it is far from the other members",
+        })
+    }
 }
 
 /// How a member's zone relates to the leader zone in its own settings, best first.

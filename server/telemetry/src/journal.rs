@@ -69,6 +69,8 @@ impl Journal {
             Event::MemberDegraded(n, Degradation::SmallPackets(size)) => {
                 ("bad", format!("only packets of up to {size} bytes reach {}", n.addr))
             }
+            Event::MemberOutranked(n, Some(why)) => ("note", format!("{} avoids leading: {why}", n.addr)),
+            Event::MemberOutranked(n, None) => ("good", format!("{} may lead again", n.addr)),
             Event::MemberSuspected(n) => ("bad", format!("{} is not responding", n.addr)),
             Event::MemberDead(n) => ("bad", format!("{} was declared dead", n.addr)),
             Event::MemberLeft(n) => ("note", format!("{} has left", n.addr)),

@@ -363,6 +363,7 @@ impl Traffic {
             | Event::PartitionRecovered { .. }
             | Event::ProvedDead(_)
             | Event::MemberDegraded(..)
+            | Event::MemberOutranked(..)
             | Event::Retired
             | Event::MemberRetired(_)
             | Event::RemovalCancelled(_)

@@ -7,6 +7,7 @@ use messages::api::{TxOutcome, TxRequest};
 use messages::tx::Step;
 use messages::{Event, Reply, Request};
 use ring::Zone;
+use ring::members::Handicap;
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::layout::Layout;
 use sim::process::Release;
@@ -27,6 +28,12 @@ fn led(h: &Hosts, host: u16) -> usize {
 
 fn suspicions(h: &Hosts) -> usize {
     ALL.iter().flat_map(|host| h.events(*host)).filter(|e| matches!(e, Event::MemberSuspected(_))).count()
+}
+
+/// The reason that host 1 has last reported for a member not to lead.
+fn reported_handicap(h: &Hosts) -> Option<Handicap> {
+    let reason = |e: &Event| if let Event::MemberOutranked(_, why) = e { Some(*why) } else { None };
+    h.events(1).iter().rev().find_map(reason).flatten()
 }
 
 /// The sum of all ballots at a host, which grows with every election.
@@ -133,6 +140,7 @@ fn a_member_does_not_lead_while_it_is_far() {
     let suspected = suspicions(&h);
     h.advance_ms(17_000);
     assert!(led(&h, 3) == 0 && led(&h, 1) > shares[0] && led(&h, 2) > shares[1]);
+    assert_eq!(reported_handicap(&h), Some(Handicap::Far));
     let before = ballots(&h, 1);
     assert!(serve(&mut h, 1).max(serve(&mut h, 2)) < ONE_WAY / 2);
     serve(&mut h, 3);
@@ -144,6 +152,7 @@ fn a_member_does_not_lead_while_it_is_far() {
 
     h.heal();
     h.until("it leads again", |h| led(h, 3) == shares[2]);
+    assert_eq!(reported_handicap(&h), None);
 }
 
 #[test]
