@@ -6,7 +6,8 @@ use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN};
 use harness::{Res, Ring, cli, http, large_ring};
 use serde_json::{Value as Json, json};
-use std::net::Ipv4Addr;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -88,6 +89,12 @@ pub(crate) fn log_names_no_key() -> Res<()> {
         let ip = loopback(last);
         let mut node = Node::start_with(ip, &["--listen", &ip.to_string(), "--log", level], &[])?;
         node.wait_ready()?;
+        // A request that is not HTTP causes a line at the level DEBUG.
+        let garbage = TcpStream::connect(node.client_addr()).and_then(|mut stream| {
+            stream.write_all(b"\x01 is no method of HTTP at all\r\n\r\n")?;
+            stream.read_to_end(&mut Vec::new())
+        });
+        garbage.map_err(|e| e.to_string())?;
         cli::put(&node.endpoint(), "secret-key", "secret-value")?;
         cli::get(&node.endpoint(), "secret-key")?;
         cli::run(&[

@@ -2,8 +2,9 @@
 
 use super::failover::{self, Pair};
 use super::site::Site;
-use crate::patroni::instance::{FIRST, Instance, SECOND};
+use crate::patroni::instance::{FIRST, Instance, SECOND, TIMEOUT};
 use harness::Res;
+use harness::poll::{ensure, until};
 
 impl Pair for [Instance; 2] {
     fn is_active(&self, server: usize) -> bool {
@@ -23,6 +24,11 @@ impl Pair for [Instance; 2] {
     }
 
     fn wait_standby(&self, site: &Site, server: usize) -> Res<()> {
+        // The role outlasts a restart of the primary, and a standby that has missed the new timeline is not promoted.
+        until("the standby streams", TIMEOUT, || {
+            let state = self[1 - server].sql("SELECT state || ' ' || sync_state FROM pg_stat_replication")?;
+            ensure(state == "streaming sync", || state)
+        })?;
         self[server].wait_role("synchronous")?;
         site.wait_ports("db?passing&tag=replica", &[self[server].sql_port])
     }
