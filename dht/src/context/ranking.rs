@@ -82,7 +82,7 @@ impl Context {
     /// Emits an event for each member whose entry among the outranked ones has changed.
     fn report_ranking(&mut self, before: &BTreeMap<NodeId, Standing>, best: Standing) {
         let has_changed = |node: &NodeRef| before.get(&node.id).copied() != self.outranked(node.id);
-        let changed: Vec<NodeRef> = self.live_holders().map(|m| m.node).filter(has_changed).collect();
+        let changed: Vec<NodeRef> = self.members.live_infos().map(|m| m.node).filter(has_changed).collect();
         for node in changed {
             let handicap = self.outranked(node.id).map(|standing| standing.handicap(best));
             self.emit(Event::MemberOutranked(node, handicap));
