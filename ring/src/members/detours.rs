@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! 1. Each end of a link decides by its own pings, so two nodes cannot keep each other on a detour.
+//! 2. A slow or far relay is replaced as soon as a better one answers.
 //!
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
@@ -22,6 +23,8 @@ const PINGS_BEFORE_USE: u32 = 3;
 #[derive(Clone, Debug)]
 pub(super) struct Detour {
     via: NodeId,
+    /// When something last arrived through that relay.
+    heard_at: Time,
     since: Time,
     /// The direct pings since an ack has been overdue.
     pings: u32,
@@ -39,12 +42,43 @@ impl Members {
         self.relay_candidates = candidates;
     }
 
-    /// Records that a message from `member` has arrived through `via`.
+    /// Records that a message from `member` has arrived through `via`. A worse relay replaces only one that has fallen
+    /// silent, because it keeps delivering its backlog.
     pub fn record_detour(&mut self, now: Time, member: NodeId, via: NodeId) {
+        let has_better = self.detours.get(&member).is_some_and(|d| {
+            self.is_better_relay(d.via, via) && now.since(d.heard_at) < self.config.ping_interval
+        });
+        if !has_better {
+            self.set_relay(now, member, via);
+        }
+    }
+
+    pub(super) fn set_relay(&mut self, now: Time, member: NodeId, via: NodeId) {
         if let Some(detour) = self.detours.get_mut(&member) {
-            detour.via = via;
+            (detour.via, detour.heard_at) = (via, now);
         } else if member != via && self.detours.len() < DETOURS_MAX && self.get(member).is_some() {
-            self.detours.insert(member, Detour { via, since: now, pings: 0 });
+            self.detours.insert(member, Detour { via, heard_at: now, since: now, pings: 0 });
+        }
+    }
+
+    fn is_better_relay(&self, id: NodeId, other: NodeId) -> bool {
+        let cost = |id: NodeId| self.get(id)?.info.fitness().map(|f| (f.standing.is_slow, f.standing.is_far));
+        // A member without a report may be too old to relay.
+        self.is_live(id) && cost(id).zip(cost(other)).is_some_and(|(own, other)| own < other)
+    }
+
+    /// Whether `via` would be a better relay to `member` than the present one.
+    pub(super) fn improves_detour(&self, member: NodeId, via: NodeId) -> bool {
+        via != member && self.detours.get(&member).is_some_and(|d| self.is_better_relay(via, d.via))
+    }
+
+    /// Asks one of the better candidates whether it reaches a member.
+    fn seek_better_relay(&mut self, member: NodeId) {
+        let better: Vec<NodeId> =
+            self.relay_candidates.iter().copied().filter(|via| self.improves_detour(member, *via)).collect();
+        if !better.is_empty() {
+            let via = better[Members::random_index(&mut self.rng, better.len())];
+            self.send_ping_request(via, member);
         }
     }
 
@@ -93,6 +127,7 @@ impl Members {
             } else {
                 self.send_ping(now, id);
             }
+            self.seek_better_relay(id);
         }
     }
 }

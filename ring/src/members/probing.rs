@@ -333,7 +333,6 @@ impl Members {
 
     /// Asks relays to ping a member: first the relay that last reached it, then candidates, then random members.
     fn probe_indirectly(&mut self, id: NodeId) {
-        let Some(target) = self.get(id).map(|m| m.info.node) else { return };
         let last_relay = self.get(id).and_then(|m| m.last_relay).filter(|v| *v != id && self.is_live(*v));
         let mut relays: Vec<NodeId> = last_relay.into_iter().collect();
         let mut candidates: Vec<NodeId> =
@@ -346,14 +345,19 @@ impl Members {
             }
         }
         for relay in relays {
-            let Some(to) = self.get(relay).map(|m| m.info.node) else { continue };
-            let probe = self.next_probe();
             if let Some(p) = self.table.others.get_mut(&id).and_then(|m| m.probe_state.as_mut()) {
                 p.indirect_pings = p.indirect_pings.saturating_add(1);
             }
-            let updates = self.updates_for(relay);
-            self.send(to, Gossip::PingRequest { probe, target, updates });
+            self.send_ping_request(relay, id);
         }
+    }
+
+    pub(super) fn send_ping_request(&mut self, relay: NodeId, target: NodeId) {
+        let [Some(to), Some(target)] = [relay, target].map(|id| self.get(id).map(|m| m.info.node)) else {
+            return;
+        };
+        let (probe, updates) = (self.next_probe(), self.updates_for(relay));
+        self.send(to, Gossip::PingRequest { probe, target, updates });
     }
 
     /// Tells a member that it is considered dead, so that it can refute. Sent at most once per interval.

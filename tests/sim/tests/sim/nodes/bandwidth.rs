@@ -336,3 +336,32 @@ fn a_partition_logs_its_ttls_only_when_it_is_its_turn_to_move() {
     // The new membership and two new leaders, each after one or two checkpoints.
     assert!(matches!(entries_max, Some(5..=7)), "{entries_max:?}");
 }
+
+#[test]
+fn a_slow_node_stops_relaying_when_a_healthy_one_can() {
+    let mut h = hosts(1).formed(3);
+    h.advance_ms(3000);
+    let [leader, follower, slow] = h.roles();
+    h.separate(&[leader], &[follower]);
+    h.advance_ms(3000);
+    h.limit_rate(&[leader, follower], &[slow], 250_000);
+    h.start_gateway(4, &[leader]);
+    // While its link is idle, the slow node answers a ping sooner.
+    h.delay(&[leader, 4], Duration::from_millis(5));
+    h.delay(&[follower, 4], Duration::from_millis(5));
+    let mut write = || {
+        // In this pause, both ends probe each other through all relays.
+        h.advance_ms(3000);
+        let began = h.cluster.now();
+        let writes =
+            [[follower, leader]; 6].map(|both| both.map(|at| h.submit(at, put("bulk", &value(50_000)))));
+        for id in writes.concat() {
+            assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+        }
+        h.cluster.now().since(began)
+    };
+    let times: Vec<Duration> = (0..20).map(|_| write()).collect();
+    // It gets another chance whenever its verdict ends, which takes twice as long each time.
+    let slow_bursts = times.iter().filter(|took| **took > Duration::from_millis(200)).count();
+    assert!((1..=4).contains(&slow_bursts), "{times:?}");
+}
