@@ -145,7 +145,9 @@ fn on_machines(folder: &Path) -> Res<()> {
     report.verify(&connect, &all[..2])?;
     let status = cli::json(&["status", "--endpoint", &all[0]])?;
     ensure(status["members_lost"] == 0, || format!("a node is reported as lost: {status}"))?;
-    let left = third.run(&["find", "/etc", "/var/lib", "-name", "kvnode*"])?;
+    // The machine also has a copy of this one's container images.
+    let left =
+        third.run(&["find", "/etc", "/var/lib", "-name", "kvnode*", "!", "-path", "/var/lib/docker/*"])?;
     ensure(left.is_empty(), || format!("the purge has left {left}"))
 }
 
