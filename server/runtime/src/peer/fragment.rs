@@ -116,9 +116,9 @@ mod tests {
         for (at, byte) in (0..intact.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
             let mut fragment = Bytes::from([&intact[..at], &[byte], &intact[at + 1..]].concat());
             let Ok(header) = FragmentHeader::take(&mut fragment, 400) else { continue };
-            let Ok(frame) = header.unpack(fragment) else { continue };
-            assert!(frame.len() <= 400, "{:?}", header.lane());
-            accepted += 1;
+            // Unpacking allocates the announced size.
+            assert!(header.frame_bytes <= 400 && header.channel < CHANNELS.len(), "{header:?}");
+            accepted += usize::from(header.unpack(fragment).is_ok());
         }
         assert!(accepted >= intact.len(), "the intact fragment is among the cases");
     }
