@@ -42,8 +42,8 @@ impl Members {
         self.relay_candidates = candidates;
     }
 
-    /// Records that a message from `member` has arrived through `via`. A worse relay replaces only one that has fallen
-    /// silent, because it keeps delivering its backlog.
+    /// Records that a message from `member` has arrived through `via`. A slow relay keeps delivering its backlog
+    /// after it was replaced, so it returns only if the better one has fallen silent.
     pub fn record_detour(&mut self, now: Time, member: NodeId, via: NodeId) {
         let has_better = self.detours.get(&member).is_some_and(|d| {
             self.is_better_relay(d.via, via) && now.since(d.heard_at) < self.config.ping_interval
