@@ -31,10 +31,11 @@ use core::time::Duration;
 use errors::Diagnostic;
 use http::{Extensions, HeaderMap, Request};
 use identity::CertificateNames;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use trusted_hosts::TrustedHosts;
 use users::Users;
@@ -56,6 +57,8 @@ pub struct AccessControl {
 #[derive(Debug)]
 struct LoadedUsers {
     path: PathBuf,
+    /// The result of the last read. A modification time could miss a change.
+    last_read: Mutex<Result<Vec<u8>, Diagnostic>>,
     users: RwLock<Arc<Users>>,
     /// Why the file on disk is not in force, if it is not.
     error: RwLock<Option<Diagnostic>>,
@@ -65,9 +68,11 @@ impl AccessControl {
     /// `names` are additional host names under which browsers open the dashboard; `users` is the users file.
     pub fn new(names: &[String], users: Option<&Path>) -> Result<AccessControl, Diagnostic> {
         let loaded = |path: &Path| {
-            let users = Users::new(UsersFile::read(path)?, &Users::default());
+            let bytes = UsersFile::read_bytes(path)?;
+            let users = Users::new(UsersFile::parse(&bytes, &path.display().to_string())?, &Users::default());
             Ok(LoadedUsers {
                 path: path.to_owned(),
+                last_read: Mutex::new(Ok(bytes)),
                 users: RwLock::new(Arc::new(users)),
                 error: RwLock::default(),
             })
@@ -157,46 +162,34 @@ impl AccessControl {
 
     /// Reloads the users file whenever it changes, until `shutdown`. An invalid version changes nothing.
     pub async fn watch_users_file(self: Arc<Self>, shutdown: CancellationToken) {
-        let Some(loaded) = &self.users else { return };
-        let mut last = None;
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
-            }
-            let path = loaded.path.clone();
-            let Ok(read) = tokio::task::spawn_blocking(move || UsersFile::read(&path)).await else { return };
-            if last.as_ref() == Some(&read) {
-                continue;
-            }
-            match &read {
-                Ok(file) => {
-                    loaded.replace(file.clone(), last.is_some());
-                    self.reloads.send_replace(());
-                }
-                Err(report) => {
-                    tracing::warn!(
-                        cause = report.cause,
-                        fix = report.fix,
-                        "{}; the previous version stays in force",
-                        report.message
-                    );
-                }
-            }
-            *loaded.error.write() = read.as_ref().err().cloned();
-            last = Some(read);
+        while self.has_users() && shutdown.run_until_cancelled(sleep(RELOAD_INTERVAL)).await.is_some() {
+            let access = Arc::clone(&self);
+            let Ok(()) = tokio::task::spawn_blocking(move || access.reload()).await else { return };
         }
     }
-}
 
-impl LoadedUsers {
-    fn replace(&self, file: UsersFile, is_new: bool) {
-        let before = Arc::clone(&self.users.read());
-        let users = Users::new(file, &before);
-        if is_new {
-            tracing::info!(users = users.count(), file = %self.path.display(), "reloaded the users file");
+    /// Parses the users file only if its bytes have changed.
+    fn reload(&self) {
+        let Some(loaded) = &self.users else { return };
+        let (read, mut last_read) = (UsersFile::read_bytes(&loaded.path), loaded.last_read.lock());
+        if read == *last_read {
+            return;
         }
-        *self.users.write() = Arc::new(users);
+        last_read.clone_from(&read);
+        let path = loaded.path.display().to_string();
+        let parsed = read.and_then(|bytes| UsersFile::parse(&bytes, &path));
+        *loaded.error.write() = parsed.as_ref().err().cloned();
+        match parsed {
+            Ok(file) => {
+                tracing::info!(users = file.users.len(), file = %path, "reloaded the users file");
+                let before = Arc::clone(&loaded.users.read());
+                *loaded.users.write() = Arc::new(Users::new(file, &before));
+                self.reloads.send_replace(());
+            }
+            Err(Diagnostic { message, cause, fix, .. }) => {
+                tracing::warn!(cause, fix, "{message}; the previous version stays in force");
+            }
+        }
     }
 }
 
@@ -208,4 +201,24 @@ fn unauthenticated(cause: &str) -> Diagnostic {
         "authenticate with --token TOKEN (KVNODE_TOKEN) or 'Authorization: Bearer TOKEN', or log in on the dashboard; \
          'kvnode user' creates tokens",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_users_file_is_parsed_only_when_its_bytes_change() {
+        let path = std::env::temp_dir().join(format!("kvnode-reload-{}.toml", std::process::id()));
+        let write = |comment| std::fs::write(&path, format!("[users.anonymous] # {comment}")).unwrap();
+        write("a");
+        let access = AccessControl::new(&[], Some(&path)).unwrap();
+        for (comment, is_parsed) in [("a", false), ("b", true), ("b", false)] {
+            let reloads = access.reloads();
+            write(comment);
+            access.reload();
+            assert_eq!(reloads.has_changed().unwrap(), is_parsed, "{comment}");
+        }
+        std::fs::remove_file(path).unwrap();
+    }
 }

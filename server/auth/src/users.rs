@@ -47,12 +47,11 @@ impl User {
 /// One version of the users file.
 #[derive(Debug, Default)]
 pub(super) struct Users {
-    file: UsersFile,
+    nodes_token: String,
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
     /// For interfaces whose own secret stands for a configured user.
     by_name: BTreeMap<String, Arc<User>>,
-    anonymous: Option<Arc<User>>,
     /// The user for holders of a node certificate, who can get all data over the peer protocol anyway.
     nodes: Option<Arc<User>>,
 }
@@ -60,7 +59,7 @@ pub(super) struct Users {
 impl Users {
     /// The users of a file that replaces `before`. Updates or revokes those of `before`.
     pub(super) fn new(file: UsersFile, before: &Users) -> Users {
-        let (mut by_credential, mut by_name, mut anonymous) = (BTreeMap::new(), BTreeMap::new(), None);
+        let (mut by_credential, mut by_name) = (BTreeMap::new(), BTreeMap::new());
         let mut add = |credential: &String, name: &str, entry: &Arc<UserEntry>| {
             let user = User::updated(before.by_credential.get(credential), name, entry);
             by_credential.insert(credential.clone(), user);
@@ -69,9 +68,6 @@ impl Users {
             let entry = Arc::new(entry.clone());
             entry.tokens.iter().chain(&entry.certificates).for_each(|c| add(c, name, &entry));
             by_name.insert(name.clone(), User::updated(before.by_name.get(name), name, &entry));
-            if name == ANONYMOUS {
-                anonymous = Some(User::updated(before.anonymous.as_ref(), name, &entry));
-            }
         }
         if !file.nodes.is_empty() {
             add(&hash_of(&file.nodes), NODES, &Arc::new(UserEntry { monitor: true, ..UserEntry::default() }));
@@ -82,13 +78,10 @@ impl Users {
         for (name, user) in &before.by_name {
             user.revoke_unless(by_name.get(name));
         }
-        if let Some(user) = &before.anonymous {
-            user.revoke_unless(anonymous.as_ref());
-        }
         let may_read =
             Arc::new(UserEntry { read: vec![String::new()], monitor: true, ..UserEntry::default() });
         let nodes = Some(User::updated(before.nodes.as_ref(), NODES, &may_read));
-        Users { file, by_credential, by_name, anonymous, nodes }
+        Users { nodes_token: file.nodes, by_credential, by_name, nodes }
     }
 
     /// Looks up the token's hash, so that timing reveals nothing about valid tokens.
@@ -107,15 +100,15 @@ impl Users {
     }
 
     pub(super) fn anonymous(&self) -> Option<&Arc<User>> {
-        self.anonymous.as_ref()
+        self.by_name(ANONYMOUS)
     }
 
     pub(super) fn count(&self) -> usize {
-        self.file.users.len()
+        self.by_name.len()
     }
 
     pub(super) fn nodes_token(&self) -> Option<String> {
-        Some(self.file.nodes.clone()).filter(|t| !t.is_empty())
+        Some(self.nodes_token.clone()).filter(|t| !t.is_empty())
     }
 }
 

@@ -118,16 +118,18 @@ fn unusable_file(display_path: &str, cause: String, fix: impl Into<String>) -> D
 impl UsersFile {
     /// Reads and validates the file at `path`.
     pub fn read(path: &Path) -> Result<UsersFile, Diagnostic> {
-        let display_path = path.display().to_string();
-        let bytes = std::fs::read(path).map_err(|e| {
+        UsersFile::parse(&UsersFile::read_bytes(path)?, &path.display().to_string())
+    }
+
+    pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, Diagnostic> {
+        std::fs::read(path).map_err(|e| {
             let fix = if e.kind() == std::io::ErrorKind::PermissionDenied {
                 "give the user or a group of this process read access to the file"
             } else {
                 "pass a readable file with --users FILE (KVNODE_USERS); 'kvnode user add' creates one"
             };
-            unusable_file(&display_path, e.to_string(), fix)
-        })?;
-        UsersFile::parse(&bytes, &display_path)
+            unusable_file(&path.display().to_string(), e.to_string(), fix)
+        })
     }
 
     /// Parses and validates a file's contents. The second argument is its path, for messages.
