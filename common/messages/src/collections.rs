@@ -28,6 +28,16 @@ pub enum Query {
     Renew(Vec<LeaseId>),
     /// The collection's size and quota. Needs protocol 4.
     Summary,
+    /// Like [`Query::Lease`], but of its keys only the first that has none of these sorted prefixes. Below protocol 5 it is sent as
+    /// that query, so the reply may have all keys.
+    LeaseOutside(LeaseId, Vec<Key>),
+}
+
+impl Query {
+    /// The query of one lease, whose cost depends on its keys only if they are needed.
+    pub fn lease(lease: LeaseId, needs_keys: bool) -> Query {
+        if needs_keys { Query::Lease(lease) } else { Query::LeaseOutside(lease, vec![Key::new(b"")]) }
+    }
 }
 
 /// The data that a [`Query`] returns.

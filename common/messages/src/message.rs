@@ -459,6 +459,7 @@ impl Message {
             self,
             Message::SnapshotAbort { .. }
                 | Message::Attempt { op: PartitionOp::Probe(_), .. }
+                | Message::Attempt { op: PartitionOp::Query(_, Query::LeaseOutside(..)), .. }
                 | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::NotReceived), .. }
         );
         if needs_version_5 || self.members().iter().any(|m| m.leadership.is_some()) {
@@ -545,6 +546,11 @@ impl Message {
         }
         if protocol < 5 {
             self.members_mut().iter_mut().for_each(|m| m.leadership = None);
+            if let Message::Attempt { op: PartitionOp::Query(_, query), .. } = self
+                && let Query::LeaseOutside(lease, _) = *query
+            {
+                *query = Query::Lease(lease);
+            }
             if let Message::Relay { messages, .. } = self {
                 messages.retain_mut(|m| m.adapt_to(protocol));
             }

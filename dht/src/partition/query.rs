@@ -10,7 +10,8 @@ use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, Quer
 use messages::message::AttemptResult;
 use paxos::Index;
 use ring::{NodeRef, Time, to_u64};
-use store::collection::{PageBudget, RangeEnd};
+use std::collections::BTreeSet;
+use store::collection::{KeyRange, PageBudget, RangeEnd};
 use store::{Key, StoreError};
 
 /// The approximate size limit of one batch of changes.
@@ -35,6 +36,19 @@ pub(super) struct ParkedWatch {
 struct LogPosition {
     chosen: Index,
     version_offset: Index,
+}
+
+/// The keys of a lease that a query asks for. Those with a prefix are skipped in one step.
+fn selected_keys(keys: &BTreeSet<Key>, query: &Query) -> Vec<Key> {
+    let Query::LeaseOutside(_, prefixes) = query else { return keys.iter().cloned().collect() };
+    let mut first = keys.first();
+    for prefix in prefixes.iter().map(Key::as_bytes) {
+        if first.is_some_and(|key| key.as_bytes().starts_with(prefix)) {
+            let RangeEnd::Before(end) = KeyRange::prefix(prefix).until else { return Vec::new() };
+            first = keys.range(end..).next();
+        }
+    }
+    first.into_iter().cloned().collect()
 }
 
 impl Partition {
@@ -62,7 +76,7 @@ impl Partition {
     pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
         let is_expiring = |id| self.lease_remaining(ctx, &name, id).is_none();
         let waits = match &query {
-            Query::Lease(id) => is_expiring(*id),
+            Query::Lease(id) | Query::LeaseOutside(id, _) => is_expiring(*id),
             Query::Renew(ids) => ids.iter().copied().any(is_expiring),
             Query::Page(..) | Query::Changes { .. } | Query::Leases | Query::Summary => false,
         };
@@ -90,12 +104,12 @@ impl Partition {
             }
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Summary => Ok(QueryData::Summary(Box::new(summary(&name, &collection, Some(ctx.me))))),
-            Query::Lease(id) => {
+            Query::Lease(id) | Query::LeaseOutside(id, _) => {
                 let lease = collection.lease(*id).zip(self.lease_remaining(ctx, &name, *id));
                 Ok(QueryData::Lease(lease.map(|(lease, left)| LeaseView {
                     ttl_s: lease.ttl_s,
                     remaining_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
-                    keys: lease.keys.iter().cloned().collect(),
+                    keys: selected_keys(&lease.keys, &query),
                 })))
             }
             Query::Renew(ids) => Ok(QueryData::Renewed(

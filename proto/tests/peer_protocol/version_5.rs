@@ -3,17 +3,19 @@
 use crate::samples::member;
 use crate::version_4::{attempt, reply};
 use messages::Message;
+use messages::collections::Query;
 use messages::message::{AttemptResult, PartitionOp, Rejection, WriteProbe};
 use ring::members::{
     Claims, Fitness, Gossip, Health, Leadership, MemberInfo, MemberState, Standing, ZonePreference,
 };
 use ring::{NodeId, PartitionId};
-use store::SessionSeq;
+use store::{Key, LeaseId, SessionSeq};
 
 pub(crate) fn all() -> Vec<(String, Message)> {
     let probe = WriteProbe { seq: SessionSeq { session: 1, seq: 3, acked_up_to: 2 }, size_bytes: 4 };
     let samples = [
         ("probe", attempt(PartitionOp::Probe(probe))),
+        ("lease-outside", query(Query::LeaseOutside(LeaseId(1), vec![Key::new(b"p")]))),
         ("not-received", reply(AttemptResult::Rejected(Rejection::NotReceived))),
         ("snapshot-abort", Message::SnapshotAbort { partition: PartitionId(5), transfer: 6 }),
         ("no-claims", leadership(ZonePreference::Outside, [])),
@@ -21,6 +23,17 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         ("dense-claims", leadership(ZonePreference::Inside, 3..40)),
     ];
     samples.map(|(label, message)| (label.to_owned(), message)).into()
+}
+
+fn query(query: Query) -> Message {
+    attempt(PartitionOp::Query(Key::new(b"c"), query))
+}
+
+#[test]
+fn an_older_leader_is_asked_for_all_keys_of_a_lease() {
+    let mut message = query(Query::lease(LeaseId(1), false));
+    assert!(message.adapt_to(4));
+    assert_eq!(message, query(Query::Lease(LeaseId(1))));
 }
 
 fn leadership(zone: ZonePreference, led: impl IntoIterator<Item = u32>) -> Message {

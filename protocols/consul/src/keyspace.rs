@@ -14,7 +14,7 @@ mod transact;
 use crate::response::Error;
 use auth::{Caller, Permission, Scope};
 use consul_keys::backend::Backend;
-use consul_keys::layout::{Kind, Session};
+use consul_keys::layout::{self, Session};
 use errors::Diagnostic;
 use messages::collections::{LeaseView, Query, QueryData};
 use service::Api;
@@ -51,9 +51,9 @@ impl<'a> Keyspace<'a> {
         if session.record.owner.as_ref().is_some_and(|owner| owner != self.caller.name()) {
             return Ok(self.authorize_write(Scope::All)?);
         }
-        let records = self.lease(session.lease).await?.map(|lease| lease.keys).unwrap_or_default();
-        let keys: Vec<Key> = records.iter().filter_map(Kind::split).map(|(key, _)| key).collect();
-        Ok(self.caller.authorize_lease(&self.name, session.lease, &keys)?)
+        let (as_caller, record) =
+            (self.collections().on_behalf_of(self.caller.clone()), layout::session_key(&session.id));
+        as_caller.check_leases(&self.name, &[session.lease], Some(record)).await.map_err(|e| self.error(e))
     }
 
     fn collections(&self) -> &Collections {
@@ -79,8 +79,8 @@ impl Backend for Keyspace<'_> {
         Ok(self.collections().grant(&self.name, None, ttl_s).await.map_err(|e| self.error(e))?.0)
     }
 
-    async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseView>, Error> {
-        Ok(self.collections().lease(&self.name, lease).await.map_err(|e| self.error(e))?.1)
+    async fn lease(&self, lease: LeaseId, needs_keys: bool) -> Result<Option<LeaseView>, Error> {
+        Ok(self.collections().lease(&self.name, lease, needs_keys).await.map_err(|e| self.error(e))?.1)
     }
 
     async fn renew(&self, leases: Vec<LeaseId>) -> Result<bool, Error> {

@@ -98,7 +98,7 @@ impl Lease for Etcd {
         r: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let LeaseTimeToLiveRequest { id, keys } = r.into_inner();
-        let queried = self.collections().lease(&self.collection, LeaseId(id)).await;
+        let queried = self.collections().lease(&self.collection, LeaseId(id), keys).await;
         let (revision, view) = queried.map_err(to_status)?;
         let header = self.header(revision).await?;
         let mut answer = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };

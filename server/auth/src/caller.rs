@@ -192,7 +192,7 @@ impl Caller {
     }
 
     /// Checks the keys that an edit names. Returns the leases that it uses, unless the caller may write the whole collection:
-    /// each must also pass [`Caller::authorize_lease`].
+    /// all their keys must also have one of its [`Caller::writable_prefixes`].
     pub fn authorize_edit(
         &self,
         collection: &Key,
@@ -246,12 +246,21 @@ impl Caller {
             .try_for_each(|c| self.authorize(Permission::ReadIn(collection, Scope::Range(&c.span))))
     }
 
-    /// Checks that the caller may write all keys that a lease holds.
-    pub fn authorize_lease(&self, collection: &Key, lease: LeaseId, keys: &[Key]) -> Result<(), Diagnostic> {
-        match keys.iter().all(|key| self.may(Permission::WriteIn(collection, Scope::Key(key)))) {
-            true => Ok(()),
-            false => Err(denial::foreign_lease(self.name(), collection, lease)),
-        }
+    /// The prefixes of the keys that the caller may write in a collection, in order.
+    pub fn writable_prefixes(&self, collection: &Key) -> Vec<Key> {
+        let Principal::User { user, .. } = &self.0 else { return vec![Key::new(b"")] };
+        let Some(entry) = user.entry().clone() else { return Vec::new() };
+        let listed = |name: &Key| {
+            let inside = entry.prefixes_in(name).map(|keys| keys.write.clone());
+            inside.into_iter().flatten().chain([String::new()])
+        };
+        let reports =
+            listed(&Key::new(COLLECTION.as_bytes())).map(|p| format!("{}{p}", Kind::Report.prefix()));
+        let mut spans: Vec<_> =
+            listed(collection).chain(reports).map(|p| KeyRange::prefix(p.as_bytes())).collect();
+        spans.retain(|span| is_granted(&entry, Permission::WriteIn(collection, Scope::Range(span))));
+        spans.sort_by(|a, b| a.from.cmp(&b.from));
+        spans.into_iter().map(|span| span.from).collect()
     }
 
     /// Every step is checked, but only the first of a backup or restore is logged.

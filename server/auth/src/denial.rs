@@ -74,7 +74,7 @@ pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) 
 }
 
 /// The error for a lease with keys that the user may not write. It does not name them.
-pub(crate) fn foreign_lease(user: &str, collection: &Key, lease: LeaseId) -> Diagnostic {
+pub fn foreign_lease(user: &str, collection: &Key, lease: LeaseId) -> Diagnostic {
     let name = key_text(&String::from_utf8_lossy(collection.as_bytes()));
     let right = format!("use the lease {} of the collection \"{name}\"", lease.0);
     let report = Diagnostic::new(

@@ -11,7 +11,7 @@
 mod caller;
 mod credentials;
 mod csrf;
-mod denial;
+pub mod denial;
 mod exposure;
 pub mod grant;
 pub mod identity;

@@ -14,8 +14,12 @@ pub trait Backend {
     /// Grants a lease with a new ID.
     fn grant(&self, ttl_s: u64) -> impl Future<Output = Result<LeaseId, Self::Error>>;
 
-    /// Reads a lease, if it exists.
-    fn lease(&self, lease: LeaseId) -> impl Future<Output = Result<Option<LeaseView>, Self::Error>>;
+    /// Reads a lease, if it exists. It may lack its keys unless they are needed.
+    fn lease(
+        &self,
+        lease: LeaseId,
+        needs_keys: bool,
+    ) -> impl Future<Output = Result<Option<LeaseView>, Self::Error>>;
 
     /// Renews leases in one step. Returns whether all of them exist.
     fn renew(&self, leases: Vec<LeaseId>) -> impl Future<Output = Result<bool, Self::Error>>;

@@ -21,7 +21,7 @@ pub(crate) async fn is_delayed<B: Backend>(
     delay: DelayRecord,
     lease: LeaseId,
 ) -> Result<bool, B::Error> {
-    let Some(view) = backend.lease(lease).await? else { return Ok(false) };
+    let Some(view) = backend.lease(lease, false).await? else { return Ok(false) };
     let ttl_ms = 1000 * delay.ttl_s();
     if view.remaining_ms > ttl_ms {
         // A new leader has restarted the lease, or the session was ended by other means than Consul's API.
@@ -38,7 +38,7 @@ pub(crate) async fn start_delays<B: Backend>(
     delay: DelayRecord,
     lease: LeaseId,
 ) -> Result<(), B::Error> {
-    let Some(view) = backend.lease(lease).await? else { return Ok(()) };
+    let Some(view) = backend.lease(lease, true).await? else { return Ok(()) };
     if !view.keys.is_empty() {
         restart_delay(backend, &view.keys, delay, lease).await?;
     }

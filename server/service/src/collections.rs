@@ -259,13 +259,14 @@ impl Collections {
         renewal(self.query(collection, Query::Renew(vec![lease])).await?)
     }
 
-    /// A lease, and the collection's revision.
+    /// A lease, and the collection's revision. It may lack its keys unless they are needed.
     pub async fn lease(
         &self,
         collection: &Key,
         lease: LeaseId,
+        needs_keys: bool,
     ) -> Result<(u64, Option<LeaseView>), CollectionError> {
-        let result = self.query(collection, Query::Lease(lease)).await?;
+        let result = self.query(collection, Query::lease(lease, needs_keys)).await?;
         let QueryData::Lease(view) = result.data else { return Err(CollectionError::UnexpectedReply) };
         Ok((result.revision, view))
     }

@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) async fn lease(&mut self, id: LeaseId) -> Result<LeaseState, ApiError> {
-        Ok(match self.linearizable(self.api.collections().lease(&self.collection, id)).await? {
+        Ok(match self.linearizable(self.api.collections().lease(&self.collection, id, true)).await? {
             Some((_, Some(lease))) => LeaseState::Live(lease),
             Some((_, None)) => LeaseState::Ended,
             None => {

@@ -9,6 +9,7 @@
 //! 3. A caller with permission for the whole collection causes no additional read.
 
 use super::{CollectionError, Collections, query_result};
+use auth::denial::foreign_lease;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use messages::collections::{CollectionListing, Query, QueryData, QueryResult};
@@ -78,14 +79,16 @@ impl Collections {
         if leases.is_empty() {
             return Ok(self.handle.request(request).await?);
         }
-        self.check_leases(collection, &leases).await?;
+        self.check_leases(collection, &leases, None).await?;
         Ok(self.node_handle().request(request).await?)
     }
 
     /// Whether a query is about single leases, and the caller lacks the permission for the whole collection.
     pub(super) fn depends_on_lease_keys(&self, collection: &Key, query: &Query) -> bool {
         match query {
-            Query::Lease(_) => !self.handle.caller().may(Permission::ReadIn(collection, Scope::All)),
+            Query::Lease(_) | Query::LeaseOutside(..) => {
+                !self.handle.caller().may(Permission::ReadIn(collection, Scope::All))
+            }
             Query::Renew(_) => !self.handle.caller().may(Permission::WriteIn(collection, Scope::All)),
             Query::Page(..) | Query::Changes { .. } | Query::Leases | Query::Summary => false,
         }
@@ -99,7 +102,7 @@ impl Collections {
     ) -> Result<QueryResult, CollectionError> {
         if let Query::Renew(leases) = &query {
             self.check(Permission::WriteIn(collection, Scope::Any))?;
-            self.check_leases(collection, leases).await?;
+            self.check_leases(collection, leases, None).await?;
         } else {
             self.check_any_permission(collection)?;
         }
@@ -112,14 +115,23 @@ impl Collections {
         Ok(result)
     }
 
-    async fn check_leases(&self, collection: &Key, leases: &[LeaseId]) -> Result<(), CollectionError> {
+    /// Checks that the caller may write all keys of these leases, apart from those with the prefix `exempt`.
+    pub async fn check_leases(
+        &self,
+        collection: &Key,
+        leases: &[LeaseId],
+        exempt: Option<Key>,
+    ) -> Result<(), CollectionError> {
+        let mut prefixes = self.handle.caller().writable_prefixes(collection);
+        prefixes.extend(exempt);
+        prefixes.sort();
+        let is_covered = |key: &Key| prefixes.iter().any(|p| key.as_bytes().starts_with(p.as_bytes()));
         for &lease in leases {
-            let QueryData::Lease(view) = self.query_as_node(collection, Query::Lease(lease)).await?.data
-            else {
-                return Err(CollectionError::UnexpectedReply);
-            };
-            let keys = view.map(|view| view.keys).unwrap_or_default();
-            self.handle.caller().authorize_lease(collection, lease, &keys).map_err(refused)?;
+            let result = self.query_as_node(collection, Query::LeaseOutside(lease, prefixes.clone())).await?;
+            let QueryData::Lease(view) = result.data else { return Err(CollectionError::UnexpectedReply) };
+            if view.is_some_and(|view| !view.keys.iter().all(is_covered)) {
+                return Err(refused(foreign_lease(self.handle.caller().name(), collection, lease)).into());
+            }
         }
         Ok(())
     }

@@ -81,8 +81,8 @@ impl Backend for Port {
         self.edit(CollectionEdit::Grant { lease, ttl_s }).await.map(|_| lease)
     }
 
-    async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseView>, CallFailed> {
-        if let QueryData::Lease(view) = self.query(Query::Lease(lease)).await? {
+    async fn lease(&self, lease: LeaseId, needs_keys: bool) -> Result<Option<LeaseView>, CallFailed> {
+        if let QueryData::Lease(view) = self.query(Query::lease(lease, needs_keys)).await? {
             Ok(view)
         } else {
             Err(CallFailed)

@@ -4,7 +4,7 @@ use super::memory::put_in;
 use dht::Config;
 use messages::api::TxRequest;
 use messages::api::backup::{BackupReply, BackupRequest};
-use messages::collections::Query;
+use messages::collections::{Query, QueryData};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
@@ -154,6 +154,25 @@ fn a_write_whose_entry_would_not_fit_into_a_message_is_refused() {
         h.advance_ms(100);
         let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
         assert!(replicas.all(|p| p.records.is_empty()), "no key and no lock is left");
+    }
+}
+
+#[test]
+fn the_check_of_a_lease_returns_only_its_first_key_outside_the_prefixes() {
+    let (mut h, _, gateway) = ring_with_gateway(small_messages());
+    let lease = LeaseId(1);
+    h.call(
+        gateway,
+        Request::Edit { collection: key("c"), edit: CollectionEdit::Grant { lease, ttl_s: 600 } },
+    );
+    h.call(gateway, txn(["a/1", "a/2", "a0", "b/1", "b/2"].map(|name| put_op(name, 1, lease)).into()));
+    for (prefixes, outside) in [("", None), ("a a/ b/", None), ("a/ b/", Some("a0")), ("b/", Some("a/1"))] {
+        let query = Query::LeaseOutside(lease, prefixes.split(' ').map(key).collect());
+        let Reply::Queried(result) = h.call(gateway, Request::Query { collection: key("c"), query }) else {
+            panic!()
+        };
+        let QueryData::Lease(Some(view)) = result.expect("it is small").data else { panic!() };
+        assert_eq!(view.keys, Vec::from_iter(outside.map(key)), "{prefixes}");
     }
 }
 
