@@ -4,6 +4,7 @@
 mod checks;
 mod keys;
 mod registration;
+mod tenants;
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, kvnode, wait, wait_for};

@@ -86,6 +86,11 @@ pub fn session_key(id: &str) -> Key {
     Key::new(format!("{SESSION_PREFIX}{id}").as_bytes())
 }
 
+/// The key of the record that keeps a session's delay lease from being empty. Any writer of the collection may revoke an empty lease.
+pub(crate) fn guard_key(id: &str) -> Key {
+    Key::new(format!("\0guard/{id}").as_bytes())
+}
+
 /// The records of all sessions.
 pub fn sessions_span() -> KeyRange {
     KeyRange::prefix(SESSION_PREFIX.as_bytes())

@@ -38,7 +38,8 @@ pub(crate) async fn start_delays<B: Backend>(
     delay: DelayRecord,
     lease: LeaseId,
 ) -> Result<(), B::Error> {
-    let Some(view) = backend.lease(lease, true).await? else { return Ok(()) };
+    let Some(mut view) = backend.lease(lease, true).await? else { return Ok(()) };
+    view.keys.retain(|record| Kind::split(record).is_some());
     if !view.keys.is_empty() {
         restart_delay(backend, &view.keys, delay, lease).await?;
     }

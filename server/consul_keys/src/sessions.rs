@@ -6,7 +6,7 @@ use crate::layout::{self, Session, SessionRecord};
 use crate::lock_delay::start_delays;
 use core::time::Duration;
 use store::collection::Txn;
-use store::{CollectionEdit, LeaseId};
+use store::{CollectionEdit, LeaseId, Value};
 
 /// As in Consul, a session ends after twice its TTL. Patroni relies on that.
 const TTL_FACTOR: u32 = 2;
@@ -25,11 +25,17 @@ pub async fn create<B: Backend>(
         .map_or(UNLIMITED_TTL_S, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
     let lease = backend.grant(ttl_s).await?;
     let stored = async {
+        let mut txn = Txn::default();
         if let Some(delay) = record.delay() {
             record.delay_lease = backend.grant(ttl_s + delay.ttl_s()).await?.0;
+            txn.success.push(put(
+                layout::guard_key(id),
+                Some(Value::string("{}")),
+                LeaseId(record.delay_lease),
+            ));
         }
-        let store = put(layout::session_key(id), Some(layout::encode(&record)), lease);
-        backend.edit(CollectionEdit::Txn(Txn::unconditional(store))).await
+        txn.success.push(put(layout::session_key(id), Some(layout::encode(&record)), lease));
+        backend.edit(CollectionEdit::Txn(txn)).await
     };
     let Err(error) = stored.await else { return Ok(()) };
     // The client does not learn the ID, so it cannot end the leases, which may have no TTL.
