@@ -2,13 +2,15 @@
 //!
 //! Invariants:
 //! 1. A write is refused only if its collection has reached its quota, so the write that crosses it is applied.
-//! 2. A write that only reads, deletes or compacts is never refused.
+//! 2. A write that only reads, deletes or compacts is never refused. Nor is one that frees what it adds, such as the release of a lock.
 //! 3. The writes to one collection have no effect on the admission to another.
 
 use super::Partition;
 use messages::message::Rejection;
 use paxos::EntryPayload;
-use store::{Action, Command, Key, SessionSeq};
+use std::collections::BTreeMap;
+use store::collection::{Collection, CompareOperand, Op, PageBudget, Put, RangeEnd, RangeQuery, Relation};
+use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
 impl Partition {
     /// Why a quota keeps this write from being proposed now.
@@ -25,7 +27,11 @@ impl Partition {
         let free_bytes = quota_bytes.saturating_sub(collection.data_bytes());
         // The retry of the write that crossed the quota must get its result.
         let is_retry = || self.records.sessions().get(seq.session).is_some_and(|s| s.has_result(seq.seq));
-        if self.proposed_bytes < free_bytes || edit.is_allowed_when_full() || is_retry() {
+        if self.proposed_bytes < free_bytes
+            || edit.is_allowed_when_full()
+            || is_retry()
+            || frees_what_it_adds(&collection, edit)
+        {
             None
         } else if free_bytes == 0 {
             Some(Rejection::QuotaExceeded)
@@ -50,6 +56,33 @@ impl Partition {
             }
         })
     }
+}
+
+/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees. A key counts only if the
+/// transaction compares its current revision, so the answer holds whatever the undecided writes do.
+fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
+    let CollectionEdit::Txn(txn) = edit else { return false };
+    let pins =
+        txn.compares.iter().filter(|c| c.relation == Relation::Equal && c.span.until == RangeEnd::SingleKey);
+    let pinned = pins.filter_map(|compare| {
+        let one = PageBudget { keys_max: 1, bytes_max: 1 };
+        let item = collection.page(&RangeQuery::of(compare.span.clone()), one).ok()?.items.pop()?;
+        let current = CompareOperand::ModRevision(item.mod_revision.try_into().ok()?);
+        (compare.target == current).then_some((item.key, item.value?.as_bytes().len()))
+    });
+    let (mut old_bytes, mut added, mut freed) = (BTreeMap::from_iter(pinned), 0, 0);
+    for op in &txn.success {
+        match op {
+            Op::Put(Put { key, value: Some(value), .. }) if old_bytes.contains_key(key) => {
+                added += value.as_bytes().len();
+                freed += old_bytes.remove(key).unwrap_or(0);
+            }
+            Op::Delete { span, .. } if !span.is_empty() => freed += old_bytes.remove(&span.from).unwrap_or(0),
+            Op::Delete { .. } | Op::Range(_) => {}
+            Op::Put(_) | Op::Txn(_) => return false,
+        }
+    }
+    added <= freed && txn.failure.iter().all(|op| matches!(op, Op::Range(_)))
 }
 
 fn is_admin_step(action: &Action) -> bool {

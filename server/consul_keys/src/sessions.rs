@@ -60,11 +60,12 @@ pub async fn renew<B: Backend>(backend: &B, session: &Session) -> Result<bool, B
 }
 
 /// Ends a session, and in the same step its locks.
-pub async fn destroy<B: Backend>(backend: &B, session: &Session) -> Result<(), B::Error> {
-    backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
-    if let Some(delay) = session.record.delay() {
-        // If this fails, each delay starts with the next attempt to lock its key.
-        let _ = start_delays(backend, delay, LeaseId(session.record.delay_lease)).await;
-    }
-    Ok(())
+///
+/// A full collection or node refuses the new lease for their lock delay. This then returns the time after which the caller is to revoke
+/// the session's delay lease. If that fails too, each delay starts with the next attempt to lock its key.
+pub async fn destroy<B: Backend>(backend: &B, session: &Session) -> Result<Option<Duration>, B::Error> {
+    let revoked = backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
+    let Some(delay) = session.record.delay() else { return Ok(None) };
+    let started = start_delays(backend, delay, LeaseId(session.record.delay_lease)).await;
+    Ok((revoked.is_some() && started.is_err()).then(|| Duration::from_millis(delay.delay_ms)))
 }

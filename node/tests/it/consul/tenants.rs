@@ -1,7 +1,7 @@
 //! Users that share Consul's keys and the registry: quotas, ownership, and the cost of their requests.
 
 use crate::common::folder::Folder;
-use crate::common::launch::{self, Requests};
+use crate::common::launch::{self, Requests, wait};
 use harness::http::Response;
 use harness::process::Node;
 use serde_json::{Value as Json, json};
@@ -43,6 +43,10 @@ impl Site {
         self.call(user, "POST", &format!("/kvnode/v1/collections/{route}"), body)
     }
 
+    fn set_quota(&self, collection: &str, bytes: usize) {
+        ok(self.native("root", "set_quota", json!({ "collection": collection, "quota_bytes": bytes })));
+    }
+
     fn session(&self, settings: Json) -> String {
         ok(self.put("web", "session/create", settings))["ID"].as_str().unwrap().to_owned()
     }
@@ -71,4 +75,20 @@ fn no_other_user_can_revoke_a_lease_of_a_session_without_locks() {
         assert_eq!(site.native("db", "revoke", revoke).status, 403, "{record}");
     }
     ok(site.put("web", &format!("session/renew/{id}"), Json::Null));
+}
+
+#[test]
+fn a_quota_refuses_growth_but_neither_a_release_nor_the_end_of_a_lock_delay() {
+    let site = Site::new("consul-release", "consul");
+    let id = site.session(json!({ "LockDelay": "100ms" }));
+    for key in ["a", "b"] {
+        ok(site.put("web", &format!("kv/web/{key}?acquire={id}"), Json::Null));
+    }
+    site.set_quota("consul", 1);
+    let release = |value| site.put("web", &format!("kv/web/a?release={id}"), value);
+    assert_eq!(release(json!("x".repeat(1000))).status, 507);
+    assert_eq!(ok(release(Json::Null)), true);
+    assert_eq!(site.put("web", &format!("kv/web/a?acquire={id}"), Json::Null).status, 507);
+    ok(site.put("web", &format!("session/destroy/{id}"), Json::Null));
+    wait("no record has a lease", || site.records("").iter().all(|record| record["lease"] == "0"));
 }

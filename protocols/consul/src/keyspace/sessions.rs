@@ -8,6 +8,8 @@ use consul_keys::layout::{Session, SessionRecord};
 use consul_keys::sessions;
 use core::time::Duration;
 use errors::Diagnostic;
+use runtime::task;
+use store::{CollectionEdit, LeaseId};
 
 impl Keyspace<'_> {
     /// Creates a session and returns its ID.
@@ -37,7 +39,15 @@ impl Keyspace<'_> {
     pub(crate) async fn destroy_session(&self, id: &str) -> Result<(), Error> {
         let Some(session) = Reader::new(self, Consistency::Default).session(id).await? else { return Ok(()) };
         self.authorize_session(&session).await?;
-        sessions::destroy(self, &session).await
+        if let Some(delay) = sessions::destroy(self, &session).await? {
+            let (collections, name) = (self.collections().clone(), self.name.clone());
+            let revoke = CollectionEdit::Revoke { lease: LeaseId(session.record.delay_lease) };
+            task::spawn(async move {
+                tokio::time::sleep(delay).await;
+                let _ = collections.edit(&name, revoke).await;
+            });
+        }
+        Ok(())
     }
 }
 
