@@ -100,7 +100,10 @@ async fn list(
     let authorize = || keyspace.authorize_read(scope);
     authorize()?;
     let (mut reader, same_index) = keyspace.wait_for_range(&span, params, authorize).await?;
-    let mut sessions = reader.sessions(span).await?;
+    let mut sessions = Vec::new();
+    for span in node.map_or(vec![span], layout::node_sessions_spans) {
+        sessions.extend(reader.sessions(span).await?);
+    }
     sessions.retain(|session| node.is_none_or(|node| session.record.node.eq_ignore_ascii_case(node)));
     let mut response = response::json(&sessions.iter().map(render).collect::<Vec<_>>(), params)?;
     let index = same_index.unwrap_or(reader.revision());

@@ -17,6 +17,7 @@ use store::{Key, LeaseId, Value};
 /// No valid record other than a value is larger.
 const RECORD_BYTES_MAX: usize = 128 << 10;
 const SESSION_PREFIX: &str = "\0session/";
+const GROUPED_ID_PREFIX: &str = "ffffffff-";
 
 /// The records of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +95,24 @@ pub(crate) fn guard_key(id: &str) -> Key {
 /// The records of all sessions.
 pub fn sessions_span() -> KeyRange {
     KeyRange::prefix(SESSION_PREFIX.as_bytes())
+}
+
+/// A UUID for a new session. Those of one node sort together, and after the wholly random IDs of release 0.4.
+pub fn session_id(node: &str, random: u128) -> String {
+    let hex = format!("{random:032x}");
+    format!("{}-{}-{}-{}", id_prefix(node), &hex[..4], &hex[4..8], &hex[8..20])
+}
+
+/// It ends with 16 bits of the name's FNV-1a hash.
+fn id_prefix(node: &str) -> String {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193);
+    format!("{GROUPED_ID_PREFIX}{:04x}", node.bytes().fold(0x811c_9dc5, step) & 0xffff)
+}
+
+/// The ranges that hold all sessions of a node, and perhaps others.
+pub fn node_sessions_spans(node: &str) -> Vec<KeyRange> {
+    let ungrouped = KeyRange { until: RangeEnd::Before(session_key(GROUPED_ID_PREFIX)), ..sessions_span() };
+    vec![ungrouped, KeyRange::prefix(session_key(&id_prefix(node)).as_bytes())]
 }
 
 /// Bytes as a value: a string if they are UTF-8, as with etcd's API.

@@ -148,3 +148,13 @@ fn a_session_record_keeps_its_owner() {
     assert_eq!(layout::encode(&record), Value::string(text));
     assert_eq!(serde_json::from_str::<SessionRecord>(text).unwrap(), record);
 }
+
+#[test]
+fn the_sessions_of_a_node_are_found_without_reading_those_of_others() {
+    let spans = layout::node_sessions_spans("A");
+    let is_read = |id: &str| spans.iter().any(|span| span.contains(&layout::session_key(id)));
+    let own = layout::session_id("a", u128::MAX / 15);
+    assert_eq!(own, "ffffffff-292c-1111-1111-111111111111", "stored sessions have this prefix");
+    assert!(is_read(&own) && is_read(A));
+    assert_eq!((0..1000).filter(|i| is_read(&layout::session_id(&format!("host{i}"), 0))).count(), 0);
+}

@@ -4,7 +4,7 @@ use super::Keyspace;
 use super::reader::Reader;
 use crate::params::Consistency;
 use crate::response::Error;
-use consul_keys::layout::{Session, SessionRecord};
+use consul_keys::layout::{self, Session, SessionRecord};
 use consul_keys::sessions;
 use core::time::Duration;
 use errors::Diagnostic;
@@ -18,7 +18,7 @@ impl Keyspace<'_> {
         record: SessionRecord,
         ttl: Option<Duration>,
     ) -> Result<String, Error> {
-        let id = random_uuid()?;
+        let id = layout::session_id(&record.node, random_bits()?);
         // Without a quorum this read fails with a definite error. The outcome of a grant could be unknown.
         self.collections().revision(&self.name).await.map_err(|e| self.error(e))?;
         let owner = self.api.info().access.has_users().then(|| self.caller.name().to_owned());
@@ -51,11 +51,10 @@ impl Keyspace<'_> {
     }
 }
 
-fn random_uuid() -> Result<String, Diagnostic> {
+fn random_bits() -> Result<u128, Diagnostic> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|e| {
         Diagnostic::new(errors::INTERNAL, "cannot choose a session ID", e.to_string(), "please report this")
     })?;
-    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
-    Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
+    Ok(u128::from_be_bytes(bytes))
 }
