@@ -92,3 +92,23 @@ fn a_quota_refuses_growth_but_neither_a_release_nor_the_end_of_a_lock_delay() {
     ok(site.put("web", &format!("session/destroy/{id}"), Json::Null));
     wait("no record has a lease", || site.records("").iter().all(|record| record["lease"] == "0"));
 }
+
+#[test]
+fn a_blocking_query_of_a_large_folder_consults_the_history_instead_of_counting_its_keys() {
+    let site = Site::new("consul-folder", "consul");
+    for batch in 0..11 {
+        let set = |i| json!({ "KV": { "Verb": "set", "Key": format!("web/dir/{batch}-{i}") } });
+        ok(site.put("web", "txn", (0..100).map(set).collect()));
+    }
+    let index_after = |index: u64| {
+        let path = format!("/v1/kv/web/?keys&separator=/&wait=1ms&index={index}");
+        super::index(&site.call("web", "GET", &path, Json::Null))
+    };
+    let index = index_after(0);
+    ok(site.put("db", "kv/db/a", Json::Null));
+    assert_eq!(index_after(index), index);
+    // A count would not notice this key.
+    ok(site.put("web", "kv/web/a", Json::Null));
+    ok(site.call("web", "DELETE", "/v1/kv/web/a", Json::Null));
+    assert!(index_after(index) > index);
+}

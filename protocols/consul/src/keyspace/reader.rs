@@ -150,15 +150,25 @@ impl<'a> Reader<'a> {
 
     /// Whether a record of `span` may have been written or deleted after revision `index`.
     pub(crate) async fn has_changed(&mut self, span: &KeyRange, index: u64) -> Result<bool, Error> {
+        let is_large = self.chunk(span.clone(), Projection::Count).await?.1.is_some();
+        if index >= self.revision {
+            return Ok(false);
+        }
+        // The index is usually recent, so the history since then is shorter than a large range. Only the leader serves it.
+        if is_large
+            && !matches!(self.consistency, Consistency::Stale(_))
+            && let Ok(batch) = self.keyspace.collections().history(&self.keyspace.name, index, false).await
+            && batch.up_to >= self.revision
+        {
+            let revisions = batch.revisions.iter().filter(|events| events.revision <= self.revision);
+            return Ok(revisions.flat_map(|r| &r.events).any(|event| span.contains(&event.current.key)));
+        }
         let all = RangeQuery { projection: Projection::Keys, limit: 1, ..RangeQuery::of(span.clone()) };
         let written =
             RangeQuery { revision: self.revision, mod_revision: (index.saturating_add(1), 0), ..all.clone() };
         let now = self.count(&written).await.map_err(|e| self.keyspace.error(e))?;
-        if self.revision == 0 {
-            self.revision = now.revision;
-        }
-        if !now.items.is_empty() || index >= self.revision {
-            return Ok(!now.items.is_empty());
+        if !now.items.is_empty() {
+            return Ok(true);
         }
         // Nothing was written, so any change is a deletion.
         match self.count(&RangeQuery { revision: index, projection: Projection::Count, ..all }).await {
