@@ -64,26 +64,22 @@ pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) 
     };
     let is_narrow = matches!(&grant, Grant::Keys { prefix, .. } if !prefix.is_empty());
     let wider = if is_narrow { "; a shorter prefix allows more keys" } else { "" };
-    let report = Diagnostic::new(
-        errors::PERMISSION_DENIED,
-        format!("the user {user} may not {right}; nothing was applied"),
-        cause,
-        format!("ask an administrator to run '{}'{wider}", grant_command(user, &grant)),
-    );
-    report.with("user", user).with("right", right)
+    let fix = format!("ask an administrator to run '{}'{wider}", grant_command(user, &grant));
+    may_not(user, &right.to_string(), cause, &fix)
+}
+
+/// The error for a user that lacks a right.
+pub fn may_not(user: &str, right: &str, cause: &str, fix: &str) -> Diagnostic {
+    let message = format!("the user {user} may not {right}; nothing was applied");
+    Diagnostic::new(errors::PERMISSION_DENIED, message, cause, fix).with("user", user).with("right", right)
 }
 
 /// The error for a lease with keys that the user may not write. It does not name them.
 pub fn foreign_lease(user: &str, collection: &Key, lease: LeaseId) -> Diagnostic {
     let name = key_text(&String::from_utf8_lossy(collection.as_bytes()));
     let right = format!("use the lease {} of the collection \"{name}\"", lease.0);
-    let report = Diagnostic::new(
-        errors::PERMISSION_DENIED,
-        format!("the user {user} may not {right}; nothing was applied"),
-        "the lease holds keys that the user may not write",
-        "grant a separate lease for this user's keys",
-    );
-    report.with("user", user).with("right", right)
+    let cause = "the lease holds keys that the user may not write";
+    may_not(user, &right, cause, "grant a separate lease for this user's keys")
 }
 
 pub(crate) fn revoked(user: &str) -> Diagnostic {

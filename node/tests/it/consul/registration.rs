@@ -189,7 +189,9 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
         ),
         (&reader, "agent/service/deregister/none", Json::Null, 403),
     ] {
-        assert_eq!(put(&node, route, &[("x-consul-token", token)], &body).status, status, "{route} {body}");
+        let response = put(&node, route, &[("x-consul-token", token)], &body);
+        assert_eq!(response.status, status, "{route} {body}");
+        assert!(*token != db_user || !response.body.contains("web"), "it names the service: {response:?}");
     }
     for (route, status) in [
         ("agent/services", 200),

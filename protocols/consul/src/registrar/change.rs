@@ -14,7 +14,7 @@ use formats::discovery::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, NodeRecord, ProbeDefinition, ProbeRecord, ServiceRecord, Status,
     truncate_output,
 };
-use service::discovery::access::authorize_write;
+use service::discovery::access::{authorize_change, authorize_write};
 use std::collections::BTreeSet;
 
 /// The type of the checks that put an instance or a node into maintenance mode.
@@ -90,7 +90,7 @@ impl Planner<'_, '_> {
             RegistryChange::Register(additions) => self.register(additions)?,
             RegistryChange::RemoveService(local) => {
                 if let Some(old) = registry.services.get(&self.id(local)) {
-                    authorize_write(self.caller, Some(&old.record.name))?;
+                    authorize_change(self.caller, Some(&old.record.name))?;
                     self.plan.remove_service(&self.id(local));
                 }
             }
@@ -128,7 +128,7 @@ impl Planner<'_, '_> {
     /// Checks that the caller may change a check, if it exists.
     fn authorize_check(&self, id: &Id) -> Result<(), Diagnostic> {
         let Some(owner) = self.plan.registry.owner_of(id) else { return Ok(()) };
-        authorize_write(self.caller, self.plan.registry.services.get(&owner).map(|s| s.record.name.as_str()))
+        authorize_change(self.caller, self.plan.registry.services.get(&owner).map(|s| s.record.name.as_str()))
     }
 
     fn register(&mut self, additions: &Additions) -> Planned {
@@ -145,10 +145,8 @@ impl Planner<'_, '_> {
         if let Some((local, new)) = &additions.service {
             let id = self.id(local);
             let old = registry.services.get(&id).map(|service| &service.record);
-            [new]
-                .into_iter()
-                .chain(old)
-                .try_for_each(|record| authorize_write(self.caller, Some(&record.name)))?;
+            authorize_write(self.caller, Some(&new.name))?;
+            old.map_or(Ok(()), |old| authorize_change(self.caller, Some(&old.name)))?;
             self.plan.replace(Kind::Service, &id, old, new);
             for check in registry.checks_of(&id).into_iter().filter(|_| additions.replaces_checks) {
                 if check.id != maintenance_id(local) && additions.checks.iter().all(|new| new.id != check.id)
@@ -199,7 +197,7 @@ impl Planner<'_, '_> {
                 additions.service.as_ref().filter(|(local, _)| *local == owner.local).map(|added| &added.1);
             let service = added.or_else(|| Some(&registry.services.get(&owner)?.record));
             let service = service.ok_or_else(|| RegistrarError::UnknownService(owner.clone()))?;
-            authorize_write(self.caller, Some(&service.name))?;
+            authorize_change(self.caller, Some(&service.name))?;
             if old.is_none() {
                 self.plan.put(Kind::Service, &owner, service);
             }

@@ -1,6 +1,7 @@
 //! A user's permissions for the service `NAME` are those for the prefix `NAME/` in the collection `services`, wherever it is stored.
 
 use super::view::View;
+use auth::denial::may_not;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use formats::discovery::COLLECTION;
@@ -30,6 +31,15 @@ pub fn authorize_spelling(caller: &Caller, view: &View, name: &str) -> Result<()
 /// Checks that the caller may register a service, or without a name, all.
 pub fn authorize_write(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
     caller.authorize(Permission::WriteIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
+}
+
+/// Like [`authorize_write`], for the service to which an ID belongs. The error names it only if the caller may read it.
+pub fn authorize_change(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
+    if name.is_some() && authorize_read(caller, name).is_err() {
+        let cause = "the ID belongs to a service that the user may not read";
+        return Err(may_not(caller.name(), "change this instance or check", cause, "choose another ID"));
+    }
+    authorize_write(caller, name)
 }
 
 /// Checks that the caller may read some service.
