@@ -7,6 +7,7 @@ use crate::params::Params;
 use crate::response::{self, Error};
 use formats::discovery::instance::{Instance, Machine};
 use formats::discovery::records::Status;
+use formats::discovery::registry::Facet;
 use http::Response;
 use json::NodeServices;
 use serde::{Serialize, Serializer};
@@ -96,9 +97,10 @@ fn has_node_meta(machine: &Machine, params: &Params) -> bool {
 fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Instance>> {
     let mut instances = match &selection.scope {
         _ if selection.form == Form::ServiceTags => Vec::new(),
-        Scope::All | Scope::State(_) => view.instances_on(None),
+        Scope::All | Scope::State(_) | Scope::Node(_) => {
+            view.instances_with(facet(&selection.scope).as_ref())
+        }
         Scope::Service(name) => view.instances_of(name),
-        Scope::Node(name) => view.instances_on(Some(name)),
         Scope::Nothing => Vec::new(),
     };
     instances.retain(|instance| has_node_meta(&instance.machine, params));
@@ -113,10 +115,17 @@ fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Ins
 
 /// The selected machines that have a record or a check of their own.
 fn machines<'a>(scope: &Scope, view: &'a View, params: &Params) -> Vec<&'a Machine> {
-    let all = view.registry.machines().map(Arc::as_ref).filter(|machine| has_node_meta(machine, params));
+    if matches!(scope, Scope::Service(_) | Scope::Nothing) {
+        return Vec::new();
+    }
+    let selected = view.registry.machines(facet(scope).as_ref()).into_iter().map(Arc::as_ref);
+    selected.filter(|machine| has_node_meta(machine, params)).collect()
+}
+
+fn facet(scope: &Scope) -> Option<Facet> {
     match scope {
-        Scope::All | Scope::State(_) => all.collect(),
-        Scope::Node(name) => all.filter(|machine| machine.name == *name).collect(),
-        Scope::Service(_) | Scope::Nothing => Vec::new(),
+        Scope::Node(name) => Some(Facet::Node(name.clone())),
+        Scope::State(status) if *status != Status::Passing => Some(Facet::Failing(*status)),
+        Scope::All | Scope::State(_) | Scope::Service(_) | Scope::Nothing => None,
     }
 }

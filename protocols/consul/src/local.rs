@@ -25,7 +25,9 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Error> {
     authorize_any_read(caller)?;
     let registry = api.catalog().sync_registry().await?;
-    offload::charge(registry.services.of_node(agent).map(|(_, service)| service.size_bytes).sum()).await;
+    if !matches!(route, LocalRoute::Service(_)) {
+        offload::charge(registry.services.of_node(agent).map(|(_, service)| service.size_bytes).sum()).await;
+    }
     let may_read = |instance: &&Instance| authorize_read(caller, Some(&instance.service().name)).is_ok();
     let readable = |id| registry.instance(id).map(Arc::as_ref).filter(may_read);
     let instances = || registry.services.of_node(agent).filter_map(|(id, _)| readable(id));

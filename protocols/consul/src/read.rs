@@ -36,7 +36,7 @@ pub(crate) async fn read(
         && !view.is_stale()
         && let Ok(Ok(current)) = timeout(CATCH_UP_TIMEOUT, api.catalog().sync()).await
     {
-        view = complete(current)?;
+        view = current;
     }
     let changed_at = view.changed_at(selection.service());
     if !view.has_seen(params.index, changed_at) {
@@ -48,6 +48,10 @@ pub(crate) async fn read(
         // A waiting query must not keep an old snapshot in memory.
         drop(view);
         view = wait_for_change(api, caller, selection, params, changed_at).await?;
+    }
+    if !view.is_complete(selection.service()) {
+        // A client would take a missing instance for one that has gone.
+        return Err(Error::catalog_too_large());
     }
     let is_unchanged = view.has_seen(params.index, view.changed_at(selection.service()));
     let index = if is_unchanged { view.index().min(params.index) } else { view.index() };
@@ -79,7 +83,7 @@ async fn wait_for_change(
         selection.authorize(caller)?;
         // The catalog only moves forward, so after the first read it stays linearizable for this request.
         match catalog.last_known().filter(is_usable) {
-            Some(view) if has_ended => return complete(view),
+            Some(view) if has_ended => return Ok(view),
             Some(_) => {}
             None => return view_for(api, consistency).await,
         }
@@ -87,13 +91,8 @@ async fn wait_for_change(
 }
 
 async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
-    complete(match consistency {
+    Ok(match consistency {
         Consistency::Stale(age_max) => api.catalog().read_stale(age_max).await?,
         Consistency::Default | Consistency::Consistent => api.catalog().sync().await?,
     })
-}
-
-/// A client would take a missing instance for one that has gone.
-fn complete(view: View) -> Result<View, Error> {
-    if view.is_complete() { Ok(view) } else { Err(Error::catalog_too_large()) }
 }

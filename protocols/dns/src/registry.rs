@@ -80,7 +80,7 @@ pub(super) fn look_up(view: &View, selector: &Selector<'_>) -> Instances {
         Instances::Known(targets)
     } else if has_longer_tag(view, selector) {
         Instances::OnlyBelow
-    } else if view.is_stale() || !view.is_complete() {
+    } else if view.is_stale() || !view.is_complete(Some(selector.service)) {
         Instances::Unknown
     } else {
         Instances::Known(targets)

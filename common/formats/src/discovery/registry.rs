@@ -29,6 +29,19 @@ struct Group {
     instances: RedBlackTreeMapSync<(Origin, Id), Arc<Instance>>,
 }
 
+/// A property by which instances are found.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Facet {
+    /// It is on the node with this name.
+    Node(String),
+    /// One of its own checks is in this state, which is not [`Status::Passing`].
+    Failing(Status),
+}
+
+fn failures(checks: &[Check]) -> impl Iterator<Item = Facet> {
+    checks.iter().map(Check::status).filter(|status| *status != Status::Passing).map(Facet::Failing)
+}
+
 /// The records of the registry, indexed.
 #[derive(Clone, Debug)]
 pub struct Registry {
@@ -51,6 +64,8 @@ pub struct Registry {
     machines: RedBlackTreeMapSync<String, Arc<Machine>>,
     /// By lowercase name.
     groups: RedBlackTreeMapSync<String, Group>,
+    by_facet: RedBlackTreeMapSync<(Facet, (Origin, Id)), Arc<Instance>>,
+    failing_machines: RedBlackTreeSetSync<String>,
     revision: u64,
     changed_at: u64,
     /// The last revision at which a service may have lost its last instance.
@@ -73,6 +88,8 @@ impl Registry {
             check_ids: RedBlackTreeSetSync::new_sync(),
             machines: RedBlackTreeMapSync::new_sync(),
             groups: RedBlackTreeMapSync::new_sync(),
+            by_facet: RedBlackTreeMapSync::new_sync(),
+            failing_machines: RedBlackTreeSetSync::new_sync(),
             revision,
             changed_at: revision,
             removed_at: revision,
@@ -121,15 +138,29 @@ impl Registry {
         self.groups.values().flat_map(|group| group.instances.values())
     }
 
+    /// The instances with a facet, in the order of their names.
+    pub fn instances_with(&self, facet: &Facet) -> Vec<&Arc<Instance>> {
+        let rest = self.by_facet.range((facet.clone(), (Origin::Entry, Id::new("", "")))..);
+        let mut found: Vec<_> = rest.take_while(|(key, _)| key.0 == *facet).map(|(_, i)| i).collect();
+        found.sort_by_cached_key(|instance| instance.service().name.to_ascii_lowercase());
+        found
+    }
+
     /// The instance that was registered over HTTP with this id.
     pub fn instance(&self, id: &Id) -> Option<&Arc<Instance>> {
         let name = self.services.get(id)?.record.name.to_ascii_lowercase();
         self.groups.get(&name)?.instances.get(&(Origin::Http, id.clone()))
     }
 
-    /// The machines that have a record or a check of their own.
-    pub fn machines(&self) -> impl Iterator<Item = &Arc<Machine>> {
-        self.machines.values()
+    /// The machines that have a record or a check of their own: all, the one with a name, or those with any failing check.
+    pub fn machines(&self, facet: Option<&Facet>) -> Vec<&Arc<Machine>> {
+        match facet {
+            None => self.machines.values().collect(),
+            Some(Facet::Node(name)) => Vec::from_iter(self.machines.get(name)),
+            Some(Facet::Failing(_)) => {
+                self.failing_machines.iter().map(|name| &self.machines[name]).collect()
+            }
+        }
     }
 
     /// A check in its current state.
@@ -235,6 +266,10 @@ impl Registry {
         }
         let (name, stored, checks) =
             (owner.node.clone(), self.nodes.get(owner).cloned(), self.checks_of(owner));
+        self.failing_machines.remove_mut(&name);
+        if failures(&checks).next().is_some() {
+            self.failing_machines.insert_mut(name.clone());
+        }
         if stored.is_none() && checks.is_empty() {
             self.machines.remove_mut(&name);
         } else {
@@ -262,9 +297,18 @@ impl Registry {
     fn list(&mut self, name: &str, position: (Origin, Id), instance: Option<Instance>) {
         let name = name.to_ascii_lowercase();
         let mut group = self.groups.get(&name).cloned().unwrap_or_default();
-        match instance {
-            Some(instance) => group.instances.insert_mut(position, Arc::new(instance)),
-            None => drop(group.instances.remove_mut(&position)),
+        let keys = |instance: &Instance| {
+            let facets = failures(&instance.checks).chain([Facet::Node(instance.machine.name.clone())]);
+            Vec::from_iter(facets.map(|facet| (facet, position.clone())))
+        };
+        for key in group.instances.get(&position).into_iter().flat_map(|old| keys(old)) {
+            self.by_facet.remove_mut(&key);
+        }
+        if let Some(instance) = instance.map(Arc::new) {
+            keys(&instance).into_iter().for_each(|key| self.by_facet.insert_mut(key, Arc::clone(&instance)));
+            group.instances.insert_mut(position, instance);
+        } else {
+            group.instances.remove_mut(&position);
         }
         if group.instances.is_empty() {
             self.groups.remove_mut(&name);
@@ -397,7 +441,13 @@ mod tests {
             }
             let mut loaded = Registry::new(1, 1 << 20);
             loaded.apply(items.values());
-            prop_assert!(loaded.instances().eq(followed.instances()) && loaded.machines().eq(followed.machines()));
+            prop_assert!(loaded.instances().eq(followed.instances()) && loaded.machines(None) == followed.machines(None));
+            let (on_node, critical) = (Facet::Node("n".into()), Facet::Failing(Status::Critical));
+            let is_critical = |checks: &[Check]| checks.iter().any(|check| check.status() == Status::Critical);
+            prop_assert!(loaded.instances().filter(|i| i.machine.name == "n").eq(followed.instances_with(&on_node)));
+            prop_assert!(loaded.instances().filter(|i| is_critical(&i.checks)).eq(followed.instances_with(&critical)));
+            let failing = loaded.machines(None).into_iter().filter(|machine| is_critical(&machine.checks));
+            prop_assert!(failing.eq(followed.machines(Some(&critical))));
             prop_assert_eq!(loaded.size_bytes(), followed.size_bytes());
         }
     }

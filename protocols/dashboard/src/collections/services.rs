@@ -72,7 +72,7 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
         page.push(instance_json(&instance));
     }
     Ok(
-        json!({ "services": page, "more": !first.is_empty() || !view.is_complete(), "next": first.keys().next().map(hex) }),
+        json!({ "services": page, "more": !first.is_empty() || !view.is_complete(None), "next": first.keys().next().map(hex) }),
     )
 }
 
@@ -90,5 +90,5 @@ pub(super) async fn summary(reader: &mut Reader<'_>, body: &Json) -> Answer {
         json!({ "name": name, "instances": counts })
     };
     let services: Json = names.by_ref().take(ITEMS_MAX).map(service).collect();
-    Ok(json!({ "services": services, "more": names.next().is_some() || !view.is_complete() }))
+    Ok(json!({ "services": services, "more": names.next().is_some() || !view.is_complete(None) }))
 }

@@ -255,7 +255,7 @@ impl<C: Contents> Follower<C> {
         range.revision = page.revision;
         loop {
             snapshot.update(range.revision, &page.items);
-            let Some(from) = page.next.take().filter(|_| snapshot.is_complete()) else { break };
+            let Some(from) = page.next.take() else { break };
             range.span.from = from;
             page = self.collections.page(&self.name, &range).await?;
         }
@@ -263,7 +263,7 @@ impl<C: Contents> Follower<C> {
             let fix = format!("remove instances or tags from the collection '{}'", C::COLLECTION);
             warn!(
                 fix,
-                "the services exceed {} MiB, so DNS omits some and Consul's API fails",
+                "the services exceed {} MiB, so DNS omits some and Consul's API fails for those",
                 C::BYTES_MAX >> 20
             );
         }

@@ -1,18 +1,19 @@
 //! The collection `services` at one revision, indexed by name.
 //!
 //! Invariants:
-//! 1. Its size is bounded. An instance that does not fit is left out, and the snapshot is then marked as incomplete.
+//! 1. Its size is bounded. An instance that does not fit is left out, and its service is then marked as incomplete. Beyond
+//!    `bytes_max` there is a reserve of half as much, which a service uses only while it is smaller than what is left.
 //! 2. [`Snapshot::index_of`] rises whenever the instances of that service change.
 //! 3. Copies of the registry's instances are kept apart: they belong to no service, and move no index.
 //!
-//! A clone shares the services, and a change copies only the service that it touches.
+//! A clone takes constant time.
 
+use core::ops::Bound::{Excluded, Included, Unbounded};
 use formats::discovery::instance::Instance;
 use formats::discovery::table::Stored;
 use formats::discovery::{Details, instance_of};
-use rpds::RedBlackTreeMapSync;
-use std::collections::BTreeMap;
-use std::net::{Ipv6Addr, SocketAddr};
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use store::collection::CollectionItem;
 
@@ -21,6 +22,8 @@ const INSTANCE_BYTES: usize = 256;
 const TEXT_BYTES: usize = 48;
 /// The copies of all that the registry admits take less.
 const COPIES_BYTES_MAX: usize = 512 << 20;
+/// If this many services lack an instance, all count as incomplete.
+const INCOMPLETE_NAMES_MAX: usize = 256;
 
 /// The key of a healthy instance.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,8 +62,9 @@ impl Entry {
 #[derive(Clone, Debug, Default)]
 pub struct Service {
     index: u64,
+    pub(super) size_bytes: usize,
     /// By address and key: two keys can spell the same IPv6 address.
-    instances: BTreeMap<(SocketAddr, String), Arc<Entry>>,
+    instances: RedBlackTreeMapSync<(SocketAddr, String), Arc<Entry>>,
 }
 
 impl Service {
@@ -73,8 +77,8 @@ impl Service {
     pub fn entries_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = &Entry> {
         let first_ipv6 = (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), String::new());
         let range =
-            if is_ipv4 { self.instances.range(..first_ipv6) } else { self.instances.range(first_ipv6..) };
-        range.map(|(_, instance)| instance.as_ref())
+            if is_ipv4 { (Unbounded, Excluded(first_ipv6)) } else { (Included(first_ipv6), Unbounded) };
+        self.instances.range(range).map(|(_, instance)| instance.as_ref())
     }
 }
 
@@ -82,30 +86,33 @@ impl Service {
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     revision: u64,
-    services: BTreeMap<String, Arc<Service>>,
+    services: RedBlackTreeMapSync<String, Service>,
+    by_ip: RedBlackTreeMapSync<(IpAddr, String), Arc<Entry>>,
     /// The last revision at which a service may have lost its last instance.
     removed_at: u64,
     changed_at: u64,
     copies: RedBlackTreeMapSync<String, Entry>,
     copies_bytes: usize,
     bytes_max: usize,
-    bytes_left: usize,
-    is_complete: bool,
+    size_bytes: usize,
+    /// The services that lack an instance.
+    incomplete: RedBlackTreeSetSync<String>,
 }
 
 impl Snapshot {
-    /// An empty snapshot that holds up to `bytes_max`.
+    /// An empty snapshot that holds `bytes_max` and its reserve.
     pub fn new(revision: u64, bytes_max: usize) -> Snapshot {
         Snapshot {
             revision,
-            services: BTreeMap::new(),
+            services: RedBlackTreeMapSync::new_sync(),
+            by_ip: RedBlackTreeMapSync::new_sync(),
             removed_at: revision,
             changed_at: revision,
             copies: RedBlackTreeMapSync::new_sync(),
             copies_bytes: 0,
             bytes_max,
-            bytes_left: bytes_max,
-            is_complete: true,
+            size_bytes: 0,
+            incomplete: RedBlackTreeSetSync::new_sync(),
         }
     }
 
@@ -116,22 +123,35 @@ impl Snapshot {
 
     /// The approximate size of its instances.
     pub fn size_bytes(&self) -> usize {
-        self.bytes_max - self.bytes_left
+        self.size_bytes
     }
 
     /// Whether every instance has fitted.
     pub fn is_complete(&self) -> bool {
-        self.is_complete
+        self.incomplete.is_empty()
+    }
+
+    /// Whether every instance of the service with exactly this name has fitted.
+    pub(super) fn has_all_of(&self, name: &str) -> bool {
+        self.incomplete.size() < INCOMPLETE_NAMES_MAX && !self.incomplete.contains(name)
     }
 
     /// The service with exactly this name.
     pub fn service(&self, name: &str) -> Option<&Service> {
-        self.services.get(name).map(Arc::as_ref)
+        self.services.get(name)
     }
 
     /// All services, in the order of their names.
     pub fn services(&self) -> impl Iterator<Item = (&str, &Service)> {
-        self.services.iter().map(|(name, service)| (name.as_str(), service.as_ref()))
+        self.services.iter().map(|(name, service)| (name.as_str(), service))
+    }
+
+    /// The instances with this IP address, in the order of their services and ports.
+    pub(super) fn entries_at(&self, ip: IpAddr) -> Vec<&Entry> {
+        let found = self.by_ip.range((ip, String::new())..).take_while(|(key, _)| key.0 == ip);
+        let mut entries: Vec<&Entry> = found.map(|(_, entry)| entry.as_ref()).collect();
+        entries.sort_by_key(|entry| (&entry.service, entry.address));
+        entries
     }
 
     /// A revision since which this service has not changed. The service need not exist.
@@ -182,27 +202,32 @@ impl Snapshot {
             .as_ref()
             .map(|value| Entry::new(key, (name, address), Details::from_value(value), item));
         self.replace_copy(key, new.take_if(|entry| entry.stored.record.is_copy));
-        let position = (address, key.to_owned());
-        if new.is_none()
-            && self.service(name).is_none_or(|service| !service.instances.contains_key(&position))
-        {
+        let (position, ip_position) = ((address, key.to_owned()), (address.ip(), key.to_owned()));
+        let mut service = self.service(name).cloned().unwrap_or_default();
+        if let Some(old) = service.instances.get(&position) {
+            service.size_bytes -= old.stored.size_bytes;
+            self.size_bytes -= old.stored.size_bytes;
+            service.instances.remove_mut(&position);
+            self.by_ip.remove_mut(&ip_position);
+        } else if new.is_none() {
             return;
         }
-        let service = Arc::make_mut(self.services.entry(name.to_owned()).or_default());
         (service.index, self.changed_at) = (self.revision, self.revision);
-        self.bytes_left += service.instances.remove(&position).map_or(0, |old| old.stored.size_bytes);
-        if let Some(entry) = new {
-            match self.bytes_left.checked_sub(entry.stored.size_bytes) {
-                Some(left) => {
-                    self.bytes_left = left;
-                    service.instances.insert(position, Arc::new(entry));
-                }
-                None => self.is_complete = false,
+        if let Some(entry) = new.map(Arc::new) {
+            let [own, total] = [service.size_bytes, self.size_bytes].map(|sum| sum + entry.stored.size_bytes);
+            if total <= self.bytes_max || total + own <= self.bytes_max + self.bytes_max / 2 {
+                (service.size_bytes, self.size_bytes) = (own, total);
+                self.by_ip.insert_mut(ip_position, Arc::clone(&entry));
+                service.instances.insert_mut(position, entry);
+            } else if self.incomplete.size() < INCOMPLETE_NAMES_MAX {
+                self.incomplete.insert_mut(name.to_owned());
             }
         }
         if service.instances.is_empty() {
-            self.services.remove(name);
+            self.services.remove_mut(name);
             self.removed_at = self.revision;
+        } else {
+            self.services.insert_mut(name.to_owned(), service);
         }
     }
 }
@@ -254,6 +279,17 @@ mod tests {
         change(&mut snapshot, "web/[fd00::3]:80", false);
         assert_eq!(keys(&snapshot, true), ["web/10.0.0.9:80", "web/10.0.0.10:80"]);
         assert_eq!((keys(&snapshot, false), keys(&before, false).len()), (vec!["web/[fd00:0::3]:80"], 2));
+    }
+
+    #[test]
+    fn a_service_that_exceeds_the_bound_leaves_room_for_others() {
+        let mut snapshot = Snapshot::new(1, 10_000);
+        (0..100).for_each(|port| change(&mut snapshot, &format!("web/10.0.0.1:{port}"), true));
+        change(&mut snapshot, "db/10.0.0.2:5", true);
+        assert_eq!(["web", "db", "unknown"].map(|name| snapshot.has_all_of(name)), [false, true, true]);
+        assert_eq!(snapshot.entries_at([10, 0, 0, 2].into()).len(), 1);
+        change(&mut snapshot, "db/10.0.0.2:5", false);
+        assert!(snapshot.entries_at([10, 0, 0, 2].into()).is_empty());
     }
 
     #[test]

@@ -6,8 +6,8 @@
 use super::follower::STALE_AFTER;
 use super::snapshot::{Entry, Service, Snapshot};
 use core::time::Duration;
-use formats::discovery::instance::{Instance, merge};
-use formats::discovery::registry::Registry;
+use formats::discovery::instance::{Instance, Origin, merge};
+use formats::discovery::registry::{Facet, Registry};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -46,9 +46,12 @@ impl View {
         self.age > STALE_AFTER
     }
 
-    /// Whether every instance has fitted.
-    pub fn is_complete(&self) -> bool {
-        self.snapshot.is_complete() && self.registry.is_complete()
+    /// Whether every instance of a service has fitted, or without a name, of all.
+    pub fn is_complete(&self, name: Option<&str>) -> bool {
+        let has_all = |name: &str| {
+            self.snapshot.has_all_of(name) && self.snapshot.has_all_of(&name.to_ascii_lowercase())
+        };
+        name.map_or(self.snapshot.is_complete(), has_all) && self.registry.is_complete()
     }
 
     fn revisions(&self) -> Revisions {
@@ -81,12 +84,8 @@ impl View {
     pub fn size_bytes(&self, name: Option<&str>) -> usize {
         let Some(name) = name else { return self.snapshot.size_bytes() + self.registry.size_bytes() };
         let lowercase = name.to_ascii_lowercase();
-        let entries =
-            self.snapshot.service(self.stored_name(name, &lowercase)).into_iter().flat_map(Service::entries);
-        entries
-            .map(|entry| entry.stored.size_bytes)
-            .chain(self.registry.instances_of(&lowercase).map(|i| i.size_bytes()))
-            .sum()
+        self.snapshot.service(self.stored_name(name, &lowercase)).map_or(0, |service| service.size_bytes)
+            + self.registry.instances_of(&lowercase).map(|i| i.size_bytes()).sum::<usize>()
     }
 
     /// The names of all services.
@@ -102,15 +101,24 @@ impl View {
         merge(entries.map(Entry::instance), self.registry.instances_of(&lowercase))
     }
 
-    /// The instances on one Consul node, or on all.
-    pub fn instances_on(&self, node: Option<&str>) -> Vec<Arc<Instance>> {
-        let ip = node.map(str::parse);
-        let entries = self.snapshot.services().flat_map(|(_, service)| service.entries());
-        let entries = entries.filter(|entry| ip.as_ref().is_none_or(|ip| *ip == Ok(entry.address.ip())));
-        merge(
-            entries.map(Entry::instance),
-            self.registry.instances().filter(|i| node.is_none_or(|node| i.machine.name == node)),
-        )
+    /// The instances with a facet, or all. A failing report may be replaced by its healthy entry.
+    pub fn instances_with(&self, facet: Option<&Facet>) -> Vec<Arc<Instance>> {
+        let registered =
+            facet.map_or_else(|| self.registry.instances().collect(), |f| self.registry.instances_with(f));
+        let entries = match facet {
+            None => self.snapshot.services().flat_map(|(_, service)| service.entries()).collect(),
+            Some(Facet::Node(name)) => {
+                name.parse().map(|ip| self.snapshot.entries_at(ip)).unwrap_or_default()
+            }
+            Some(Facet::Failing(_)) => {
+                let reports = registered.iter().filter(|instance| instance.origin == Origin::Report);
+                reports
+                    .filter_map(|i| self.snapshot.entry(&i.id))
+                    .filter(|e| !e.stored.record.is_copy)
+                    .collect()
+            }
+        };
+        merge(entries.into_iter().map(Entry::instance), registered.into_iter())
     }
 
     /// `kvnode register` writes lowercase names, but another writer may not.
