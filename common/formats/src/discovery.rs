@@ -10,6 +10,7 @@ pub mod instance;
 pub mod records;
 pub mod registry;
 pub mod table;
+pub mod usage;
 
 pub use details::{DETAILS_BYTES_MAX, Details, parse_meta, parse_tag};
 

@@ -12,12 +12,17 @@ use std::collections::BTreeMap;
 use store::collection::{Collection, CompareOperand, Op, PageBudget, Put, RangeEnd, RangeQuery, Relation};
 use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
+/// The gateways enforce the quota of this collection, because only they can tell growth from a change of health.
+const SERVICE_REGISTRY: &[u8] = b"kvnode/registry";
+
 impl Partition {
     /// Why a quota keeps this write from being proposed now.
     pub(crate) fn check_quota(&self, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let Action::Edit { collection: name, edit } = action else { return None };
         let collection = self.records.collections().get(name);
-        if !self.log.is_serving() {
+        if name.as_bytes() == SERVICE_REGISTRY {
+            return None;
+        } else if !self.log.is_serving() {
             // A new leader has yet to apply the last writes, and perhaps a new quota.
             let may_have_quota =
                 collection.quota_bytes().is_some() || self.undecided_actions().any(is_admin_step);

@@ -61,6 +61,11 @@ impl Caller {
         }
     }
 
+    /// Whether it is the node itself, and no client.
+    pub fn is_node(&self) -> bool {
+        matches!(self.0, Principal::Node)
+    }
+
     /// The token that the caller presented, for requests to other nodes on its behalf.
     pub fn token(&self) -> Option<&str> {
         if let Principal::User { token, .. } = &self.0 { token.as_deref() } else { None }
@@ -134,7 +139,7 @@ impl Caller {
     /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
     /// lease needs permission for the whole collection here.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
-        if matches!(self.0, Principal::Node) {
+        if self.is_node() {
             return Ok(());
         }
         let permission = match request {

@@ -25,6 +25,7 @@ pub use shares::QueryPermit;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
+use crate::discovery::Catalog;
 use auth::Caller;
 use core::time::Duration;
 use hub::WatchHubs;
@@ -142,6 +143,8 @@ pub struct Collections {
     staleness: Option<Staleness>,
     /// Collects the ages of the pages of one stale read.
     oldest: Option<Arc<OldestAge>>,
+    /// Admits the edits of the registry. The handles that only the node uses have none.
+    pub(crate) catalog: Option<Arc<Catalog>>,
 }
 
 impl Collections {
@@ -162,6 +165,7 @@ impl Collections {
             page_bytes_max: RANGE_BYTES_MAX,
             staleness: None,
             oldest: None,
+            catalog: None,
         }
     }
 

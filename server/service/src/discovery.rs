@@ -1,6 +1,7 @@
 //! Service discovery: each node answers lookups from its [`Catalog`], a copy of the instances that [`formats::discovery`] describes.
 
 pub mod access;
+pub mod admission;
 mod catalog;
 mod follower;
 mod snapshot;

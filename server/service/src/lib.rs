@@ -50,9 +50,11 @@ pub struct Api {
 impl Api {
     /// The API of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
-        let collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
+        let mut collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
         let listings = Arc::default();
-        Api { catalog: Arc::new(Catalog::new(collections.clone())), collections, handle, info, listings }
+        let catalog = Arc::new(Catalog::new(collections.clone()));
+        collections.catalog = Some(Arc::clone(&catalog));
+        Api { catalog, collections, handle, info, listings }
     }
 
     /// The ring's collections.

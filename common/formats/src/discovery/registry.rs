@@ -11,16 +11,18 @@ use super::check_name;
 use super::instance::{Check, Instance, Machine, Origin};
 use super::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, Marker, NodeRecord, ProbeRecord, Report, ServiceRecord, Status,
+    decode, encode, truncate_output,
 };
-use super::table::{Space, Table};
+use super::table::{Space, Table, record_bytes};
+use super::usage::Usage;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::collection::CollectionItem;
-use store::{LeaseId, Value};
+use store::{Key, LeaseId, Value};
 
-/// Clients write reports directly, so no admission bounds them. One that does not fit is left out: its entry still lists a healthy instance.
-const REPORTS_BYTES_MAX: usize = 16 << 20;
+/// The most memory for reports. One that does not fit is left out: its entry still lists a healthy instance.
+pub const REPORTS_BYTES_MAX: usize = 16 << 20;
 
 /// The instances of one service.
 #[derive(Clone, Debug, Default)]
@@ -57,6 +59,10 @@ pub struct Registry {
     pub probes: Table<ProbeRecord>,
     /// The processes that run them.
     pub runners: Table<Marker>,
+    /// The size of the instances that were registered over HTTP, with their checks.
+    pub instance_usage: Usage,
+    /// The size of all keys with the prefix of reports, valid or not.
+    pub report_usage: Usage,
     reports: Table<Report>,
     /// The id of an instance or a node, with the ID of each of its checks.
     check_ids: RedBlackTreeSetSync<(Id, String)>,
@@ -84,6 +90,8 @@ impl Registry {
             heartbeats: Table::new(),
             probes: Table::new(),
             runners: Table::new(),
+            instance_usage: Usage::default(),
+            report_usage: Usage::default(),
             reports: Table::new(),
             check_ids: RedBlackTreeSetSync::new_sync(),
             machines: RedBlackTreeMapSync::new_sync(),
@@ -193,6 +201,30 @@ impl Registry {
         })
     }
 
+    /// Whether writing a record would take more space. A change of health does not count, because outputs are bounded.
+    pub fn grows_with(&self, key: &Key, value: &Value) -> bool {
+        let keeps_size = |(kind, id)| match kind {
+            Kind::Service => Some(record_bytes(key, value) <= self.services.get(&id)?.size_bytes),
+            Kind::Check => {
+                let (mut check, new) = (self.checks.get(&id)?.record.clone(), decode::<CheckRecord>(value)?);
+                (check.status, check.output) = (new.status, truncate_output(&new.output));
+                Some(encode(&check) == *value)
+            }
+            Kind::Report => {
+                let mut report = self.reports.get(&id)?.record.clone();
+                for (check, new) in report.checks.iter_mut().zip(decode::<Report>(value)?.checks) {
+                    (check.status, check.output) = (new.status, truncate_output(&new.output));
+                }
+                Some(
+                    value.as_bytes().len() <= encode(&report).as_bytes().len()
+                        && decode(value) == Some(report),
+                )
+            }
+            Kind::Heartbeat | Kind::Node | Kind::Probe | Kind::Runner => None,
+        };
+        Kind::split(key).and_then(keeps_size) != Some(true)
+    }
+
     /// Moves to a later revision, to which the following calls of [`Registry::apply`] belong.
     pub fn advance(&mut self, revision: u64) {
         self.revision = self.revision.max(revision);
@@ -207,9 +239,16 @@ impl Registry {
 
     /// Collects the instances and nodes that have to be built again.
     fn apply_record(&mut self, item: &CollectionItem, owners: &mut BTreeSet<Id>) {
+        if let Some(instance) = item.key.as_bytes().strip_prefix(Kind::Report.prefix().as_bytes()) {
+            let bytes = item.value.as_ref().map_or(0, |value| record_bytes(&item.key, value));
+            self.report_usage.set(&item.key, instance, bytes);
+        }
         let Some((kind, id)) = Kind::split(&item.key) else { return };
         match kind {
-            Kind::Probe => return drop(self.probes.apply(&id, item, &mut self.space)),
+            Kind::Probe => {
+                self.probes.apply(&id, item, &mut self.space);
+                return self.owner_of(&id).iter().for_each(|owner| self.charge(owner));
+            }
             Kind::Runner => return drop(self.runners.apply(&id, item, &mut self.space)),
             Kind::Check => self.apply_check(&id, item, owners),
             Kind::Report => self.apply_report(&id, item),
@@ -259,8 +298,23 @@ impl Registry {
         self.list(name, (Origin::Report, id.clone()), instance);
     }
 
+    /// Counts the records of an instance towards its service.
+    fn charge(&mut self, id: &Id) {
+        let key = Kind::Service.key(id);
+        let Some(service) = self.services.get(id) else { return self.instance_usage.set(&key, b"", 0) };
+        let check_bytes = |check: &Check| {
+            let id = Id::new(&id.node, &check.id);
+            check.stored.size_bytes
+                + self.probes.get(&id).map_or(0, |probe| probe.size_bytes)
+                + self.heartbeats.get(&id).map_or(0, |heartbeat| heartbeat.size_bytes)
+        };
+        let bytes = service.size_bytes + self.checks_of(id).iter().map(check_bytes).sum::<usize>();
+        self.instance_usage.set(&key, (service.record.name.to_ascii_lowercase() + "/").as_bytes(), bytes);
+    }
+
     /// Builds an instance again, or a machine with all its instances.
     fn rebuild(&mut self, owner: &Id) {
+        self.charge(owner);
         if !owner.local.is_empty() {
             return self.rebuild_instance(owner);
         }
@@ -344,7 +398,6 @@ mod tests {
     use crate::discovery::{Details, instance_of};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
-    use store::Key;
 
     /// Writes or deletes a record in the next revision.
     fn change(registry: &mut Registry, key: &str, json: Option<&str>) -> CollectionItem {
@@ -449,6 +502,7 @@ mod tests {
             let failing = loaded.machines(None).into_iter().filter(|machine| is_critical(&machine.checks));
             prop_assert!(failing.eq(followed.machines(Some(&critical))));
             prop_assert_eq!(loaded.size_bytes(), followed.size_bytes());
+            prop_assert_eq!((loaded.instance_usage, loaded.report_usage), (followed.instance_usage, followed.report_usage));
         }
     }
 }

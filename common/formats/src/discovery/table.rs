@@ -4,12 +4,18 @@ use super::records::{Id, decode};
 use rpds::RedBlackTreeMapSync;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use store::LeaseId;
 use store::collection::CollectionItem;
+use store::{Key, LeaseId, Value};
 
 /// The approximate memory of a record and its places in the indexes, and of each string in it, without their bytes.
-const RECORD_BYTES: usize = 400;
+const RECORD_BYTES: usize = 440;
 const STRING_BYTES: usize = 32;
+
+/// The approximate memory of a record.
+pub fn record_bytes(key: &Key, value: &Value) -> usize {
+    let strings = value.as_bytes().iter().filter(|byte| **byte == b'"').count() / 2;
+    RECORD_BYTES + STRING_BYTES * strings + 3 * key.as_bytes().len() + value.as_bytes().len()
+}
 
 /// A record, and what the collection knows about its key.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,9 +97,7 @@ impl<T: DeserializeOwned> Table<T> {
         }
         let Some(value) = &item.value else { return old };
         let Some(record) = decode(value) else { return old };
-        let strings = value.as_bytes().iter().filter(|byte| **byte == b'"').count() / 2;
-        let size_bytes =
-            RECORD_BYTES + STRING_BYTES * strings + 2 * item.key.as_bytes().len() + item.size_bytes();
+        let size_bytes = record_bytes(&item.key, value);
         if space.used_bytes + size_bytes > space.bytes_max {
             space.has_overflowed = true;
             return old;

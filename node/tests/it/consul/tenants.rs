@@ -47,6 +47,17 @@ impl Site {
         ok(self.native("root", "set_quota", json!({ "collection": collection, "quota_bytes": bytes })));
     }
 
+    fn register(&self, user: &str, port: usize, tags: usize) -> Response {
+        let (id, tags) = (format!("{user}{port}"), vec!["t"; tags]);
+        let body = json!({ "Name": user, "ID": id, "Port": port, "Tags": tags, "Check": { "TTL": "1h" } });
+        self.put(user, "agent/service/register", body)
+    }
+
+    fn report(&self, user: &str, port: usize, value: &str) -> Response {
+        let put = json!({ "key": format!("catalog/report/{user}/10.2.1.7:{port}"), "value": value });
+        self.native(user, "edit", json!({ "collection": "kvnode/registry", "then": [{ "put": put }] }))
+    }
+
     fn session(&self, settings: Json) -> String {
         ok(self.put("web", "session/create", settings))["ID"].as_str().unwrap().to_owned()
     }
@@ -111,4 +122,51 @@ fn a_blocking_query_of_a_large_folder_consults_the_history_instead_of_counting_i
     ok(site.put("web", "kv/web/a", Json::Null));
     ok(site.call("web", "DELETE", "/v1/kv/web/a", Json::Null));
     assert!(index_after(index) > index);
+}
+
+/// Repeats a write until it is refused with this code.
+#[track_caller]
+fn fill(code: &str, write: impl Fn(usize) -> Response) {
+    ok(write(0));
+    let refusal = (1..200).map(write).find(|response| response.status != 200).unwrap();
+    assert!(refusal.status == 507 && refusal.body.contains(code), "{refusal:?}");
+}
+
+#[test]
+fn one_user_cannot_fill_the_registry_with_registrations_or_reports() {
+    let (site, malformed) = (Site::new("consul-shares", "services"), "\"".repeat(30_000));
+    fill(errors::MEMORY_FULL.code, |port| site.register("web", port, 7000));
+    fill(errors::MEMORY_FULL.code, |port| site.report("web", port, &malformed));
+    ok(site.register("db", 0, 7000));
+    ok(site.report("db", 0, &malformed));
+    ok(site.put("web", "agent/service/deregister/web0", Json::Null));
+    ok(site.register("web", 0, 0));
+}
+
+#[test]
+fn the_quota_of_the_registry_is_shared_and_refuses_no_change_of_health() {
+    let site = Site::new("consul-quota", "services");
+    let report =
+        |status| json!({ "checks": [{ "url": "", "status": status, "output": status }] }).to_string();
+    site.set_quota("kvnode/registry", 32 << 10);
+    fill(errors::QUOTA_EXCEEDED.code, |port| site.register("web", port, 0));
+    let grant = json!({ "collection": "kvnode/registry", "ttl_seconds": 600 });
+    fill(errors::QUOTA_EXCEEDED.code, |_| site.native("web", "grant", grant.clone()));
+    ok(site.register("db", 0, 1));
+    ok(site.report("db", 0, &report("passing")));
+
+    site.set_quota("kvnode/registry", 1);
+    for user in ["db", "root"] {
+        assert_eq!((site.register(user, 0, 2).status, site.report(user, 1, "{}").status), (507, 507));
+    }
+    ok(site.register("db", 0, 0));
+    ok(site.report("db", 0, &report("critical")));
+    for route in [
+        "check/pass/service:db0",
+        "check/fail/service:db0?note=full",
+        "service/maintenance/db0?enable=true",
+        "service/deregister/db0",
+    ] {
+        ok(site.put("db", &format!("agent/{route}"), Json::Null));
+    }
 }

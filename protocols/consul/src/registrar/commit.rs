@@ -2,7 +2,7 @@
 //!
 //! Invariant: only a commit that was certainly not applied is repeated.
 
-use crate::registrar::change::{MAINTENANCE, Planner, RegistryChange};
+use crate::registrar::change::{MAINTENANCE, Planner, RegistryChange, maintenance_id};
 use crate::registrar::error::RegistrarError;
 use crate::registrar::plan::Plan;
 use auth::Caller;
@@ -12,6 +12,7 @@ use formats::discovery::records::{Id, RECORD_BYTES_MAX};
 use formats::discovery::registry::Registry;
 use service::Api;
 use service::discovery::REGISTRY_BYTES_MAX;
+use service::discovery::admission::admit_registration;
 use tokio::time::{Instant, sleep};
 
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,8 +32,8 @@ pub(crate) async fn apply(
         let registry = api.catalog().sync_registry().await?;
         let mut plan = Plan::new(&registry);
         Planner { plan: &mut plan, caller, node }.add(change)?;
-        if let Some(bytes) = plan.record_sizes().max() {
-            check_space(&registry, api.info().settings.core.memory_bytes_max, node, change, bytes)?;
+        if let Some(bytes) = plan.grown_sizes().max() {
+            check_space(api, caller, &registry, node, change, bytes).await?;
         }
         if plan.commit(api.collections()).await? {
             return Ok(());
@@ -49,13 +50,14 @@ pub(crate) async fn apply(
 
 /// Refuses registrations long before the nodes' copies overflow. This limit refuses no change of state, and an instance that exists can change
 /// its tags for longer than new ones are admitted.
-fn check_space(
+async fn check_space(
+    api: &Api,
+    caller: &Caller,
     registry: &Registry,
-    memory_bytes_max: usize,
     node: &str,
     change: &RegistryChange,
     record_bytes: usize,
-) -> Result<(), Diagnostic> {
+) -> Result<(), RegistrarError> {
     let RegistryChange::Register(additions) = change else { return Ok(()) };
     // The rest is for the output of a check.
     if record_bytes > RECORD_BYTES_MAX / 2 {
@@ -64,28 +66,19 @@ fn check_space(
             RECORD_BYTES_MAX / 2
         );
         let message = "the registration is too large; nothing was applied";
-        return Err(Diagnostic::new(
-            errors::VALUE_TOO_LONG,
-            message,
-            cause,
-            "store large values under a key of their own",
-        ));
+        let fix = "store large values under a key of their own";
+        return Err(Diagnostic::new(errors::VALUE_TOO_LONG, message, cause, fix).into());
     }
-    let is_update = match &additions.service {
-        Some((id, _)) => registry.services.get(&Id::new(node, id)).is_some(),
-        None => additions.checks.iter().any(|check| check.record.r#type == MAINTENANCE),
-    };
-    let bytes_max = (REGISTRY_BYTES_MAX / 2).min(memory_bytes_max / 8);
-    if registry.size_bytes() < if is_update { bytes_max + bytes_max / 4 } else { bytes_max } {
+    let is_maintenance = matches!((&additions.node, &additions.service, &additions.checks[..]), (None, None, [check])
+        if check.record.r#type == MAINTENANCE && check.id == maintenance_id(&check.record.service_id));
+    let exists = |(id, _): &(String, _)| registry.services.get(&Id::new(node, id)).is_some();
+    let is_update = is_maintenance || additions.service.as_ref().is_some_and(exists);
+    let bytes_max = (REGISTRY_BYTES_MAX / 2).min(api.info().settings.core.memory_bytes_max / 8);
+    let free_bytes =
+        (bytes_max + if is_update { bytes_max / 4 } else { 0 }).saturating_sub(registry.size_bytes());
+    // Maintenance mode is a change of health, but it adds a record, so memory still bounds it.
+    if is_maintenance && free_bytes > 0 {
         return Ok(());
     }
-    Err(Diagnostic::new(
-        errors::MEMORY_FULL,
-        "the registry is full; nothing was applied",
-        format!(
-            "registrations may take an eighth of --max-memory, and at most {} MiB",
-            REGISTRY_BYTES_MAX >> 21
-        ),
-        "deregister instances ('kvnode services --all' lists them), or raise --max-memory (KVNODE_MAX_MEMORY)",
-    ))
+    Ok(admit_registration(api.collections(), caller, registry, free_bytes).await?)
 }

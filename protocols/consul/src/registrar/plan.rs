@@ -148,10 +148,12 @@ impl<'a> Plan<'a> {
         }];
     }
 
-    /// The size of each record that it writes.
-    pub(crate) fn record_sizes(&self) -> impl Iterator<Item = usize> {
-        self.writes.values().filter_map(|write| match write {
-            Write::Put(value) => Some(value.as_bytes().len()),
+    /// The size of each record that it writes and that takes more space than before.
+    pub(crate) fn grown_sizes(&self) -> impl Iterator<Item = usize> {
+        self.writes.iter().filter_map(|((kind, id), write)| match write {
+            Write::Put(value) => {
+                self.registry.grows_with(&kind.key(id), value).then(|| value.as_bytes().len())
+            }
             Write::Leased(_) | Write::Delete => None,
         })
     }

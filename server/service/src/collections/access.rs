@@ -6,12 +6,14 @@
 //! Invariants:
 //! 1. Revoking or renewing a lease, and attaching a key to it, needs write permission for all keys that it holds when the call begins.
 //! 2. No key or collection that the caller may not read is returned, or named in an error.
-//! 3. A caller with permission for the whole collection causes no additional read.
+//! 3. A caller with permission for the whole collection causes no additional read, except in the registry.
 
 use super::{CollectionError, Collections, query_result};
+use crate::discovery::admission::admit_edit;
 use auth::denial::foreign_lease;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
+use formats::discovery::records::REGISTRY;
 use messages::collections::{CollectionListing, Query, QueryData, QueryResult};
 use messages::{Reply, Request};
 use runtime::handle::{HandleError, NodeHandle};
@@ -75,6 +77,15 @@ impl Collections {
         edit: CollectionEdit,
     ) -> Result<Reply, CollectionError> {
         let leases = self.handle.caller().authorize_edit(collection, &edit).map_err(refused)?;
+        if collection.as_bytes() == REGISTRY.as_bytes()
+            && !self.handle.caller().is_node()
+            && !edit.is_allowed_when_full()
+            && let Some(catalog) = &self.catalog
+        {
+            // Boxed, so that the edits of other collections stay small.
+            Box::pin(admit_edit(&self.on_behalf_of(Caller::default()), self.handle.caller(), catalog, &edit))
+                .await?;
+        }
         let request = Request::Edit { collection: collection.clone(), edit };
         if leases.is_empty() {
             return Ok(self.handle.request(request).await?);
