@@ -16,7 +16,7 @@ use auth::{Caller, Permission, Scope};
 use consul_keys::backend::Backend;
 use consul_keys::layout::{self, Session};
 use errors::Diagnostic;
-use messages::collections::{LeaseView, Query, QueryData};
+use messages::collections::LeaseView;
 use service::Api;
 use service::collections::{CollectionError, Collections};
 use service::error::collection_error;
@@ -84,11 +84,6 @@ impl Backend for Keyspace<'_> {
     }
 
     async fn renew(&self, leases: Vec<LeaseId>) -> Result<bool, Error> {
-        let result =
-            self.collections().query(&self.name, Query::Renew(leases)).await.map_err(|e| self.error(e))?;
-        let QueryData::Renewed(renewed) = result.data else {
-            return Err(self.error(CollectionError::UnexpectedReply));
-        };
-        Ok(renewed.iter().all(|(_, ttl_s)| ttl_s.is_some()))
+        self.collections().renew_all(&self.name, leases).await.map_err(|e| self.error(e))
     }
 }

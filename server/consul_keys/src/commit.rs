@@ -33,7 +33,6 @@ fn compares(draft: &Draft, revision: u64) -> Vec<Compare> {
         relation: Relation::Less,
         target: CompareOperand::ModRevision(signed(revision + 1)),
     };
-    let equal = |key: Key, target| Compare { span: KeyRange::one(key), relation: Relation::Equal, target };
     let unchanged = |key, mod_revision| equal(key, CompareOperand::ModRevision(signed(mod_revision)));
     let mut all: Vec<Compare> = draft.read_trees.iter().map(layout::tree_span).map(not_written).collect();
     all.extend(draft.sessions.values().map(|s| unchanged(layout::session_key(&s.id), s.index)));
@@ -124,4 +123,12 @@ pub(crate) fn put(key: Key, value: Option<Value>, lease: LeaseId) -> Op {
 
 pub(crate) fn delete(span: KeyRange) -> Op {
     Op::Delete { span, include_previous: false }
+}
+
+pub(crate) fn equal(key: Key, target: CompareOperand) -> Compare {
+    Compare { span: KeyRange::one(key), relation: Relation::Equal, target }
+}
+
+pub(crate) fn branch(condition: Compare, success: Vec<Op>, failure: Vec<Op>) -> Op {
+    Op::Txn(Box::new(Txn { compares: vec![condition], success, failure }))
 }

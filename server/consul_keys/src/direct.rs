@@ -6,10 +6,10 @@
 mod tests;
 
 use crate::backend::Backend;
-use crate::commit::{delete, put};
+use crate::commit::{branch, delete, equal, put};
 use crate::draft::{Content, Operation, Verb};
 use crate::layout::{self, Kind, MetaRecord};
-use store::collection::{Compare, CompareOperand, KeyRange, Op, Relation, Txn, TxnOpResult, TxnResult};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, Txn, TxnOpResult, TxnResult};
 use store::{CollectionEdit, Key, LeaseId};
 
 /// A write that changes nothing keeps the `ModifyIndex`, so the log entry has the value twice: to compare, and to write.
@@ -80,16 +80,8 @@ fn meta(key: &Key, flags: u64) -> (Compare, Op) {
     (equal(key.clone(), CompareOperand::Value(record.clone())), put(key, Some(record), LeaseId::NONE))
 }
 
-fn equal(key: Key, target: CompareOperand) -> Compare {
-    Compare { span: KeyRange::one(key), relation: Relation::Equal, target }
-}
-
 fn absent(key: Key) -> Compare {
     equal(key, CompareOperand::Version(0))
-}
-
-fn branch(condition: Compare, success: Vec<Op>, failure: Vec<Op>) -> Op {
-    Op::Txn(Box::new(Txn { compares: vec![condition], success, failure }))
 }
 
 fn first_branch(result: &TxnResult) -> Option<&TxnResult> {

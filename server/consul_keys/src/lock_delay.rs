@@ -6,9 +6,9 @@
 //! Invariant: a delay ends when its lease does, so neither a failover nor an outage shortens it.
 
 use crate::backend::Backend;
-use crate::commit::put;
+use crate::commit::{branch, equal, put};
 use crate::layout::{DelayRecord, Kind};
-use store::collection::{Compare, CompareOperand, KeyRange, Op, Relation, Txn};
+use store::collection::{CompareOperand, Txn};
 use store::{CollectionEdit, Key, LeaseId};
 
 /// The records that one transaction moves to another lease: a few MiB with the longest keys.
@@ -55,9 +55,8 @@ async fn restart_delay<B: Backend>(
 ) -> Result<(), B::Error> {
     let to = backend.grant(delay.ttl_s()).await?;
     let move_record = |record: &Key| {
-        let (span, target) = (KeyRange::one(record.clone()), CompareOperand::Lease(from.0));
-        let compares = vec![Compare { span, relation: Relation::Equal, target }];
-        Op::Txn(Box::new(Txn { compares, success: vec![put(record.clone(), None, to)], failure: Vec::new() }))
+        let is_unmoved = equal(record.clone(), CompareOperand::Lease(from.0));
+        branch(is_unmoved, vec![put(record.clone(), None, to)], Vec::new())
     };
     for chunk in records.chunks(MOVED_RECORDS_MAX) {
         let txn = Txn { success: chunk.iter().map(move_record).collect(), ..Txn::default() };

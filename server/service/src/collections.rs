@@ -263,6 +263,13 @@ impl Collections {
         renewal(self.query(collection, Query::Renew(vec![lease])).await?)
     }
 
+    /// Renews leases in one step. Returns whether all of them exist.
+    pub async fn renew_all(&self, collection: &Key, leases: Vec<LeaseId>) -> Result<bool, CollectionError> {
+        let result = self.query(collection, Query::Renew(leases)).await?;
+        let QueryData::Renewed(renewed) = result.data else { return Err(CollectionError::UnexpectedReply) };
+        Ok(renewed.iter().all(|(_, ttl_s)| ttl_s.is_some()))
+    }
+
     /// A lease, and the collection's revision. It may lack its keys unless they are needed.
     pub async fn lease(
         &self,

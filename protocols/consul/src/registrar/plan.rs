@@ -6,7 +6,6 @@ use formats::discovery::records::{Id, Kind, Marker, REGISTRY, encode};
 use formats::discovery::registry::Registry;
 use futures_util::{StreamExt, stream};
 use messages::Failure;
-use messages::collections::{Query, QueryData};
 use serde::Serialize;
 use service::collections::{CollectionError, Collections};
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,14 +159,8 @@ impl<'a> Plan<'a> {
 
     /// Commits the writes. Returns false after a conflict.
     pub(crate) async fn commit(self, collections: &Collections) -> Result<bool, CollectionError> {
-        if !self.renewals.is_empty() {
-            let result = collections.query(&collection(), Query::Renew(self.renewals.clone())).await?;
-            let QueryData::Renewed(renewed) = result.data else {
-                return Err(CollectionError::UnexpectedReply);
-            };
-            if renewed.iter().any(|(_, ttl_s)| ttl_s.is_none()) {
-                return Ok(false);
-            }
+        if !self.renewals.is_empty() && !collections.renew_all(&collection(), self.renewals.clone()).await? {
+            return Ok(false);
         }
         if self.writes.is_empty() && self.txn.success.is_empty() {
             return Ok(true);
