@@ -9,7 +9,6 @@ pub(crate) mod change;
 mod checker;
 pub(crate) mod commit;
 pub(crate) mod dialer;
-pub(crate) mod error;
 mod mirror;
 mod plan;
 mod reaper;

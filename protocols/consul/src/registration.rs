@@ -7,12 +7,11 @@ use crate::endpoint::RegistrationRoute as Route;
 use crate::identity::{Agent, node_name};
 use crate::params::Params;
 use crate::registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange, maintenance_id};
-use crate::registrar::error::RegistrarError;
 use crate::response::{self, Error};
 use auth::Caller;
-use errors::{Diagnostic, abbreviate};
+use errors::Diagnostic;
 use formats::discovery::records::{CheckRecord, truncate_output};
-use http::{Response, StatusCode};
+use http::Response;
 use http_server::body::ClientBody;
 use runtime::offload;
 use service::Api;
@@ -34,26 +33,7 @@ pub(crate) async fn answer(
     // A change of a node takes time in proportion to its instances.
     offload::leave_event_loop().await;
     let (node, change) = decode(route, agent, params, &body, &api.info().settings.discovery.datacenter)?;
-    crate::registrar::commit::apply(api, caller, &node, &change).await.map_err(|error| match error {
-        RegistrarError::UnknownService(id) => {
-            let status = if matches!(route, Route::Maintenance(_)) {
-                StatusCode::NOT_FOUND
-            } else {
-                StatusCode::INTERNAL_SERVER_ERROR
-            };
-            Error::not_registered(
-                status,
-                format!("ServiceID {:?} does not exist", abbreviate(&id.local)),
-                &id,
-            )
-        }
-        // Spring Cloud Consul registers again when it finds this text.
-        RegistrarError::NoTtlCheck(id) => {
-            let text = format!("CheckID {:?} does not have associated TTL", abbreviate(&id.local));
-            Error::not_registered(StatusCode::INTERNAL_SERVER_ERROR, text, &id)
-        }
-        RegistrarError::Other(report) => (*report).into(),
-    })?;
+    crate::registrar::commit::apply(api, caller, &node, &change).await?;
     if matches!(route, Route::Catalog | Route::RemoveFromCatalog) {
         response::json(&true, params)
     } else {

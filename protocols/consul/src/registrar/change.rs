@@ -6,14 +6,15 @@
 //! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent deregistration conflicts.
 //! 3. A change that leaves everything as it is writes nothing.
 
-use crate::registrar::error::RegistrarError;
 use crate::registrar::plan::Plan;
+use crate::response::Error;
 use auth::{Caller, Permission};
-use errors::Diagnostic;
+use errors::{Diagnostic, abbreviate};
 use formats::discovery::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, NodeRecord, ProbeDefinition, ProbeRecord, ServiceRecord, Status,
     truncate_output,
 };
+use http::StatusCode;
 use service::discovery::access::{authorize_change, authorize_write};
 use std::collections::BTreeSet;
 
@@ -57,6 +58,14 @@ pub(crate) struct Additions {
     pub(crate) replaces_checks: bool,
 }
 
+impl Additions {
+    /// Whether they only start maintenance mode.
+    pub(crate) fn is_maintenance(&self) -> bool {
+        let (None, None, [check]) = (&self.node, &self.service, &self.checks[..]) else { return false };
+        check.record.r#type == MAINTENANCE && check.id == maintenance_id(&check.record.service_id)
+    }
+}
+
 /// A change on one node. Removing what does not exist succeeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RegistryChange {
@@ -74,7 +83,7 @@ pub(crate) enum RegistryChange {
     Heartbeat(String, Status, String),
 }
 
-type Planned = Result<(), RegistrarError>;
+type Planned = Result<(), Error>;
 
 /// Authorizes a change and adds its writes to a plan.
 pub(crate) struct Planner<'a, 'r> {
@@ -97,7 +106,7 @@ impl Planner<'_, '_> {
             RegistryChange::RemoveServiceCheck(owner, _)
                 if registry.services.get(&self.id(owner)).is_none() =>
             {
-                return Err(RegistrarError::UnknownService(self.id(owner)));
+                return Err(unknown_service(&self.id(owner), true));
             }
             RegistryChange::RemoveCheck(local) | RegistryChange::RemoveServiceCheck(_, local) => {
                 self.authorize_check(&self.id(local))?;
@@ -111,7 +120,7 @@ impl Planner<'_, '_> {
                 let id = self.id(local);
                 self.authorize_check(&id)?;
                 let old = registry.checks.get(&id).filter(|check| check.record.ttl_s.is_some());
-                let old = old.ok_or_else(|| RegistrarError::NoTtlCheck(id.clone()))?.record.clone();
+                let old = old.ok_or_else(|| no_ttl_check(&id))?.record.clone();
                 self.write_check(
                     &id,
                     &CheckRecord { status: *status, output: truncate_output(output), ..old },
@@ -196,7 +205,7 @@ impl Planner<'_, '_> {
             let added =
                 additions.service.as_ref().filter(|(local, _)| *local == owner.local).map(|added| &added.1);
             let service = added.or_else(|| Some(&registry.services.get(&owner)?.record));
-            let service = service.ok_or_else(|| RegistrarError::UnknownService(owner.clone()))?;
+            let service = service.ok_or_else(|| unknown_service(&owner, additions.is_maintenance()))?;
             authorize_change(self.caller, Some(&service.name))?;
             if old.is_none() {
                 self.plan.put(Kind::Service, &owner, service);
@@ -227,6 +236,17 @@ impl Planner<'_, '_> {
             None => self.plan.delete(Kind::Heartbeat, id),
         }
     }
+}
+
+fn unknown_service(id: &Id, is_maintenance: bool) -> Error {
+    let status = if is_maintenance { StatusCode::NOT_FOUND } else { StatusCode::INTERNAL_SERVER_ERROR };
+    Error::not_registered(status, format!("ServiceID {:?} does not exist", abbreviate(&id.local)), id)
+}
+
+/// Spring Cloud Consul registers again when it finds this text.
+fn no_ttl_check(id: &Id) -> Error {
+    let text = format!("CheckID {:?} does not have associated TTL", abbreviate(&id.local));
+    Error::not_registered(StatusCode::INTERNAL_SERVER_ERROR, text, id)
 }
 
 /// The error for more checks than an instance or a node can have.

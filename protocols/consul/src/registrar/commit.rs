@@ -2,9 +2,9 @@
 //!
 //! Invariant: only a commit that was certainly not applied is repeated.
 
-use crate::registrar::change::{MAINTENANCE, Planner, RegistryChange, maintenance_id};
-use crate::registrar::error::RegistrarError;
-use crate::registrar::plan::Plan;
+use crate::registrar::change::{Planner, RegistryChange};
+use crate::registrar::plan::{Plan, collection};
+use crate::response::Error;
 use auth::Caller;
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
@@ -13,6 +13,7 @@ use formats::discovery::registry::Registry;
 use service::Api;
 use service::discovery::REGISTRY_BYTES_MAX;
 use service::discovery::admission::admit_registration;
+use service::error::collection_error;
 use tokio::time::{Instant, sleep};
 
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ pub(crate) async fn apply(
     caller: &Caller,
     node: &str,
     change: &RegistryChange,
-) -> Result<(), RegistrarError> {
+) -> Result<(), Error> {
     let (deadline, mut backoff) = (Instant::now() + CONFLICT_TIMEOUT, BACKOFF_MIN);
     loop {
         let registry = api.catalog().sync_registry().await?;
@@ -35,7 +36,7 @@ pub(crate) async fn apply(
         if let Some(bytes) = plan.grown_sizes().max() {
             check_space(api, caller, &registry, node, change, bytes).await?;
         }
-        if plan.commit(api.collections()).await? {
+        if plan.commit(api.collections()).await.map_err(|e| collection_error(&collection(), e))? {
             return Ok(());
         }
         if Instant::now() > deadline {
@@ -57,7 +58,7 @@ async fn check_space(
     node: &str,
     change: &RegistryChange,
     record_bytes: usize,
-) -> Result<(), RegistrarError> {
+) -> Result<(), Error> {
     let RegistryChange::Register(additions) = change else { return Ok(()) };
     // The rest is for the output of a check.
     if record_bytes > RECORD_BYTES_MAX / 2 {
@@ -69,8 +70,7 @@ async fn check_space(
         let fix = "store large values under a key of their own";
         return Err(Diagnostic::new(errors::VALUE_TOO_LONG, message, cause, fix).into());
     }
-    let is_maintenance = matches!((&additions.node, &additions.service, &additions.checks[..]), (None, None, [check])
-        if check.record.r#type == MAINTENANCE && check.id == maintenance_id(&check.record.service_id));
+    let is_maintenance = additions.is_maintenance();
     let exists = |(id, _): &(String, _)| registry.services.get(&Id::new(node, id)).is_some();
     let is_update = is_maintenance || additions.service.as_ref().is_some_and(exists);
     let bytes_max = (REGISTRY_BYTES_MAX / 2).min(api.info().settings.core.memory_bytes_max / 8);
@@ -80,5 +80,6 @@ async fn check_space(
     if is_maintenance && free_bytes > 0 {
         return Ok(());
     }
-    Ok(admit_registration(api.collections(), caller, registry, free_bytes).await?)
+    let admitted = admit_registration(api.collections(), caller, registry, free_bytes).await;
+    admitted.map_err(|e| collection_error(&collection(), e).into())
 }
