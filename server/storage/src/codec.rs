@@ -19,7 +19,7 @@ use schema::Kind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use store::Command;
+use store::{Command, SnapshotChunk};
 
 /// The two sections of a stored batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,19 +56,52 @@ pub enum DecodeError {
     Field(&'static str),
 }
 
+/// Room for the encoding of an entry or a record, beyond its keys and values.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// The chunks of a batch that are kept in encoded form. A checkpoint may add twice the size of the other records.
+const BUFFERED_CHUNK_BYTES_MAX: usize = 1 << 20;
+
+/// The approximate memory that writing these records takes: the entries and a few chunks, and a copy of the largest record.
+pub fn buffered_bytes(records: &[WalRecord]) -> usize {
+    let chunk_bytes =
+        |record: &WalRecord| if let WalRecord::Chunk { chunk, .. } = record { chunk.size_bytes() } else { 0 };
+    let largest = records.iter().map(|record| entry_bytes(record) + chunk_bytes(record)).max();
+    records.iter().map(entry_bytes).sum::<usize>() + largest.unwrap_or(0)
+}
+
+fn entry_bytes(record: &WalRecord) -> usize {
+    let (WalRecord::Log { update, .. } | WalRecord::Checkpoint { update, .. }) = record else { return 0 };
+    update.entries.iter().map(|(_, entry)| entry.size_bytes() + ENTRY_OVERHEAD_BYTES).sum()
+}
+
 /// Encodes the records of a batch.
 pub fn encode(records: &[WalRecord]) -> EncodedBatch {
-    let mut encoded = EncodedBatch::default();
+    let (mut encoded, deferred) = encode_start(records);
+    deferred.into_iter().for_each(|(chunk, _)| encoded.chunks.extend(encode_chunk(chunk)));
+    encoded
+}
+
+pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Vec<u8> {
+    append_payload(chunk, Vec::with_capacity(chunk.size_bytes() + ENTRY_OVERHEAD_BYTES))
+}
+
+/// Encodes the records of a batch, and its first chunks. The other chunks are returned with their sizes, to be encoded one at a time.
+pub(crate) fn encode_start(records: &[WalRecord]) -> (EncodedBatch, Vec<(&SnapshotChunk, u64)>) {
+    let (mut encoded, mut deferred) = (EncodedBatch::default(), Vec::new());
+    // A buffer that grows exists twice.
+    encoded.records.reserve(records.iter().map(|record| entry_bytes(record) + ENTRY_OVERHEAD_BYTES).sum());
     for record in records {
         let (partition, kind) = match record {
             WalRecord::Node(node) => (0, Kind::Node(Box::new(node::encode(node)))),
             WalRecord::Log { partition, update } => (partition.0, Kind::Log(encode_update(update))),
             WalRecord::Chunk { partition, stream, chunk } => {
-                let start = encoded.chunks.len();
-                encoded.chunks.reserve(chunk.size_bytes());
-                encoded.chunks = append_payload(chunk, encoded.chunks);
-                let data = &encoded.chunks[start..];
-                let (bytes, checksum) = (to_u64(data.len()), crc32fast::hash(data));
+                let data = encode_chunk(chunk);
+                let (bytes, checksum) = (to_u64(data.len()), crc32fast::hash(&data));
+                if deferred.is_empty() && encoded.chunks.len() + data.len() <= BUFFERED_CHUNK_BYTES_MAX {
+                    encoded.chunks.extend(data);
+                } else {
+                    deferred.push((chunk, bytes));
+                }
                 (partition.0, Kind::Chunk(schema::Chunk { stream: *stream, bytes, checksum }))
             }
             WalRecord::Checkpoint { partition, stream, snapshot, update } => {
@@ -88,7 +121,7 @@ pub fn encode(records: &[WalRecord]) -> EncodedBatch {
         let record = schema::Record { partition, kind: Some(kind) };
         record.encode_length_delimited(&mut encoded.records).expect("a vector grows as needed");
     }
-    encoded
+    (encoded, deferred)
 }
 
 /// Decodes the two sections of a batch. The caller has verified the checksum of `records`.
@@ -147,12 +180,14 @@ fn decode_ballot(ballot: schema::Ballot) -> Ballot {
 }
 
 fn encode_update(update: &LogUpdate<Command>) -> schema::LogUpdate {
-    /// Holds a typical small write without growing.
-    const PAYLOAD_BYTES_INITIAL: usize = 256;
     let entries = update.entries.iter().map(|(accepted_by, entry)| schema::Entry {
         accepted_by: (*accepted_by != update.promised).then(|| encode_ballot(*accepted_by)),
         created_by: (entry.created_by != *accepted_by).then(|| encode_ballot(entry.created_by)),
-        payload: append_payload(&entry.command, Vec::with_capacity(PAYLOAD_BYTES_INITIAL)).into(),
+        payload: append_payload(
+            &entry.command,
+            Vec::with_capacity(entry.size_bytes() + ENTRY_OVERHEAD_BYTES),
+        )
+        .into(),
     });
     schema::LogUpdate {
         promised: encode_ballot(update.promised),

@@ -8,7 +8,6 @@
 //!    write leaves a zero sector in its frame, and corruption does not.
 //! 3. Data never lies at the start of a sector, so no value can pass for a frame header.
 
-use crate::codec::EncodedBatch;
 use crate::disk::SECTOR_BYTES;
 use crate::error::Error;
 use crate::file::{IO_BYTES_MAX, OpenFile, SECTOR, is_zero};
@@ -102,10 +101,11 @@ pub(crate) fn write_batch(
     file: &OpenFile,
     mut offset: u64,
     header: &BatchHeader,
-    batch: &EncodedBatch,
+    parts: impl Iterator<Item = Vec<u8>>,
 ) -> Result<(), Error> {
     let mut buffer = header.encode(BATCH_STAMP);
-    for mut rest in [&batch.records[..], &batch.chunks[..]] {
+    for bytes in parts {
+        let mut rest = &bytes[..];
         while !rest.is_empty() {
             if buffer.len() == IO_BYTES_MAX {
                 file.write_at(offset, &buffer)?;

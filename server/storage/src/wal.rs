@@ -197,13 +197,13 @@ impl Wal {
     }
 
     fn write_frame(&mut self, batch: &WriteBatch) -> Result<(), Error> {
-        let encoded = codec::encode(&batch.records);
+        let (encoded, deferred) = codec::encode_start(&batch.records);
         let mut header = BatchHeader {
             number: batch.number,
             retain_from: batch.retain_from,
             end_position: 0,
             records_bytes: to_u64(encoded.records.len()),
-            chunks_bytes: to_u64(encoded.chunks.len()),
+            chunks_bytes: to_u64(encoded.chunks.len()) + deferred.iter().map(|(_, bytes)| bytes).sum::<u64>(),
             records_checksum: crc32fast::hash(&encoded.records),
         };
         let frame_bytes = header.frame_bytes();
@@ -215,7 +215,9 @@ impl Wal {
         if self.offset + frame_bytes + SECTOR > self.active.bytes {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
-        frame::write_batch(&self.file, self.offset, &header, &encoded)?;
+        let deferred = deferred.into_iter().map(|(chunk, _)| codec::encode_chunk(chunk));
+        let parts = [encoded.records, encoded.chunks].into_iter().chain(deferred);
+        frame::write_batch(&self.file, self.offset, &header, parts)?;
         self.refused = None;
         self.offset += frame_bytes;
         self.active.last_batch = batch.number;
