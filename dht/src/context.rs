@@ -5,7 +5,7 @@ pub(crate) mod disk;
 pub(crate) mod fitness;
 pub(crate) mod journal;
 mod links;
-mod memory;
+pub(crate) mod memory;
 mod overrides;
 pub(crate) mod peers;
 mod placement;
@@ -78,6 +78,8 @@ pub(crate) struct Context {
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
     /// The trace context of the current input.
     pub(crate) trace: Option<Trace>,
+    /// How much of its deadline the current request has spent before it reached the core.
+    pub(crate) waited: Duration,
     pub(crate) rounds: Rounds,
     pub(crate) totals: Totals,
     last_id: u64,
@@ -116,6 +118,7 @@ impl Context {
             loopback: VecDeque::new(),
             local_results: VecDeque::new(),
             trace: None,
+            waited: Duration::ZERO,
             rounds: Rounds::default(),
             totals: Totals::default(),
             last_id: 0,

@@ -1,6 +1,7 @@
 //! The interface through which the event loop and the simulator drive a core.
 
 use crate::config::Config;
+use crate::context::memory::MemoryUsage;
 use crate::node::DhtNode;
 use core::time::Duration;
 use messages::api::AddressReport;
@@ -92,12 +93,15 @@ pub trait Core {
     }
 
     /// Bytes of stored data, including writes in flight.
-    fn data_bytes(&self) -> usize {
-        0
+    fn memory_usage(&self) -> MemoryUsage {
+        MemoryUsage::default()
     }
 
-    /// Sets the bytes reserved for in-flight requests, responses and peer frames.
-    fn set_external_bytes(&mut self, _bytes: usize) {}
+    /// Sets the part of the memory limit that data may never use, and what the process holds outside the core.
+    fn set_external_bytes(&mut self, _reserve_bytes: usize, _granted_bytes: usize) {}
+
+    /// Sets how much of its deadline the next request has already spent.
+    fn set_waited(&mut self, _waited: Duration) {}
 }
 
 impl Core for DhtNode {
@@ -185,11 +189,15 @@ impl Core for DhtNode {
         DhtNode::poll_report(self)
     }
 
-    fn data_bytes(&self) -> usize {
-        DhtNode::data_bytes(self)
+    fn memory_usage(&self) -> MemoryUsage {
+        DhtNode::memory_usage(self)
     }
 
-    fn set_external_bytes(&mut self, bytes: usize) {
-        DhtNode::set_external_bytes(self, bytes);
+    fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
+        self.ctx.memory.set_external_bytes(reserve_bytes, granted_bytes);
+    }
+
+    fn set_waited(&mut self, waited: Duration) {
+        self.ctx.waited = waited;
     }
 }

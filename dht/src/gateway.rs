@@ -123,7 +123,7 @@ impl Gateway {
         } else {
             Duration::ZERO
         };
-        let timeout = ctx.config.operation_deadline + poll_timeout;
+        let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         let slot_index = self.free.pop().unwrap_or_else(|| {
             self.pending.push(None);

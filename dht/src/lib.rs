@@ -20,6 +20,7 @@ mod stale;
 mod txn;
 
 pub use config::Config;
+pub use context::memory::MemoryUsage;
 pub use driver::Core;
 pub use durability::replay::{Replay, ReplaySummary, RestoreError};
 pub use node::DhtNode;

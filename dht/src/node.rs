@@ -26,6 +26,7 @@ use crate::admin::upgrade::Upgrade;
 use crate::backup::Backups;
 use crate::config::Config;
 use crate::context::Context;
+use crate::context::memory::MemoryUsage;
 use crate::durability::{self, WalWriter};
 use crate::gateway::limits;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
@@ -51,6 +52,7 @@ use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
 use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
+use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::collections::Query;
@@ -202,17 +204,17 @@ impl DhtNode {
     }
 
     /// Bytes of records, retained log, pending writes and incoming snapshots.
-    pub fn data_bytes(&self) -> usize {
-        self.replicas.bytes() + self.replicas.log_bytes() + self.in_flight_bytes()
+    pub fn memory_usage(&self) -> MemoryUsage {
+        let (live_bytes, reclaimable_bytes) = (self.replicas.live_bytes(), self.replicas.reclaimable_bytes());
+        MemoryUsage {
+            live_bytes,
+            reclaimable_bytes,
+            in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
+        }
     }
 
     fn in_flight_bytes(&self) -> usize {
-        self.gateway.bytes() + self.snapshots.buffered_bytes() + self.replicas.backlog_bytes()
-    }
-
-    /// Sets how much of the memory limit the process uses outside the core, which is unavailable for writes.
-    pub fn set_external_bytes(&mut self, bytes: usize) {
-        self.ctx.memory.set_external_bytes(bytes);
+        self.snapshots.buffered_bytes() + self.replicas.backlog_bytes()
     }
 
     /// Whether to accept this message from a sender in `ring`. From outside, only cross-ring messages pass.
@@ -388,6 +390,7 @@ impl DhtNode {
             Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
             Request::Backup(request) => self.begin_backup_step(id, *request),
         }
+        self.ctx.waited = Duration::ZERO;
         self.drain_queues();
     }
 

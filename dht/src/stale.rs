@@ -219,7 +219,7 @@ impl StaleReads {
             age_min: None,
             linearizable: None,
             began: now,
-            deadline: now + ctx.config.operation_deadline,
+            deadline: now + ctx.config.operation_deadline.saturating_sub(ctx.waited),
             wake_at: now + CURRENT_WAIT,
         };
         let mut has_lost_quorum = || {

@@ -347,7 +347,7 @@ fn server_info(setup: &Setup, sockets: &Sockets, peers: &Arc<Peers>) -> ServerIn
     ServerInfo {
         settings: setup.settings.clone(),
         traffic: Arc::clone(peers.traffic()),
-        memory_budget: Arc::clone(peers.memory_budget()),
+        budget: Arc::clone(peers.budget()),
         peers: Some(Arc::clone(peers)),
         setting_findings: erlang_port::finding(setup, sockets.erlang.as_ref()).into_iter().collect(),
         log: setup.log.clone(),

@@ -14,6 +14,8 @@ use tracing_appender::non_blocking::WorkerGuard;
 
 /// How long a node's tasks may take to stop before it is restarted.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for the conversions that the budget admits, and for the name lookups of health checks.
+const BLOCKING_THREADS_MAX: usize = 64;
 /// How long flushing the log may take.
 const LOG_TIMEOUT: Duration = Duration::from_millis(1200);
 
@@ -85,6 +87,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     }
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.max_blocking_threads(BLOCKING_THREADS_MAX);
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)

@@ -7,12 +7,33 @@ use std::collections::VecDeque;
 /// A refusal is reported for this many seconds.
 const WINDOW_S: u64 = 60;
 
+/// The memory of a node's core.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemoryUsage {
+    /// The records without their history.
+    pub live_bytes: usize,
+    /// History and retained log, which give way when memory is short.
+    pub reclaimable_bytes: usize,
+    /// Pending operations and incoming snapshots.
+    pub in_flight_bytes: usize,
+}
+
+impl MemoryUsage {
+    /// The sum of the parts.
+    #[inline]
+    pub fn total_bytes(&self) -> usize {
+        self.live_bytes + self.reclaimable_bytes + self.in_flight_bytes
+    }
+}
+
 /// The inputs to the memory limit that no replica counts.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryState {
     in_flight_bytes: usize,
-    /// The part of the memory limit that the process is using outside the core.
-    external_bytes: usize,
+    /// The part of the memory limit that data may never use.
+    reserve_bytes: usize,
+    /// What the process holds outside the core at the moment.
+    granted_bytes: usize,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,
 }
@@ -22,7 +43,7 @@ fn second(now: Time) -> u64 {
 }
 
 impl MemoryState {
-    /// Bytes held by this gateway's pending operations and by incomplete incoming snapshots.
+    /// Bytes held by inputs that wait for a time slice, and by incomplete incoming snapshots.
     pub(crate) fn in_flight_bytes(&self) -> usize {
         self.in_flight_bytes
     }
@@ -31,8 +52,13 @@ impl MemoryState {
         self.in_flight_bytes = bytes;
     }
 
-    pub(crate) fn set_external_bytes(&mut self, bytes: usize) {
-        self.external_bytes = bytes;
+    pub(crate) fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
+        (self.reserve_bytes, self.granted_bytes) = (reserve_bytes, granted_bytes);
+    }
+
+    /// What clients, peers and the disk have borrowed from the memory for data. It makes a node busy, but never full.
+    pub(crate) fn borrowed_bytes(&self) -> usize {
+        self.granted_bytes.saturating_sub(self.reserve_bytes)
     }
 
     /// Counts a write that was refused by this node as leader, or to this node as gateway.
@@ -54,6 +80,6 @@ impl MemoryState {
 impl Context {
     /// The part of this node's memory limit that is available for data.
     pub(crate) fn data_bytes_max(&self) -> usize {
-        self.config.memory_bytes_max.saturating_sub(self.memory.external_bytes)
+        self.config.memory_bytes_max.saturating_sub(self.memory.reserve_bytes)
     }
 }

@@ -48,7 +48,7 @@ impl Replicas {
         self.usage.live_bytes()
     }
 
-    /// The headroom: the memory limit minus live data, requests and responses.
+    /// The headroom: the memory for data, minus live data and what is about to become that.
     fn headroom_bytes(&self, ctx: &Context) -> usize {
         ctx.data_bytes_max().saturating_sub(self.live_bytes() + ctx.memory.in_flight_bytes())
     }
@@ -56,7 +56,8 @@ impl Replicas {
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
     /// of the headroom. The rest absorbs the writes that arrive during a compaction.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
-        let headroom = self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes);
+        let headroom =
+            self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes + ctx.memory.borrowed_bytes());
         (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
     }
 
@@ -65,7 +66,7 @@ impl Replicas {
         self.headroom_bytes(ctx) == 0
     }
 
-    /// Admission control at the leader: why a write is not proposed now. Gateways retry [`Rejection::Busy`].
+    /// Admission control at the leader: why a write is not proposed now. Gateways retry unless it is full.
     pub(super) fn admit(
         &mut self,
         ctx: &Context,
@@ -87,7 +88,9 @@ impl Replicas {
         // or has learnt that the other disks are full too.
         let leads_better = |n: &NodeRef| ctx.leader_rank(n.id) < LeaderRank::DiskFull;
         let saves_reserve = ctx.disk.is_full() && p.log.members().nodes.iter().any(leads_better);
-        let fits = !is_member_full && !saves_reserve && size + self.reclaimable_bytes() < headroom;
+        let borrowed_bytes = ctx.memory.borrowed_bytes();
+        let fits =
+            !is_member_full && !saves_reserve && size + self.reclaimable_bytes() + borrowed_bytes < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None
         } else if is_member_full || size >= headroom {
@@ -96,7 +99,7 @@ impl Replicas {
             Some(Rejection::Busy)
         } else {
             self.deferred_bytes = self.deferred_bytes.max(size);
-            Some(Rejection::Busy)
+            Some(Rejection::Overloaded)
         }
     }
 

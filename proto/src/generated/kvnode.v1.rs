@@ -1390,6 +1390,33 @@ pub struct StatusResponse {
     /// The severity of each of `findings`. Empty if the node is too old to say.
     #[prost(enumeration = "Severity", repeated, tag = "24")]
     pub severities: ::prost::alloc::vec::Vec<i32>,
+    /// Where this node's memory goes. Unset if the node is too old to say.
+    #[prost(message, optional, tag = "25")]
+    pub memory: ::core::option::Option<Memory>,
+}
+/// How a node uses its memory limit.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Memory {
+    /// The part of the limit that data may use. The rest is reserved for requests
+    /// and responses.
+    #[prost(uint64, tag = "1")]
+    pub data_bytes_max: u64,
+    /// What is left of that part.
+    #[prost(uint64, tag = "2")]
+    pub data_bytes_free: u64,
+    /// The bytes in use, by class.
+    #[prost(message, repeated, tag = "3")]
+    pub classes: ::prost::alloc::vec::Vec<MemoryClass>,
+}
+/// One use of a node's memory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemoryClass {
+    /// Its name, such as "data", "history" or "responses".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The bytes in use.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
 }
 /// The lasting faults of a ring, as one node sees them.
 #[derive(Clone, PartialEq, ::prost::Message)]

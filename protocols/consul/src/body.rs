@@ -3,39 +3,38 @@
 use crate::diagnostics::malformed;
 use crate::response::Error;
 use bytes::Bytes;
-use core::time::Duration;
 use errors::Diagnostic;
-use http_server::body::{ClientBody, read_to_end};
-use hyper::body::Body as _;
-use runtime::{offload, request_budget};
+use http_server::body::{BodyError, ClientBody};
+use runtime::budget::{Account, Class};
+use runtime::json_scan;
 use serde_json::Value as Json;
 
 /// Consul's limit for a value and for a transaction. Terraform splits its state into values of exactly this size.
 pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads a body. One that announces more than `bytes_max` is refused before it is read.
 pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Error> {
-    if usize::try_from(body.size_hint().lower()).map_or(true, |announced| announced > bytes_max) {
-        return Err(Error::body_too_large(bytes_max));
-    }
-    let late =
-        |_| malformed(format!("the body did not arrive within {}", errors::duration_text(BODY_TIMEOUT)));
-    let bytes = match read_to_end(body, bytes_max, BODY_TIMEOUT).await.map_err(late)? {
-        Ok(bytes) => bytes,
-        Err(error) if error.is::<http_body_util::LengthLimitError>() => {
-            return Err(Error::body_too_large(bytes_max));
-        }
-        Err(error) => return Err(Error::unreadable_body(error.as_ref())),
+    let bytes = match body.read_to_end(bytes_max).await {
+        Err(BodyError::TooLong(_)) => return Err(Error::body_too_large(bytes_max)),
+        read => read.map_err(Diagnostic::from)?,
     };
-    request_budget::reserve_text(bytes.len())?;
-    offload::charge(bytes.len()).await;
+    body.account().hold_text(bytes.len(), 0)?;
     Ok(bytes)
 }
 
-/// Parses JSON, after it has reserved the memory for the tree.
+/// Reads a body that will be parsed.
+pub(crate) async fn read_json(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Error> {
+    let bytes = read(body, bytes_max).await?;
+    hold_tree(body.account(), &bytes)?;
+    Ok(bytes)
+}
+
+pub(crate) fn hold_tree(account: &Account, text: &[u8]) -> Result<(), Diagnostic> {
+    account.hold(Class::Requests, json_scan::measure(text, |_| false).0)
+}
+
+/// Parses what [`read_json`] has returned.
 pub(crate) fn parse(body: &[u8]) -> Result<Json, Diagnostic> {
-    request_budget::reserve(request_budget::scan_json(body, |_| false).0)?;
     serde_json::from_slice(body).map_err(|e| malformed(format!("the body is not JSON: {e}")))
 }
 

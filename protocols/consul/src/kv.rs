@@ -73,7 +73,7 @@ async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<
     offload::charge(entry.as_ref().map_or(0, |entry| entry.value.as_bytes().len())).await;
     let mut response = match &entry {
         None => response::not_found(),
-        Some(entry) if params.kv.is_raw => response::raw(&layout::bytes_of(&entry.value))?,
+        Some(entry) if params.kv.is_raw => response::raw(&layout::bytes_of(&entry.value), params)?,
         Some(entry) => response::json(&[EntryJson::new(key, entry, true)], params)?,
     };
     let index = changed_at(&records).unwrap_or(reader.revision());

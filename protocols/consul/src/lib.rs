@@ -31,6 +31,7 @@ mod txn;
 use auth::{Caller, Scope};
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
+use formats::discovery::records::REGISTRY;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
@@ -41,18 +42,20 @@ use identity::Agent;
 use keyspace::Keyspace;
 use params::Params;
 use response::Error;
-use runtime::{offload, task};
+use runtime::budget::Account;
+use runtime::task;
 use service::Api;
 use service::discovery::access::{authorize_any_read, authorize_spelling};
 use std::io;
+use store::Key;
 use tonic::body::Body;
 
-struct ConsulProtocol(Api);
+struct ConsulProtocol;
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     task::spawn(crate::registrar::runner::run(setup.api.clone()));
-    Ok(Box::new(ConsulProtocol(setup.api.clone())))
+    Ok(Box::new(ConsulProtocol))
 }
 
 impl Protocol for ConsulProtocol {
@@ -61,13 +64,13 @@ impl Protocol for ConsulProtocol {
         path.starts_with("/v1/").then(Route::default)
     }
 
-    fn call(&self, _: Caller, request: Request<ClientBody>) -> ResponseFuture {
-        let api = self.0.clone();
-        Box::pin(offload::run_call(async move {
+    fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {
+        let api = api.on_behalf_of(Caller::default());
+        Box::pin(async move {
             let (head, mut body) = request.into_parts();
             let response = answer(&api, &head, &mut body).await.unwrap_or_else(Error::into_response);
             Ok(drain_request(response, body))
-        }))
+        })
     }
 
     fn error_response(&self, _: &str, report: &Diagnostic) -> Response<Body> {
@@ -85,8 +88,13 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     } else if head.method == Method::OPTIONS {
         return Ok(pages::options());
     }
-    let params = Params::parse(head.uri.query().unwrap_or_default())?;
+    let params =
+        Params { account: api.account().clone(), ..Params::parse(head.uri.query().unwrap_or_default())? };
     let caller = authenticate(api, head, &params)?;
+    let is_keys = matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_) | Endpoint::Txn);
+    let collection = if is_keys { &api.info().settings.consul_collection } else { REGISTRY };
+    api.account().charge_to_user(&caller);
+    api.account().charge_to_collection(&Key::new(collection.as_bytes()));
     let (keyspace, datacenter) =
         (Keyspace::new(api, &caller), api.info().settings.discovery.datacenter.as_str());
     if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
@@ -142,7 +150,7 @@ async fn answer_from_catalog(
     selection.authorize(caller)?;
     let (view, index) = read::read(api, caller, selection, params).await?;
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
-    offload::charge(view.size_bytes(selection.service())).await;
+    read::await_turn(api, view.size_bytes(selection.service())).await?;
     let mut response = catalog::render(selection, &view, &api.info().settings.discovery.datacenter, params)?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
     response::add_catalog_headers(&mut response, view.age, params);
@@ -150,10 +158,12 @@ async fn answer_from_catalog(
 }
 
 /// Decodes any bytes as each part of a request, and as each stored record.
-pub fn fuzz(bytes: &[u8]) {
-    registration::fuzz(bytes);
-    let _ = txn::decode(bytes);
-    let _ = session::decode(bytes, "");
+pub fn fuzz(account: &Account, bytes: &[u8]) {
+    if body::hold_tree(account, bytes).is_ok() {
+        registration::fuzz(bytes);
+        let _ = txn::decode(bytes);
+        let _ = session::decode(bytes, "");
+    }
     consul_keys::layout::fuzz(bytes);
     // The client port limits the head of a request.
     if let Some(text) = core::str::from_utf8(bytes).ok().filter(|text| text.len() <= 64 << 10) {

@@ -3,13 +3,13 @@
 use crate::catalog::json;
 use crate::endpoint::LocalRoute;
 use crate::params::Params;
+use crate::read::await_turn;
 use crate::response::{self, Error};
 use auth::Caller;
 use errors::abbreviate;
 use formats::discovery::instance::Instance;
 use formats::discovery::records::Id;
 use http::{Response, StatusCode};
-use runtime::offload;
 use service::Api;
 use service::discovery::access::{authorize_any_read, authorize_read};
 use std::collections::BTreeMap;
@@ -26,7 +26,8 @@ pub(crate) async fn answer(
     authorize_any_read(caller)?;
     let registry = api.catalog().sync_registry().await?;
     if !matches!(route, LocalRoute::Service(_)) {
-        offload::charge(registry.services.of_node(agent).map(|(_, service)| service.size_bytes).sum()).await;
+        await_turn(api, registry.services.of_node(agent).map(|(_, service)| service.size_bytes).sum())
+            .await?;
     }
     let may_read = |instance: &&Instance| authorize_read(caller, Some(&instance.service().name)).is_ok();
     let readable = |id| registry.instance(id).map(Arc::as_ref).filter(may_read);

@@ -4,6 +4,7 @@ use crate::diagnostics::{malformed, not_supported};
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use percent_encoding::percent_decode_str;
+use runtime::budget::Account;
 
 /// Consul's default and limit for `wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
@@ -23,8 +24,10 @@ pub(crate) enum Consistency {
     Stale(Duration),
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Params {
+    /// Pays for the response.
+    pub(crate) account: Account,
     /// The query blocks until its index exceeds this one. 0 does not block.
     pub(crate) index: u64,
     pub(crate) wait: Duration,

@@ -11,6 +11,8 @@ use crate::response::Error;
 use auth::Caller;
 use core::pin::pin;
 use core::time::Duration;
+use runtime::budget::Work;
+use runtime::offload;
 use service::Api;
 use service::discovery::{Revisions, View};
 use tokio::time::{sleep, timeout};
@@ -65,6 +67,7 @@ async fn wait_for_change(
     params: &Params,
     changed_at: Revisions,
 ) -> Result<View, Error> {
+    let _waiter = api.account().reserve_waiter(0)?;
     let (catalog, consistency) = (api.catalog(), params.catalog_consistency());
     // Any change ends the wait, so a client whose index is from an earlier ring sees the next change.
     let mut changed = pin!(catalog.wait_for(|view| view.changed_at(selection.service()) != changed_at));
@@ -95,4 +98,14 @@ async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
         Consistency::Stale(age_max) => api.catalog().read_stale(age_max).await?,
         Consistency::Default | Consistency::Consistent => api.catalog().sync().await?,
     })
+}
+
+/// Waits until a response may be rendered from `bytes` of the catalog. That needs no operation, for which its user would take turns.
+pub(crate) async fn await_turn(api: &Api, bytes: usize) -> Result<(), Error> {
+    if bytes > offload::INLINE_PARSE_BYTES_MAX {
+        let _slot = api.account().enter(Work::Page, true).await?;
+        tokio::task::yield_now().await;
+        offload::charge(bytes).await;
+    }
+    Ok(())
 }

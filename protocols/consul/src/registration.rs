@@ -13,7 +13,6 @@ use errors::Diagnostic;
 use formats::discovery::records::{CheckRecord, truncate_output};
 use http::Response;
 use http_server::body::ClientBody;
-use runtime::offload;
 use service::Api;
 use service::discovery::access::authorize_any_write;
 use tonic::body::Body;
@@ -29,9 +28,7 @@ pub(crate) async fn answer(
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
     authorize_any_write(caller)?;
-    let body = body::read(body, BODY_BYTES_MAX).await?;
-    // A change of a node takes time in proportion to its instances.
-    offload::leave_event_loop().await;
+    let body = body::read_json(body, BODY_BYTES_MAX).await?;
     let (node, change) = decode(route, agent, params, &body, &api.info().settings.discovery.datacenter)?;
     crate::registrar::commit::apply(api, caller, &node, &change).await?;
     if matches!(route, Route::Catalog | Route::RemoveFromCatalog) {

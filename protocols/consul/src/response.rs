@@ -10,7 +10,7 @@ use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, 
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::Full;
 use proto::error::ApiError;
-use runtime::request_budget;
+use runtime::budget::Class;
 use serde::Serialize;
 use service::discovery::{CATALOG_BYTES_MAX, STALE_AFTER};
 use std::borrow::Cow;
@@ -75,16 +75,6 @@ impl Error {
         );
         let text = format!("Request body is too large, max size: {bytes_max} bytes");
         Error::with_text(StatusCode::PAYLOAD_TOO_LARGE, text, report)
-    }
-
-    /// The connection has failed, or the body does not fit into the node's memory.
-    pub(crate) fn unreadable_body(error: &(dyn std::error::Error + 'static)) -> Error {
-        if error.downcast_ref::<tonic::Status>().is_none_or(|s| s.code() != tonic::Code::ResourceExhausted) {
-            return malformed(format!("the body cannot be read: {error}")).into();
-        }
-        let message = "not enough memory to read the request; nothing was applied";
-        let fix = "retry with less concurrency, or raise --max-memory (KVNODE_MAX_MEMORY)";
-        Diagnostic::new(errors::REQUEST_MEMORY_EXHAUSTED, message, "other requests have taken it", fix).into()
     }
 
     pub(crate) fn invalid_session(consul_text: String) -> Error {
@@ -171,8 +161,8 @@ pub(crate) fn not_found() -> Response<Body> {
 }
 
 /// A value as it is. A browser must not run it: this is also the origin of the dashboard.
-pub(crate) fn raw(value: &[u8]) -> Result<Response<Body>, Error> {
-    request_budget::reserve_response(value.len())?;
+pub(crate) fn raw(value: &[u8], params: &Params) -> Result<Response<Body>, Error> {
+    params.account.hold(Class::Responses, value.len())?;
     let mut response = with_body("text/plain; charset=utf-8", value.to_vec());
     response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     Ok(response)
@@ -197,7 +187,7 @@ pub(crate) fn json(value: &impl Serialize, params: &Params) -> Result<Response<B
     let mut size = ByteCount::default();
     let measured = encode(&mut size, value, params);
     size.refusal.map_or(measured, Err)?;
-    request_budget::reserve_response(size.bytes)?;
+    params.account.hold(Class::Responses, size.bytes)?;
     let mut bytes = Vec::with_capacity(size.bytes);
     encode(&mut bytes, value, params)?;
     Ok(with_body("application/json", bytes))

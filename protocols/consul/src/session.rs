@@ -70,7 +70,7 @@ pub(crate) async fn answer(
     match route {
         SessionRoute::Create => {
             keyspace.authorize_write(Scope::Any)?;
-            let (record, ttl) = decode(&body::read(body, BODY_BYTES_MAX).await?, own_node)?;
+            let (record, ttl) = decode(&body::read_json(body, BODY_BYTES_MAX).await?, own_node)?;
             response::json(&json!({ "ID": keyspace.create_session(record, ttl).await? }), params)
         }
         SessionRoute::Renew(id) => {

@@ -48,7 +48,7 @@ pub(crate) async fn run(
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
     keyspace.authorize_read(Scope::Any)?;
-    let operations = decode(&body::read(body, BODY_BYTES_MAX).await?)?;
+    let operations = decode(&body::read_json(body, BODY_BYTES_MAX).await?)?;
     let is_write = operations.iter().any(|operation| operation.verb.is_write());
     let mut reader = Reader::new(keyspace, if is_write { Consistency::Default } else { params.consistency });
     let unnamed =

@@ -13,7 +13,6 @@ use super::response::JsonResponse;
 use errors::Diagnostic;
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
-use runtime::request_budget;
 use serde_json::{Value as Json, json};
 use service::Api;
 use std::borrow::Cow;
@@ -55,7 +54,6 @@ fn decoded(text: &str) -> Option<String> {
 
 /// Parses a URL-encoded request body.
 pub(super) fn parse(body: &str) -> Result<ScalarisForm, Diagnostic> {
-    request_budget::reserve_text(body.len())?;
     let field = |name: &str| {
         let found = body.split('&').find_map(|pair| {
             let (n, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -52,7 +52,7 @@ async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, 
         "get" => get(api, &name, body).await,
         "inspect" => submit(Request::Inspect { key }).await,
         "put" => {
-            let (wanted, condition) = (value_of(&body["value"])?, condition_of(body)?);
+            let (wanted, condition) = (value_of(api.account(), &body["value"])?, condition_of(body)?);
             let value = wanted.clone();
             let change = match ttl_ms_after_write(api, &name, condition, Expiry::of(body)?).await? {
                 Some(ttl_ms) => Change::PutFor { value, condition, ttl_ms },

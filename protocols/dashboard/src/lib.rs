@@ -32,25 +32,22 @@ use formats::status;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use http_server::BODY_TIME_MAX;
-use http_server::body::read_to_end;
+use http_server::body::{BodyError, ClientBody};
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as CoreRequest};
 use proto::v1;
 use response::{JsonResponse, api_error_json, error_json, into_response, to_text};
-use runtime::{offload, request_budget};
+use runtime::budget::{Account, Work};
+use runtime::json_scan;
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::readiness::Readiness;
 use std::sync::Arc;
 use telemetry::metrics;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-/// Limit on concurrent event streams per node.
-const VIEWERS_MAX: usize = 64;
 /// The path to which Scalaris' index page posts its forms.
 const FORMS_PATH: &str = "/index.yaws";
 /// The path that clears the login cookie.
@@ -60,32 +57,15 @@ const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The dashboard's request handler and shared state.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Dashboard {
     api: Api,
     readiness: Readiness,
     shutdown: CancellationToken,
-    viewers: Arc<Semaphore>,
     bench: Bench,
 }
 
 impl Dashboard {
-    fn new(api: Api, readiness: Readiness, shutdown: CancellationToken) -> Arc<Dashboard> {
-        let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
-        Arc::new(Dashboard { api, readiness, shutdown, viewers, bench: Bench::default() })
-    }
-
-    /// A copy whose requests run with the permissions of `caller`.
-    fn on_behalf_of(&self, caller: Caller) -> Dashboard {
-        Dashboard {
-            api: self.api.on_behalf_of(caller),
-            readiness: self.readiness.clone(),
-            shutdown: self.shutdown.clone(),
-            viewers: Arc::clone(&self.viewers),
-            bench: self.bench.clone(),
-        }
-    }
-
     /// Whether this path needs authentication. Static files, `/metrics` and logout do not.
     fn needs_auth(path: &str) -> bool {
         let is_page = path == FORMS_PATH;
@@ -111,11 +91,7 @@ impl Dashboard {
     }
 
     /// Handles a request for a path for which [`Dashboard::serves`] holds.
-    async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
-    where
-        B: hyper::body::Body<Data = Bytes> + Send,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    async fn handle(self: Arc<Self>, request: Request<&mut ClientBody>) -> Response<Body> {
         let path = request.uri().path().to_owned();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if let Some(verb @ ("login" | "logout")) = path.strip_prefix("/ui/api/") {
@@ -133,11 +109,14 @@ impl Dashboard {
             return backup::download_collection(&self.api, query.as_deref()).await;
         }
         if let Some(verb) = path.strip_prefix("/ui/api/") {
-            let (code, text) = to_text(if is_read {
-                self.handle_get(verb, request.uri().query()).await
-            } else {
-                self.handle_post(verb, request).await
-            });
+            let (code, text) = to_text(
+                self.api.account(),
+                if is_read {
+                    self.handle_get(verb, request.uri().query()).await
+                } else {
+                    self.handle_post(verb, request).await
+                },
+            );
             return respond(code, "application/json", text);
         }
         if request.method() == Method::POST && path == FORMS_PATH {
@@ -192,10 +171,10 @@ impl Dashboard {
     }
 
     fn events(self: Arc<Self>) -> Response<Body> {
-        let Ok(permit) = Arc::clone(&self.viewers).try_acquire_owned() else {
+        let Some(slot) = self.api.account().try_enter(Work::Viewer, false) else {
             return respond(503, "text/plain; charset=utf-8", "too many dashboards are open on this node\n");
         };
-        let mut response = Response::new(Body::new(live::start_stream(self, permit)));
+        let mut response = Response::new(Body::new(live::start_stream(self, slot)));
         set_headers(&mut response, "text/event-stream");
         // Otherwise nginx buffers events until it has several kilobytes.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -280,11 +259,7 @@ impl Dashboard {
         }
     }
 
-    async fn handle_post<B>(&self, verb: &str, request: Request<B>) -> JsonResponse
-    where
-        B: hyper::body::Body<Data = Bytes> + Send,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    async fn handle_post(&self, verb: &str, request: Request<&mut ClientBody>) -> JsonResponse {
         let kind = request.headers().get(header::CONTENT_TYPE).and_then(|t| t.to_str().ok());
         let kind = kind.and_then(|t| t.split(';').next()).unwrap_or_default().trim();
         if !kind.eq_ignore_ascii_case("application/json") {
@@ -296,8 +271,7 @@ impl Dashboard {
             Ok(body) => body,
             Err(report) => return error_json(&report),
         };
-        offload::charge(body.len()).await;
-        if let Err(refusal) = admit(verb, &body) {
+        if let Err(refusal) = admit(self.api.account(), verb, &body) {
             return refusal;
         }
         let body: Json = match serde_json::from_slice(&body) {
@@ -321,11 +295,7 @@ impl Dashboard {
     }
 
     /// Handles a form of Scalaris' index page.
-    async fn form<B>(&self, request: Request<B>) -> Response<Body>
-    where
-        B: hyper::body::Body<Data = Bytes> + Send,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    async fn form(&self, request: Request<&mut ClientBody>) -> Response<Body> {
         let began = Instant::now();
         let refused = |r: &Diagnostic| respond(r.code.http, "text/plain; charset=utf-8", format!("{r}\n"));
         if let Err(report) = forms::check_sender(request.headers()) {
@@ -337,10 +307,9 @@ impl Dashboard {
             Ok(body) => body,
             Err(report) => return refused(&report),
         };
-        offload::charge(body.len()).await;
         let form = match core::str::from_utf8(&body)
             .map_err(|e| forms::malformed(e.to_string()))
-            .and_then(forms::parse)
+            .and_then(|text| self.api.account().hold_text(text.len(), 0).and_then(|()| forms::parse(text)))
         {
             Ok(form) => form,
             Err(report) => return refused(&report),
@@ -367,25 +336,11 @@ impl Dashboard {
 }
 
 /// Reads a request body within the size and time limits.
-async fn read_body<B>(body: B, limit: usize) -> Result<Bytes, Diagnostic>
-where
-    B: hyper::body::Body<Data = Bytes> + Send,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    match read_to_end(body, limit, BODY_TIME_MAX).await {
-        Ok(Ok(body)) => Ok(body),
-        Ok(Err(e)) if e.is::<http_body_util::LengthLimitError>() => Err(Diagnostic::new(
-            errors::VALUE_TOO_LONG,
-            "the request is too large; nothing was applied",
-            format!("the limit on this path is {limit} bytes"),
-            "raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
-        )),
-        Ok(Err(e)) => Err(malformed_request(e.to_string(), "retry the request")),
-        Err(_) => Err(malformed_request(
-            format!("the body did not arrive within {BODY_TIME_MAX:?}"),
-            "retry the request",
-        )),
-    }
+async fn read_body(body: &mut ClientBody, limit: usize) -> Result<Bytes, Diagnostic> {
+    body.read_to_end(limit).await.map_err(|error| match error {
+        BodyError::Late | BodyError::Broken(_) => malformed_request(error.to_string(), "retry the request"),
+        BodyError::TooLong(_) | BodyError::OverBudget(_) => error.into(),
+    })
 }
 
 fn malformed_request(cause: String, fix: &str) -> Diagnostic {
@@ -438,12 +393,10 @@ fn set_headers(response: &mut Response<Body>, kind: &'static str) {
 }
 
 /// Checks the counts in a request's JSON and reserves the memory for parsing it.
-fn admit(verb: &str, body: &[u8]) -> Result<(), JsonResponse> {
-    let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
+fn admit(account: &Account, verb: &str, body: &[u8]) -> Result<(), JsonResponse> {
+    let (tree_bytes, operations) = json_scan::measure(body, |array| {
         verb == "transact" && array.depth == 1 && array.name == b"operations"
     });
     transact::check_operations(operations)?;
-    request_budget::reserve_text(body.len())
-        .and_then(|()| request_budget::reserve(tree_bytes))
-        .map_err(|r| error_json(&r))
+    account.hold_text(body.len(), tree_bytes).map_err(|r| error_json(&r))
 }

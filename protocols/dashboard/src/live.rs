@@ -8,11 +8,12 @@ use core::convert::Infallible;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use hyper::body::{Body, Frame};
+use runtime::budget::Slot;
 use runtime::task;
 use serde_json::Value as Json;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 
 /// How often the state is sent.
 const INTERVAL: Duration = Duration::from_millis(900);
@@ -30,7 +31,7 @@ const QUEUED_EVENTS_MAX: usize = 8;
 #[derive(Debug)]
 pub(super) struct SseBody {
     events: mpsc::Receiver<Bytes>,
-    _permit: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 impl Body for SseBody {
@@ -51,7 +52,7 @@ fn event(name: &str, data: &Json) -> Bytes {
 }
 
 /// Starts the event stream for one viewer.
-pub(super) fn start_stream(dashboard: Arc<Dashboard>, permit: OwnedSemaphorePermit) -> SseBody {
+pub(super) fn start_stream(dashboard: Arc<Dashboard>, slot: Slot) -> SseBody {
     let (out, pieces) = mpsc::channel(QUEUED_EVENTS_MAX);
     task::spawn(async move {
         let shutdown = dashboard.shutdown.clone();
@@ -60,7 +61,7 @@ pub(super) fn start_stream(dashboard: Arc<Dashboard>, permit: OwnedSemaphorePerm
             () = feed(&dashboard, &out) => {}
         }
     });
-    SseBody { events: pieces, _permit: permit }
+    SseBody { events: pieces, _slot: slot }
 }
 
 /// Omits the member list of a large ring from a state, unless it is due or a member has changed its state.
@@ -90,6 +91,10 @@ impl MemberThrottle {
 }
 
 async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
+    let send = |name, data: &Json| {
+        let charged = dashboard.api.account().attach(event(name, data));
+        async { out.send(charged.ok()?).await.ok() }
+    };
     let journal = &dashboard.api.info().journal;
     let mut updates = journal.watch();
     let mut last_sent = 0;
@@ -98,14 +103,14 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
     loop {
         let Some(mut state) = dashboard.state().await else { return };
         throttle.apply(&mut state);
-        if out.send(event("state", &state)).await.is_err() {
+        if send("state", &state).await.is_none() {
             return;
         }
         if let Some(now) = dashboard.ring().await
             && now != ring
         {
             ring = now;
-            if out.send(event("ring", &ring)).await.is_err() {
+            if send("ring", &ring).await.is_none() {
                 return;
             }
         }
@@ -113,7 +118,7 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
         if let Some(last) = entries.last() {
             last_sent = last.number;
             let entries: Vec<Json> = entries.iter().map(telemetry::journal::JournalEntry::json).collect();
-            if out.send(event("feed", &Json::Array(entries))).await.is_err() {
+            if send("feed", &Json::Array(entries)).await.is_none() {
                 return;
             }
         }

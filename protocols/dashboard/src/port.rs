@@ -1,6 +1,7 @@
 //! Registers the dashboard with the client port.
 
 use crate::Dashboard;
+use crate::bench::Bench;
 use auth::Caller;
 use core::future::ready;
 use errors::Diagnostic;
@@ -8,16 +9,17 @@ use http::{Method, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::pages;
 use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route, is_grpc};
-use runtime::offload;
+use service::Api;
 use std::io;
 use std::sync::Arc;
 use tonic::body::Body;
 
-struct DashboardProtocol(Arc<Dashboard>);
+struct DashboardProtocol(Dashboard);
 
 /// The dashboard and `/metrics` on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
-    let dashboard = Dashboard::new(setup.api.clone(), setup.readiness.clone(), setup.shutdown.clone());
+    let ProtocolSetup { api, readiness, shutdown } = setup.clone();
+    let dashboard = Dashboard { api, readiness, shutdown, bench: Bench::default() };
     Ok(Box::new(DashboardProtocol(dashboard)))
 }
 
@@ -26,7 +28,7 @@ impl Protocol for DashboardProtocol {
         Dashboard::serves(path).then(|| Route { needs_auth: Dashboard::needs_auth(path), ..Route::default() })
     }
 
-    fn call(&self, caller: Caller, request: Request<ClientBody>) -> ResponseFuture {
+    fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {
         let path = request.uri().path();
         if is_grpc(&request) {
             return Box::pin(ready(Ok(pages::unknown_method(path))));
@@ -34,15 +36,13 @@ impl Protocol for DashboardProtocol {
         if request.method() == Method::OPTIONS {
             return Box::pin(ready(Ok(pages::options())));
         }
-        let dashboard = match Dashboard::needs_auth(path) {
-            true => Arc::new(self.0.on_behalf_of(caller)),
-            false => Arc::clone(&self.0),
-        };
-        Box::pin(offload::run_call(async move {
+        let api = if Dashboard::needs_auth(path) { api } else { api.on_behalf_of(Caller::default()) };
+        let dashboard = Arc::new(Dashboard { api, ..self.0.clone() });
+        Box::pin(async move {
             let (head, mut body) = request.into_parts();
             let answer = dashboard.handle(Request::from_parts(head, &mut body)).await;
             Ok(drain_request(answer, body))
-        }))
+        })
     }
 
     fn error_response(&self, path: &str, report: &Diagnostic) -> Response<Body> {

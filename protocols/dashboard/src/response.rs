@@ -2,7 +2,7 @@
 
 use errors::Diagnostic;
 use proto::error::ApiError;
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
 use serde_json::{Value as Json, json};
 use std::io;
 
@@ -32,13 +32,13 @@ pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
 }
 
 /// The status and the body. The body is measured and reserved first, because escapes can make it six times as large as the tree.
-pub(super) fn to_text((code, json): JsonResponse) -> (u16, Vec<u8>) {
+pub(super) fn to_text(account: &Account, (code, json): JsonResponse) -> (u16, Vec<u8>) {
     let write = |to: &mut dyn io::Write| {
         serde_json::to_writer(to, &json).expect("neither a tree nor these writers can fail");
     };
     let mut length = ByteCount(0);
     write(&mut length);
-    if let Err(report) = request_budget::reserve_response(length.0) {
+    if let Err(report) = account.hold(Class::Responses, length.0) {
         let (code, error) = error_json(&report);
         return (code, error.to_string().into());
     }

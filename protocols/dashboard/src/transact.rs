@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::tx::{Step, TxLog};
 use proto::transaction_log;
+use runtime::budget::Account;
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::error::failure;
@@ -35,11 +36,11 @@ fn text<'a>(json: &'a Json, name: &str) -> Option<&'a str> {
     json.get(name).and_then(Json::as_str)
 }
 
-fn step(json: &Json) -> Result<(String, Step), JsonResponse> {
+fn step(account: &Account, json: &Json) -> Result<(String, Step), JsonResponse> {
     let (Some(verb), Some(name)) = (text(json, "do"), text(json, "key")) else {
         return Err(bad_request("an operation needs a \"do\" and a \"key\""));
     };
-    let value = || value_of(json.get("value").unwrap_or(&Json::Null));
+    let value = || value_of(account, json.get("value").unwrap_or(&Json::Null));
     let change = match verb {
         "get" => None,
         "put" => Some(Change::Put { value: value()?, condition: Condition::Always }),
@@ -72,8 +73,12 @@ pub(super) async fn handle(api: &Api, body: &Json) -> Answer {
         return Err(bad_request("\"operations\" is missing"));
     };
     check_operations(operations.len())?;
-    let (names, steps): (Vec<String>, Vec<Step>) =
-        operations.iter().map(step).collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
+    let (names, steps): (Vec<String>, Vec<Step>) = operations
+        .iter()
+        .map(|json| step(api.account(), json))
+        .collect::<Result<Vec<_>, _>>()?
+        .into_iter()
+        .unzip();
     let commit = body.get("commit").and_then(Json::as_bool).unwrap_or(false);
     let conflicts = body.get("conflicts").and_then(Json::as_u64).unwrap_or(0);
     let is_idempotent =
@@ -125,15 +130,19 @@ mod tests {
     #[test]
     fn operations_are_parsed_and_invalid_ones_rejected_with_a_reason() {
         let value = json!({ "type": "integer", "text": "-5" });
-        let (name, add) = step(&json!({ "do": "add", "key": "a", "value": value })).expect("an operation");
+        let (name, add) = step(&Account::default(), &json!({ "do": "add", "key": "a", "value": value }))
+            .expect("an operation");
         assert!(name == "a" && matches!(add.change, Some(Change::AddOnNumber { .. })), "{add:?}");
-        assert_eq!(step(&json!({ "do": "get", "key": "b" })).expect("an operation").1.change, None);
+        assert_eq!(
+            step(&Account::default(), &json!({ "do": "get", "key": "b" })).expect("an operation").1.change,
+            None
+        );
         for (wrong, reason) in [
             (json!({ "do": "get" }), "a \"key\""),
             (json!({ "do": "swap", "key": "a" }), "unknown operation \"swap\""),
             (json!({ "do": "put", "key": "a" }), "\"type\""),
         ] {
-            let (code, answer) = step(&wrong).expect_err("refused");
+            let (code, answer) = step(&Account::default(), &wrong).expect_err("refused");
             let cause = answer["error"]["cause"].as_str().unwrap_or_default();
             assert!(code == 400 && cause.contains(reason), "{code} {cause}");
         }

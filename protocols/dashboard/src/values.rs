@@ -6,7 +6,8 @@ use super::response::{JsonResponse, bad_request, error_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use formats::json as typed;
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
+use runtime::json_scan;
 use serde_json::{Value as Json, json};
 use std::io;
 use store::value::View;
@@ -65,7 +66,7 @@ impl io::Write for BoundedText {
     }
 }
 
-pub(super) fn value_of(json: &Json) -> Result<Value, JsonResponse> {
+pub(super) fn value_of(account: &Account, json: &Json) -> Result<Value, JsonResponse> {
     let field = |name: &str| json.get(name).and_then(Json::as_str);
     let (Some(kind), Some(text)) = (field("type"), field("text")) else {
         return Err(bad_request("a value needs a \"type\" and a \"text\""));
@@ -90,8 +91,8 @@ pub(super) fn value_of(json: &Json) -> Result<Value, JsonResponse> {
         },
         "null" => Data::Null,
         "json" => {
-            let (tree_bytes, _) = request_budget::scan_json(text.as_bytes(), |_| false);
-            request_budget::reserve(tree_bytes).map_err(|report| error_json(&report))?;
+            let (tree_bytes, _) = json_scan::measure(text.as_bytes(), |_| false);
+            account.hold(Class::Requests, tree_bytes).map_err(|report| error_json(&report))?;
             return typed::parse(text).map_err(|e| bad_request(format!("JSON: {e}")));
         }
         other => return Err(bad_request(format!("unknown type \"{other}\""))),
@@ -114,7 +115,7 @@ mod tests {
             ("null", "null"),
             ("json", "[1,{\"a\":null}]"),
         ] {
-            let value = value_of(&json!({ "type": kind, "text": text })).expect("valid");
+            let value = value_of(&Account::default(), &json!({ "type": kind, "text": text })).expect("valid");
             let back = value_json(&value);
             assert_eq!((back["type"].as_str(), back["text"].as_str()), (Some(kind), Some(text)));
         }
@@ -129,7 +130,8 @@ mod tests {
             ("json", "{", "JSON"),
             ("tuple", "", "unknown type"),
         ] {
-            let (code, json) = value_of(&json!({ "type": kind, "text": text })).expect_err("refused");
+            let (code, json) =
+                value_of(&Account::default(), &json!({ "type": kind, "text": text })).expect_err("refused");
             assert_eq!(code, 400);
             let cause = json["error"]["cause"].as_str().unwrap_or_default();
             assert!(cause.contains(reason), "{cause}");

@@ -46,6 +46,7 @@ impl Server {
         let registry = Arc::new(Registry {
             zone: Zone::new(&settings),
             catalog: Arc::clone(api.catalog()),
+            budget: Arc::clone(&api.info().budget),
             age_max: settings.dns_stale_max,
             traffic: Arc::clone(&api.info().traffic),
         });

@@ -6,6 +6,7 @@ use super::zone::{Instances, RECORDS_MAX, Selector, Targets, Zone};
 use core::time::Duration;
 use formats::discovery::instance::{Instance, Origin};
 use formats::discovery::records::Status;
+use runtime::budget::Budget;
 use service::discovery::{Catalog, Entry, Service, View};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub(super) struct Registry {
     /// The age up to which the catalog is used without a quorum read.
     pub(super) age_max: Duration,
     pub(super) traffic: Arc<Traffic>,
+    pub(super) budget: Arc<Budget>,
 }
 
 impl Registry {

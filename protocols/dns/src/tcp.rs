@@ -9,6 +9,7 @@ use super::response::Transport;
 use core::pin::pin;
 use core::time::Duration;
 use futures_util::{StreamExt, stream};
+use runtime::budget::{Account, Class, Connection};
 use runtime::task;
 use std::io;
 use std::sync::Arc;
@@ -51,27 +52,32 @@ pub(super) async fn serve(listener: &TcpListener, registry: &Arc<Registry>) {
 async fn serve_connection(stream: TcpStream, registry: &Registry) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let local_ip = stream.local_addr()?.ip();
+    let account = Connection::new(&registry.budget).begin_call();
     let (reader, mut writer) = stream.into_split();
-    let queries = stream::unfold(reader, |mut reader| async move {
-        let message = timeout(IDLE_TIMEOUT, read_message(&mut reader)).await.ok()?.ok()?;
-        Some((Query::parse(&message)?, reader))
+    let queries = stream::unfold((reader, account), |(mut reader, account)| async move {
+        let message = timeout(IDLE_TIMEOUT, read_message(&account, &mut reader)).await.ok()?.ok()?;
+        Some(((Query::parse(&message)?, account.clone()), (reader, account)))
     });
     let responses = queries
-        .map(|query| async move {
-            registry.respond(&Request { query, local_ip, transport: Transport::Tcp }).await
+        .map(|(query, account)| async move {
+            let response = registry.respond(&Request { query, local_ip, transport: Transport::Tcp }).await?;
+            let length = u16::try_from(response.len()).ok()?;
+            let grant = account.reserve(Class::Responses, response.len()).ok()?;
+            Some(([length.to_be_bytes().as_slice(), &response].concat(), grant))
         })
         .buffer_unordered(PIPELINE_DEPTH_MAX);
     let mut responses = pin!(responses);
-    while let Some(Some(response)) = responses.next().await {
-        let length = u16::try_from(response.len()).map_err(io::Error::other)?;
-        let framed = [length.to_be_bytes().as_slice(), &response].concat();
+    while let Some(Some((framed, _grant))) = responses.next().await {
         timeout(IDLE_TIMEOUT, writer.write_all(&framed)).await??;
     }
     Ok(())
 }
 
-async fn read_message(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; reader.read_u16().await?.into()];
+async fn read_message(account: &Account, reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
+    let length = reader.read_u16().await?.into();
+    let _grant =
+        account.reserve(Class::Requests, length).map_err(|report| io::Error::other(report.message))?;
+    let mut message = vec![0; length];
     reader.read_exact(&mut message).await?;
     Ok(message)
 }

@@ -8,18 +8,16 @@ use super::registry::{Registry, Request};
 use super::response::Transport;
 use core::time::Duration;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use runtime::budget::{Connection, Work};
 use runtime::task;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
-use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::debug;
 
-/// Queries that wait for a quorum. Further ones are dropped, and their clients retry.
-const QUERIES_MAX: usize = 512;
 /// The kernel may coalesce datagrams of one sender up to this size (UDP_GRO).
 const BUFFER_BYTES: usize = 1 << 16;
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
@@ -59,7 +57,7 @@ impl Socket {
 
 pub(super) async fn serve(socket: Socket, registry: &Arc<Registry>) {
     let socket = Arc::new(socket);
-    let permits = Arc::new(Semaphore::new(QUERIES_MAX));
+    let account = Connection::new(&registry.budget).begin_call();
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let meta = match socket.receive(&mut buffer).await {
@@ -84,11 +82,12 @@ pub(super) async fn serve(socket: Socket, registry: &Arc<Registry>) {
                 socket.reply(&meta, response).await;
                 continue;
             }
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { break };
+            // Further queries are dropped, and their clients retry.
+            let Some(slot) = account.try_enter(Work::Lookup, false) else { break };
             let (socket, registry) = (Arc::clone(&socket), Arc::clone(registry));
             task::spawn(async move {
                 socket.reply(&meta, registry.respond(&request).await).await;
-                drop(permit);
+                drop(slot);
             });
         }
     }

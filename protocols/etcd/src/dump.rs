@@ -3,6 +3,7 @@
 use super::Etcd;
 use super::errors::to_status;
 use messages::collections::{Query, QueryData, QueryResult};
+use runtime::budget::Work;
 use service::collections::CollectionError;
 use sha2::{Digest, Sha256};
 use store::StoreError;
@@ -27,7 +28,8 @@ impl Dump {
     /// The next page of keys and the collection's revision, or `None` after the last page.
     pub(super) async fn next(&mut self) -> Result<Option<(Vec<CollectionItem>, u64)>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
-        let _permit = self.etcd.collections().scan_permit(&self.etcd.collection).await;
+        // A dump has no deadline.
+        let _slot = self.etcd.api.account().wait_for(Work::Scan, true).await;
         let queried = self.etcd.query_serializable(&Query::Page(range.clone(), PAGE_BUDGET)).await?;
         let QueryData::Page(page) = queried.data else {
             return Err(to_status(CollectionError::UnexpectedReply));

@@ -1,6 +1,6 @@
 //! Server-side elections: `v3electionpb.Election`.
 
-use super::errors::to_status;
+use super::errors::{over_budget, to_status};
 use super::queue::{bytes, with_unknown_code};
 use super::responses::{key_value, to_i64};
 use super::{Etcd, request};
@@ -46,6 +46,7 @@ impl Etcd {
 
     /// Streams each new leader, and each value that a leader proclaims.
     async fn observe_into(&self, name: &Bytes, responses: &LeaderSender) -> Result<(), Status> {
+        let _waiter = self.api.account().reserve_waiter(name.len()).map_err(over_budget)?;
         let (mut owner, began) = self.queue(name).owner(0).await.map_err(to_status)?;
         if let Some(item) = &owner {
             self.send_leader(item, began, responses).await?;

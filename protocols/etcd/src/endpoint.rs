@@ -12,8 +12,6 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
-use runtime::request_budget;
-use runtime::tenant::Tenant;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
@@ -70,13 +68,9 @@ impl EtcdEndpoint {
             Err(status) => return drain_request(gateway::error_response(&status), request.into_body()),
         };
         let key_space = self.node.key_space(&caller, request.extensions());
-        if !is_public {
-            // Streams are served by tasks of their own, which cannot tell the connection whose responses it holds.
-            request_budget::charge_to(Some(Tenant::new(&caller, Some(&key_space.collection))));
-        }
         let etcd = Etcd {
             requires_leader: requires_leader(request.headers()),
-            ..self.node.serve(caller, key_space)
+            ..self.node.serve(request.body().account(), caller, key_space)
         };
         if !is_service {
             let etcd = Etcd { collections: etcd.collections.for_json(), ..etcd };
@@ -89,7 +83,7 @@ impl EtcdEndpoint {
             let status = Status::invalid_argument("the content type of the request is not application/grpc");
             return drain_request(gateway::error_response(&status), request.into_body());
         }
-        request.extensions_mut().insert(request_check());
+        request.extensions_mut().insert(request_check(etcd.api.account().clone()));
         etcd.call(request.map(|body| Body::new(GrpcRequestBody::new(body)))).await
     }
 

@@ -3,8 +3,9 @@
 //! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
 //! automatically.
 
-use errors::UNAUTHENTICATED;
+use errors::{Diagnostic, NODE_BUSY, UNAUTHENTICATED};
 use messages::Failure;
+use proto::error::ApiError;
 use runtime::handle::HandleError;
 use service::collections::CollectionError;
 use store::StoreError;
@@ -41,6 +42,11 @@ const LOST: &str = "etcdserver: request timed out, possibly due to connection lo
 /// The error for an unimplemented method. Clients tolerate it for some methods.
 pub(super) fn not_implemented<T>(method: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("method {method} not implemented")))
+}
+
+/// The status for a lack of memory, for which etcd has no text.
+pub(super) fn over_budget(report: Diagnostic) -> Status {
+    ApiError::from(report).into()
 }
 
 fn store_error_status(fault: StoreError) -> Status {
@@ -86,6 +92,10 @@ pub(super) fn to_status(error: CollectionError) -> Status {
             Status::unauthenticated(INVALID_TOKEN)
         }
         CollectionError::Closed(HandleError::Refused(_)) => Status::permission_denied(DENIED),
+        CollectionError::Closed(HandleError::OverBudget(r)) if r.code == NODE_BUSY => {
+            Status::resource_exhausted(BUSY)
+        }
+        CollectionError::Closed(HandleError::OverBudget(r)) => over_budget(*r),
         CollectionError::Closed(HandleError::NotSubmitted) => Status::unavailable(NOT_SERVING),
         CollectionError::Closed(HandleError::NotAnswered) => Status::unavailable(LOST),
         CollectionError::ResponseTooLarge => Status::resource_exhausted(

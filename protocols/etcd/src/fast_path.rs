@@ -8,7 +8,7 @@ use super::key_space::KeySpace;
 use super::kv::{self, PreparedEdit};
 use super::leadership::requires_leader;
 use super::{Etcd, MemberIdentity, request, responses};
-use crate::limits::check_counts;
+use crate::limits::admit;
 use ::errors::Diagnostic;
 use bytes::Bytes;
 use http_server::unary::{RequestContext, Responder, UnaryCall};
@@ -17,12 +17,12 @@ use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::etcd::etcdserverpb::RangeRequest;
+use runtime::budget::{Class, Slot, Work};
 use runtime::event_loop::CoreHandle;
 use runtime::handle::HandleError;
-use runtime::tenant::Tenant;
 use runtime::{offload, task};
 use service::collections::{
-    CollectionError, QueryPermit, edit_result, first_page, page_result, query_request, read_only_txn,
+    CollectionError, edit_result, first_page, needs_slot, page_result, query_request, read_only_txn,
 };
 use std::sync::Arc;
 use store::StoreError;
@@ -69,23 +69,25 @@ impl EtcdEndpoint {
             return responder.send_status(to_status(CollectionError::UnexpectedReply));
         };
         let key_space = self.node.key_space(&context.caller, request.extensions());
+        responder.account().charge_to_user(&context.caller);
+        if message.len() > Class::Requests.free_bytes() {
+            responder.account().charge_to_collection(&key_space.collection);
+            if let Err(status) = responder.hold_request(message.len()) {
+                return responder.send_status(status);
+            }
+        }
         if key_space.leadership.is_present() || !requires_leader(request.headers()) {
             let call = EtcdCall { endpoint: self, key_space, identity, core, context, responder };
             return call.serve(method, message);
         }
-        let (endpoint, core, mut responder) = (Arc::clone(self), core.clone(), responder);
-        // The request stays in memory while it waits.
-        let reservation = responder.new_reservation();
-        if let Err(report) = reservation.grow(message.len()) {
-            return responder.refuse(report);
-        }
+        let (endpoint, core) = (Arc::clone(self), core.clone());
         let message = Bytes::copy_from_slice(&message);
         task::spawn_local(async move {
-            let etcd = endpoint.node.serve(context.caller.clone(), key_space.clone());
+            let etcd = endpoint.node.serve(responder.account(), context.caller.clone(), key_space.clone());
             if let Err(status) = (Etcd { requires_leader: true, ..etcd }).check_leader().await {
                 return responder.send_status(status);
             }
-            drop(reservation);
+
             let (endpoint, core) = (&endpoint, &core);
             EtcdCall { endpoint, key_space, identity, core, context, responder }.serve(method, message);
         });
@@ -112,9 +114,8 @@ impl EtcdCall<'_> {
         }
     }
 
-    fn txn(mut self, message: Bytes, bytes_max: usize) {
-        let decoded_bytes = check_counts("/etcdserverpb.KV/Txn", &message);
-        match decoded_bytes.and_then(|bytes| self.responder.reserve_request(bytes)) {
+    fn txn(self, message: Bytes, bytes_max: usize) {
+        match admit(self.responder.account(), "/etcdserverpb.KV/Txn", &message) {
             Ok(()) => self.change(message, |r| kv::txn(r, bytes_max)),
             Err(status) => self.responder.send_status(status),
         }
@@ -143,7 +144,7 @@ impl EtcdCall<'_> {
                 && matches!(&reply, Reply::Edited(edited) if **edited == Err(StoreError::TooLarge))
             {
                 task::spawn_on(&responder.runtime().clone(), async move {
-                    let etcd = endpoint.node.serve(caller, key_space);
+                    let etcd = endpoint.node.serve(responder.account(), caller, key_space);
                     let read = tokio::select! {
                         read = etcd.collections().read_large_txn(&etcd.collection, &txn) => read,
                         () = responder.cancelled() => return,
@@ -169,7 +170,8 @@ impl EtcdCall<'_> {
     /// Whether the caller may make the edit depends on the keys of its leases, which have to be read first.
     fn change_after_lease_check<T: Message + 'static>(self, change: PreparedEdit<T>) {
         let EtcdCall { endpoint, key_space, identity, context, mut responder, .. } = self;
-        let (etcd, PreparedEdit { edit, respond }) = (endpoint.node.serve(context.caller, key_space), change);
+        let (etcd, PreparedEdit { edit, respond }) =
+            (endpoint.node.serve(responder.account(), context.caller, key_space), change);
         task::spawn_on(&responder.runtime().clone(), async move {
             let edited = tokio::select! {
                 edited = etcd.edit(edit) => edited,
@@ -191,17 +193,18 @@ impl EtcdCall<'_> {
         let (identity, endpoint) = (self.identity, Arc::clone(self.endpoint));
         let (caller, collection) = (self.context.caller.clone(), self.key_space.collection.clone());
         let query = first_page(range.clone());
-        let permit = match staleness {
-            None => endpoint.node.api.collections().try_query_permit(&caller, &collection, &query),
-            Some(_) => Some(QueryPermit::default()),
+        let slot = if needs_slot(&query) {
+            self.responder.account().charge_to_collection(&collection);
+            self.responder.account().try_enter(Work::Page, staleness.is_some())
+        } else {
+            Some(Slot::default())
         };
         let page_request = query_request(collection, query, staleness);
         if let Err(report) = caller.authorize_request(&page_request) {
             return self.refuse(report);
         }
-        let Some(permit) = permit else {
-            self.responder.charge_to(Tenant::of_request(&caller, &page_request));
-            let etcd = endpoint.node.serve(caller, self.key_space);
+        let Some(slot) = slot else {
+            let etcd = endpoint.node.serve(self.responder.account(), caller, self.key_space);
             return read_pages(etcd, identity, range, staleness, None, self.responder);
         };
         self.submit(page_request, move |reply, key_space, responder| {
@@ -217,7 +220,7 @@ impl EtcdCall<'_> {
                     });
                 }
                 Ok(page) => read_pages(
-                    endpoint.node.serve(caller, key_space),
+                    endpoint.node.serve(responder.account(), caller, key_space),
                     identity,
                     range,
                     staleness,
@@ -226,7 +229,7 @@ impl EtcdCall<'_> {
                 ),
                 Err(why) => responder.send_status(to_status(why)),
             }
-            drop(permit);
+            drop(slot);
         });
     }
 

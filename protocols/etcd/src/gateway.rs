@@ -12,12 +12,12 @@ use bytes::{Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use http_server::BODY_TIME_MAX;
-use http_server::body::{ClientBody, read_to_end};
+use http_server::body::{BodyError, ClientBody};
 use http_server::transcoder::{Options, StreamFormat, Transcoder};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use proto::error::ApiError;
-use runtime::{offload, request_budget};
+use runtime::budget::Account;
+use runtime::json_scan;
 use serde_json::{Value as Json, json};
 use service::readiness::Readiness;
 use std::collections::BTreeMap;
@@ -192,7 +192,12 @@ impl JsonGateway {
         let answered = async {
             // The largest message fits, in base64.
             let bytes_max = etcd.message_bytes_max() / 2 * 3;
-            let messages = read(&self.transcoder, request.body_mut(), bytes_max, &method.input()).await?;
+            let body = request.body_mut().read_to_end(bytes_max).await.map_err(|error| match error {
+                BodyError::Late => Status::deadline_exceeded("timed out reading the request body"),
+                BodyError::TooLong(_) | BodyError::Broken(_) => Status::invalid_argument(error.to_string()),
+                BodyError::OverBudget(_) => error.into(),
+            });
+            let messages = encode(etcd.api.account(), &self.transcoder, &body?, &method.input())?;
             self.call(etcd, method, messages).await
         };
         let is_stream = method.is_server_streaming();
@@ -208,19 +213,19 @@ impl JsonGateway {
         method: &MethodDescriptor,
         messages: Bytes,
     ) -> Result<Response<Body>, Status> {
+        let account = etcd.api.account().clone();
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
-        let request = request.extension(request_check()).body(Body::new(Full::new(messages)));
+        let request = request.extension(request_check(account.clone())).body(Body::new(Full::new(messages)));
         let answer = etcd.call(request.map_err(|e| Status::internal(e.to_string()))?).await;
         if !method.is_server_streaming() {
             return Ok(respond(
                 StatusCode::OK,
                 JSON,
-                self.transcoder.unary(&method.output(), answer, "").await?,
+                self.transcoder.unary(&method.output(), answer, "", &account).await?,
             ));
         }
-        let budget = &etcd.api.info().memory_budget;
-        let lines = self.transcoder.stream(method.output(), answer, STREAM_FORMAT, budget).await?;
+        let lines = self.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
         Ok(respond(StatusCode::OK, JSON, "").map(|_| lines))
     }
 
@@ -232,30 +237,20 @@ impl JsonGateway {
     }
 }
 
-/// Reads a body's JSON objects as consecutive gRPC messages. An empty body is one empty message.
-async fn read(
+/// Converts each JSON object of a body to a framed message, within the limits on operations and memory. An empty body is one
+/// empty message.
+pub fn encode(
+    account: &Account,
     transcoder: &Transcoder,
-    body: &mut ClientBody,
-    bytes_max: usize,
+    body: &[u8],
     kind: &MessageDescriptor,
 ) -> Result<Bytes, Status> {
-    let body = read_to_end(body, bytes_max, BODY_TIME_MAX).await;
-    let body = body.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
-    let body = body.map_err(|e| Status::invalid_argument(e.to_string()))?;
-    offload::charge(body.len()).await;
-    encode(transcoder, &body, kind)
-}
-
-/// Converts each JSON object of a body to a framed message, within the limits on operations and memory.
-pub fn encode(transcoder: &Transcoder, body: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
     let is_txn = kind.name() == "TxnRequest";
-    let (tree_bytes, operations) = request_budget::scan_json(body, |array| {
+    let (tree_bytes, operations) = json_scan::measure(body, |array| {
         is_txn && matches!(array.name, b"compare" | b"success" | b"failure")
     });
     check_operations(operations)?;
-    request_budget::reserve_text(body.len())
-        .and_then(|()| request_budget::reserve(tree_bytes))
-        .map_err(ApiError::from)?;
+    account.hold_text(body.len(), tree_bytes).map_err(ApiError::from)?;
     let invalid = |e: &dyn std::error::Error| Status::invalid_argument(e.to_string());
     let mut messages = BytesMut::new();
     let mut add = |json: Json| transcoder.read(kind, json, &mut messages).map_err(|e| invalid(&e));

@@ -1,14 +1,13 @@
 //! The fast path for `LeaseKeepAlive`: a stream's renewals are answered in order on the connection's thread.
 
 use super::Etcd;
-use super::errors::{TOO_LARGE, to_status};
+use super::errors::{TOO_LARGE, over_budget, to_status};
 use super::responses::to_i64;
 use bytes::{Bytes, BytesMut};
 use h2::SendStream;
 use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
-use http_server::call_slots::SharedSlot;
 use http_server::request_stream::RequestStream;
 use http_server::unary::wait_for_capacity;
 use messages::Request;
@@ -48,14 +47,13 @@ impl Etcd {
         core: CoreHandle,
         requests: RequestStream,
         mut respond: SendResponse<Bytes>,
-        slot: SharedSlot,
     ) {
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         let Ok(mut responses) = respond.send_response(head, false) else { return };
         let renewals = async {
             self.check_leader().await?;
-            self.renew_on_loop(&core, requests, &mut responses, &slot).await
+            self.renew_on_loop(&core, requests, &mut responses).await
         };
         let ended = tokio::select! {
             biased;
@@ -73,21 +71,24 @@ impl Etcd {
         core: &CoreHandle,
         mut requests: RequestStream,
         responses: &mut SendStream<Bytes>,
-        slot: &SharedSlot,
     ) -> Result<(), Status> {
         let mut buffer = BytesMut::new();
         loop {
             while let Some(LeaseKeepAliveRequest { id }) = next_request(&mut buffer)? {
-                let answer = framed(&self.renew_one(core, id).await?);
+                let answer = self
+                    .api
+                    .account()
+                    .attach(framed(&self.renew_one(core, id).await?))
+                    .map_err(over_budget)?;
                 let gone = |_| Status::cancelled("the client disconnected");
                 wait_for_capacity(responses, answer.len()).await.map_err(gone)?;
-                responses.send_data(slot.attach_to(answer), false).map_err(|e| gone(e.into()))?;
+                responses.send_data(answer, false).map_err(|e| gone(e.into()))?;
             }
             // Only an incomplete request is left, so the memory of a burst can go.
             buffer = BytesMut::from(&buffer[..]);
             let Some(data) = requests.data().await else { return Ok(()) };
             // clientv3 opens a new stream after UNAVAILABLE.
-            let data = data.map_err(|error| Status::unavailable(Status::from_error(error).message()))?;
+            let data = data.map_err(|error| Status::unavailable(error.to_string()))?;
             buffer.extend_from_slice(&data);
         }
     }
@@ -106,7 +107,7 @@ impl Etcd {
             // This fails only if the stream has ended.
             let _ = sender.send(reply);
         };
-        core.submit(None, query_request, None, None, Box::new(answer));
+        core.submit(self.api.account(), query_request, None, None, Box::new(answer));
         let Ok(Ok(reply)) = reply.await else {
             return Err(to_status(CollectionError::Closed(HandleError::NotAnswered)));
         };

@@ -50,6 +50,7 @@ use proto::etcd::etcdserverpb::lease_server::LeaseServer;
 use proto::etcd::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcd::v3electionpb::election_server::ElectionServer;
 use proto::etcd::v3lockpb::lock_server::LockServer;
+use runtime::budget::Account;
 use runtime::handle::NodeHandle;
 use service::Api;
 use service::collections::Collections;
@@ -100,13 +101,15 @@ impl EtcdNode {
     }
 
     /// The services of a key space, with the permissions of `caller`.
-    fn serve(&self, caller: Caller, key_space: KeySpace) -> Etcd {
-        let (api, KeySpace { collection, binding, leadership }) = (self.api.on_behalf_of(caller), key_space);
+    fn serve(&self, account: &Account, caller: Caller, key_space: KeySpace) -> Etcd {
+        account.charge_to_collection(&key_space.collection);
+        let (api, KeySpace { collection, binding, leadership }) =
+            (self.api.for_call(account.clone(), caller), key_space);
         Etcd {
             collections: api.collections().clone(),
             shutdown: api.info().shutdown.clone(),
             api,
-            node: self.node.clone(),
+            node: self.node.for_call(account.clone(), Caller::default()),
             collection,
             binding,
             identity: Arc::clone(&self.identity),

@@ -6,8 +6,7 @@ use proto::codec::malformed;
 use proto::error::ApiError;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;
-use runtime::request_budget;
-use std::sync::LazyLock;
+use runtime::budget::{Account, Class};
 use tonic::Status;
 
 /// Refuses a transaction with too many operations, as counted before it is decoded.
@@ -16,7 +15,7 @@ pub(super) fn check_operations(operations: usize) -> Result<(), Status> {
 }
 
 /// Checks the number of operations in the request of the method at `path`, and returns the memory that decoding it takes.
-pub(super) fn check_counts(path: &str, message: &[u8]) -> Result<usize, Status> {
+fn check_counts(path: &str, message: &[u8]) -> Result<usize, Status> {
     if message.len() < SCANNED_BYTES_MIN {
         return Ok(0);
     }
@@ -26,12 +25,13 @@ pub(super) fn check_counts(path: &str, message: &[u8]) -> Result<usize, Status> 
 }
 
 /// The request extension that has [`admit`] called before a message is decoded.
-pub(super) fn request_check() -> RequestCheck {
-    static CHECK: LazyLock<RequestCheck> = LazyLock::new(|| RequestCheck::new(admit));
-    CHECK.clone()
+pub(super) fn request_check(account: Account) -> RequestCheck {
+    RequestCheck::new(move |path, message| admit(&account, path, message))
 }
 
-/// Checks the counts, and reserves the decoded size in the current call's budget.
-pub fn admit(path: &str, message: &[u8]) -> Result<(), Status> {
-    request_budget::reserve(check_counts(path, message)?).map_err(|report| ApiError::from(report).into())
+/// Checks the counts, and holds the decoded size.
+pub fn admit(account: &Account, path: &str, message: &[u8]) -> Result<(), Status> {
+    account
+        .hold(Class::Requests, check_counts(path, message)?)
+        .map_err(|report| ApiError::from(report).into())
 }

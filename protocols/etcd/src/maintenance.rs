@@ -1,7 +1,7 @@
 //! Status, alarms, hashes and snapshots: `etcdserverpb.Maintenance`.
 
 use super::dump::Dump;
-use super::errors::{NO_LEADER, NOT_SERVING, not_implemented, to_status};
+use super::errors::{NO_LEADER, NOT_SERVING, not_implemented, over_budget, to_status};
 use super::responses::{key_value, to_i64};
 use super::{Etcd, TERM};
 use base64::Engine;
@@ -167,12 +167,8 @@ impl Etcd {
             // A page is read only when it can be queued, so that a slow client's stream keeps one at most.
             let slot = space().await?;
             let Some((items, _)) = dump.next().await? else { break };
-            let mut text = Bytes::from(items.iter().map(line).collect::<String>());
-            if let Some(memory) =
-                self.collections().reserve_unsent(&self.collection, text.len()).map_err(to_status)?
-            {
-                text = memory.attach_to(text);
-            }
+            let text = Bytes::from(items.iter().map(line).collect::<String>());
+            let text = self.api.account().attach(text).map_err(over_budget)?;
             if !text.is_empty() {
                 sum.update(&text);
                 length += text.len();

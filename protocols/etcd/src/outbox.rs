@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //! 1. Messages are sent in FIFO order, and the final status after all of them.
-//! 2. Queued bytes are bounded, per stream, per tenant and per node. An empty queue always accepts a revision, so
-//!    events that were encoded for one stream alone come with a reservation.
+//! 2. Queued bytes are bounded. Events carry their own grants, and the queue pays for the rest.
 //! 3. Large events are shared, not copied, however many clients receive them.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use proto::etcd::etcdserverpb::WatchResponse;
 use proto::framing::put_prefix;
-use runtime::memory_budget::{Reservation, WatchQueues};
+use runtime::budget::{Account, Class, Grant};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -24,8 +23,8 @@ use tonic::Status;
 
 /// A stream with this much queued accepts no further revision.
 const STREAM_BYTES_MAX: usize = 1 << 20;
-/// While a tenant's streams have half of what the other tenants leave of this, only an empty queue of that tenant accepts a revision.
-const NODE_BYTES_MAX: usize = 128 << 20;
+/// What every stream pays for covers this many messages, and a frame of up to [`COPIED_BYTES_MAX`].
+const PREPAID_MESSAGES: usize = 8;
 /// Encoded events above this size are shared instead of copied.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The approximate size of one body frame.
@@ -36,8 +35,6 @@ const FRAME_BYTES: usize = 32 << 10;
 struct QueuedResponse {
     head: WatchResponse,
     events: Bytes,
-    /// Counts events that no other stream shares, until the connection counts them.
-    _memory: Option<Reservation>,
 }
 
 impl QueuedResponse {
@@ -50,6 +47,9 @@ impl QueuedResponse {
 struct OutboxState {
     messages: VecDeque<QueuedResponse>,
     bytes: usize,
+    /// Pays for `messages` while there are many.
+    grant: Option<Grant>,
+    is_over_budget: bool,
     /// The events of a message whose head has already been sent.
     pending_events: Bytes,
     /// The revision being offered, and whether there was space for it.
@@ -63,17 +63,21 @@ struct OutboxState {
 }
 
 impl OutboxState {
+    fn is_full(&self) -> bool {
+        self.bytes >= STREAM_BYTES_MAX || self.is_over_budget
+    }
+
     /// The next bytes to send: many small messages, or a large one.
-    fn next_frame(&mut self) -> Option<Bytes> {
+    fn next_frame(&mut self, account: &Account) -> Option<Bytes> {
         if !self.pending_events.is_empty() {
             return Some(core::mem::take(&mut self.pending_events));
         }
-        let mut frame = BytesMut::with_capacity(self.bytes.min(FRAME_BYTES + COPIED_BYTES_MAX));
+        let mut frame = BytesMut::with_capacity(self.bytes.min(COPIED_BYTES_MAX));
         while frame.len() < FRAME_BYTES
             && let Some(message) = self.messages.pop_front()
         {
             self.bytes -= message.size_bytes();
-            let QueuedResponse { head, events, .. } = message;
+            let QueuedResponse { head, events } = message;
             put_prefix(&mut frame, head.encoded_len() + events.len());
             // `BytesMut` grows as needed.
             let _ = head.encode(&mut frame);
@@ -83,6 +87,12 @@ impl OutboxState {
             }
             frame.put(events);
         }
+        if self.messages.is_empty() && self.grant.take().is_some() {
+            (self.messages, self.is_over_budget) = (VecDeque::new(), false);
+        }
+        if frame.len() > COPIED_BYTES_MAX {
+            return Some(account.force(Class::Events, frame.capacity()).attach_to(frame.freeze()));
+        }
         (!frame.is_empty()).then(|| frame.freeze())
     }
 }
@@ -91,31 +101,32 @@ impl OutboxState {
 #[derive(Debug)]
 pub(super) struct Outbox {
     state: Mutex<OutboxState>,
-    /// The bytes queued for all streams of the tenant and of the node.
-    queues: WatchQueues,
+    account: Account,
     changed: Notify,
 }
 
 impl Outbox {
-    pub(super) fn for_tenant(queues: WatchQueues) -> Outbox {
-        Outbox { state: Mutex::default(), queues, changed: Notify::new() }
-    }
-
-    fn is_full(&self, state: &OutboxState) -> bool {
-        state.bytes >= STREAM_BYTES_MAX || state.bytes > 0 && self.queues.has_used_share_of(NODE_BYTES_MAX)
+    pub(super) fn new(account: Account) -> Outbox {
+        Outbox { state: Mutex::default(), account, changed: Notify::new() }
     }
 
     fn add(&self, state: &mut OutboxState, message: QueuedResponse) {
-        if !state.is_closed {
-            state.bytes += message.size_bytes();
-            self.queues.add(message.size_bytes());
-            state.messages.push_back(message);
+        if state.is_closed {
+            return;
+        }
+        state.bytes += message.size_bytes();
+        state.messages.push_back(message);
+        if state.messages.len() > PREPAID_MESSAGES {
+            let bytes = state.messages.capacity() * size_of::<QueuedResponse>();
+            let grant = state.grant.get_or_insert_with(|| self.account.grant(Class::Events));
+            state.is_over_budget |= grant.resize(bytes).is_err();
+            grant.force(bytes);
         }
     }
 
     /// Queues a message regardless of the limits. `events` is its already encoded `events` field.
-    pub(super) fn push(&self, head: WatchResponse, events: Bytes, memory: Option<Reservation>) {
-        self.add(&mut self.state.lock(), QueuedResponse { head, events, _memory: memory });
+    pub(super) fn push(&self, head: WatchResponse, events: Bytes) {
+        self.add(&mut self.state.lock(), QueuedResponse { head, events });
         self.wake();
     }
 
@@ -124,11 +135,11 @@ impl Outbox {
     pub(super) fn offer(&self, revision: u64, head: WatchResponse, events: Bytes) -> bool {
         let state = &mut *self.state.lock();
         if state.revision.0 != revision {
-            state.revision = (revision, !self.is_full(state));
+            state.revision = (revision, !state.is_full());
         }
         let fits = state.revision.1;
         if fits {
-            self.add(state, QueuedResponse { head, events, _memory: None });
+            self.add(state, QueuedResponse { head, events });
         }
         fits
     }
@@ -149,7 +160,7 @@ impl Outbox {
     /// Whether there is space. If there is none, [`Outbox::changed`] completes once the queue has drained.
     pub(super) fn has_space(&self) -> bool {
         let state = &mut *self.state.lock();
-        state.wants_space = self.is_full(state);
+        state.wants_space = state.is_full();
         !state.wants_space
     }
 
@@ -189,9 +200,7 @@ impl Body for OutboxBody {
         let coop = ready!(poll_proceed(context));
         let outbox = &*self.0;
         let state = &mut *outbox.state.lock();
-        let before = state.bytes;
-        if let Some(bytes) = state.next_frame() {
-            outbox.queues.remove(before - state.bytes);
+        if let Some(bytes) = state.next_frame(&outbox.account) {
             if state.messages.is_empty() && core::mem::take(&mut state.wants_space) {
                 outbox.changed.notify_one();
             }
@@ -214,7 +223,6 @@ impl Body for OutboxBody {
 impl Drop for OutboxBody {
     fn drop(&mut self) {
         let state = &mut *self.0.state.lock();
-        self.0.queues.remove(state.bytes);
         *state = OutboxState { is_closed: true, ..OutboxState::default() };
         self.0.changed.notify_one();
     }
@@ -226,11 +234,9 @@ mod tests {
     use http::Response;
     use http_server::transcoder::ResponseReader;
     use proto::etcd::mvccpb::{Event, KeyValue};
-    use runtime::memory_budget::MemoryBudget;
-    use runtime::tenant::Tenant;
 
-    fn outbox(all: &WatchQueues) -> (Arc<Outbox>, OutboxBody) {
-        let outbox = Arc::new(Outbox::for_tenant(all.clone()));
+    fn outbox(all: &Account) -> (Arc<Outbox>, OutboxBody) {
+        let outbox = Arc::new(Outbox::new(all.clone()));
         (Arc::clone(&outbox), OutboxBody(outbox))
     }
 
@@ -246,11 +252,11 @@ mod tests {
 
     #[tokio::test]
     async fn messages_arrive_complete_and_in_order_before_the_status() {
-        let all = WatchQueues::default();
+        let all = Account::with_limit(1 << 20);
         let (outbox, body) = outbox(&all);
         let sent = [(1, 10), (2, COPIED_BYTES_MAX), (3, 1 << 20), (4, FRAME_BYTES), (5, 1), (6, 2)];
         for (id, value_bytes) in sent {
-            outbox.push(head(id), events(value_bytes), None);
+            outbox.push(head(id), events(value_bytes));
         }
         outbox.end(Status::unavailable("over"));
         let mut messages = ResponseReader::new(Response::new(tonic::body::Body::new(body)));
@@ -261,28 +267,12 @@ mod tests {
             assert_eq!((message.watch_id, value), (id, Some(value_bytes)));
         }
         assert_eq!(messages.next().await.expect_err("it has ended").message(), "over");
-        assert_eq!(all.own_bytes(), 0);
-    }
-
-    #[test]
-    fn stalled_watchers_of_one_tenant_leave_room_for_those_of_another() {
-        let (budget, shared) = (MemoryBudget::default(), events(100 << 10));
-        let queues = |name: &[u8]| {
-            budget.watch_queues(Tenant::new(&::auth::Caller::UNAUTHENTICATED, Some(&store::Key::new(name))))
-        };
-        let fill = |outbox: &Outbox| {
-            (1..100).take_while(|revision| outbox.offer(*revision, head(1), shared.clone())).count()
-        };
-        let stalled: Vec<_> = (0..100).map(|_| outbox(&queues(b"stalled"))).collect();
-        let accepted: Vec<usize> = stalled.iter().map(|(outbox, _)| fill(outbox)).collect();
-        assert_eq!((accepted[0], accepted[99]), (11, 1));
-        let (other, _body) = outbox(&queues(b"other"));
-        assert_eq!(fill(&other), 11);
+        assert_eq!(all.budget().held(), 0);
     }
 
     #[test]
     fn the_queue_is_bounded_and_never_splits_a_revision() {
-        let all = WatchQueues::default();
+        let all = Account::with_limit(1 << 20);
         let (outbox, body) = self::outbox(&all);
         let shared = events(100 << 10);
         let offer = |outbox: &Outbox, revision| outbox.offer(revision, head(1), shared.clone());
@@ -290,13 +280,11 @@ mod tests {
         assert_eq!(accepted_count, 11, "the limit is exceeded by one revision");
         assert!(!outbox.has_space() && !offer(&outbox, 12));
         let (other, other_taken) = self::outbox(&all);
-        assert!((0..1000).all(|_| offer(&other, 12)), "a revision is never split");
-        assert!(all.own_bytes() > NODE_BYTES_MAX / 2);
-        let (third, _third_taken) = self::outbox(&all);
-        assert!(offer(&third, 12) && !offer(&third, 13), "an empty queue accepts one revision");
-        drop((body, other_taken));
-        assert!(outbox.is_closed() && offer(&third, 14), "a disconnect frees space for others");
-        drop(third);
-        assert!(offer(&outbox, 15) && all.own_bytes() < STREAM_BYTES_MAX, "a closed outbox queues nothing");
+        assert!((0..5000).all(|_| offer(&other, 12)), "a revision is never split");
+        let (third, third_body) = self::outbox(&all);
+        let accepted = (1..1000).take_while(|revision| third.offer(*revision, head(1), Bytes::new()));
+        assert_eq!(accepted.count(), PREPAID_MESSAGES + 1, "the other has taken the memory");
+        drop((body, other_taken, third_body));
+        assert!(offer(&outbox, 15) && all.budget().held() == 0, "a closed outbox queues nothing");
     }
 }

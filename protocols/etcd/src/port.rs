@@ -11,8 +11,9 @@ use http::Request;
 use http_server::body::ClientBody;
 use http_server::protocol::{FastPath, Protocol, ProtocolSetup, ResponseFuture, Route, StreamCall};
 use http_server::unary::UnaryCall;
-use runtime::tenant::Tenant;
-use runtime::{offload, task};
+use runtime::budget::Account;
+use runtime::task;
+use service::Api;
 use std::io;
 use std::sync::Arc;
 
@@ -35,9 +36,9 @@ impl Protocol for EtcdProtocol {
         })
     }
 
-    fn call(&self, _: Caller, request: Request<ClientBody>) -> ResponseFuture {
+    fn call(&self, _: Api, request: Request<ClientBody>) -> ResponseFuture {
         let endpoint = Arc::clone(&self.0);
-        Box::pin(offload::run_call(async move { Ok(endpoint.handle(request).await) }))
+        Box::pin(async move { Ok(endpoint.handle(request).await) })
     }
 
     fn fast_path(&self, path: &str) -> Option<FastPath> {
@@ -48,10 +49,11 @@ impl Protocol for EtcdProtocol {
         kind.filter(|_| self.0.has_fast_path())
     }
 
-    fn tenant(&self, request: &Request<()>) -> Option<Tenant> {
+    fn identify(&self, request: &Request<()>, account: &Account) {
         let caller =
             self.0.caller(request.headers(), request.extensions()).unwrap_or_else(|_| Caller::nobody());
-        Some(Tenant::new(&caller, Some(&self.0.node.key_space(&caller, request.extensions()).collection)))
+        account.charge_to_user(&caller);
+        account.charge_to_collection(&self.0.node.key_space(&caller, request.extensions()).collection);
     }
 
     fn serve_unary(&self, call: UnaryCall<'_>) {
@@ -66,12 +68,8 @@ impl Protocol for EtcdProtocol {
         let core = call.core.clone();
         let requires_leader = requires_leader(call.request.headers());
         let key_space = self.0.node.key_space(&caller, call.request.extensions());
-        let StreamCall { body, slot, respond, quota, .. } = call;
-        let etcd = Etcd { requires_leader, ..self.0.node.serve(caller, key_space) };
-        task::spawn_local(async move {
-            etcd.serve_keep_alive(core, body, respond, slot).await;
-            drop(quota);
-        });
+        let etcd = Etcd { requires_leader, ..self.0.node.serve(&call.account, caller, key_space) };
+        task::spawn_local(etcd.serve_keep_alive(core, call.body, call.respond));
     }
 }
 

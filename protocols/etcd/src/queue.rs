@@ -1,10 +1,8 @@
 //! How etcd's locks and elections wait in a [`WaitQueue`]: a call that is canceled or fails leaves the queue.
 
 use super::Etcd;
-use super::errors::to_status;
+use super::errors::{over_budget, to_status};
 use bytes::Bytes;
-use proto::error::ApiError;
-use runtime::request_budget;
 use service::collections::{QueueEntry, QueuePosition, WaitQueue};
 use store::{CollectionEdit, Key, LeaseId, Value};
 use tokio::runtime::Handle;
@@ -38,7 +36,7 @@ impl Etcd {
 
     /// Adds a lease to a queue, or a new lease if `lease` is 0.
     pub(super) async fn enqueue(&self, name: &[u8], lease: i64, value: &Value) -> Result<QueueEntry, Status> {
-        request_budget::reserve_wait().map_err(ApiError::from)?;
+        self.api.account().reserve_waiter(name.len()).map_err(over_budget)?.hand_over();
         let lease = match lease {
             0 => self.collections().grant(&self.collection, None, TTL).await.map_err(to_status)?.0,
             id => LeaseId(id),

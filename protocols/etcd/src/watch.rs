@@ -14,7 +14,7 @@
 //! 5. A watcher without a start revision gets every event after the revision in its `created` response. Without a leader that is
 //!    the last revision that the node knows, as at an etcd member that is cut off.
 
-use super::errors::{COMPACTED, TIMED_OUT, to_status};
+use super::errors::{COMPACTED, TIMED_OUT, over_budget, to_status};
 use super::outbox::{Outbox, OutboxBody};
 use super::responses::{event, to_i64};
 use super::{Etcd, MemberIdentity, request};
@@ -33,9 +33,8 @@ use proto::codec::Codec;
 use proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use runtime::memory_budget::{ConnectionQuota, Reservation};
+use runtime::budget::{Class, Grant, SharedGrant};
 use runtime::task;
-use runtime::tenant::Tenant;
 use service::collections::{CollectionError, WatchBatch, WatchCursor, WatchHub, WatchListener};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,7 +84,7 @@ struct Watcher {
 
 /// The encoded events of one revision, keyed by their indexes and by whether they include previous values.
 #[derive(Clone, Default)]
-struct EncodedEvents(BTreeMap<(Vec<usize>, bool), Bytes>);
+struct EncodedEvents(BTreeMap<(Vec<usize>, bool), (Bytes, SharedGrant)>);
 
 fn encode_events<'a>(events: impl Iterator<Item = &'a KeyEvent>, include_previous: bool) -> Bytes {
     let events = events.map(|e| event(e, include_previous)).collect();
@@ -133,9 +132,7 @@ impl Watcher {
         for (i, part) in parts.into_iter().enumerate().filter(|(_, p)| !p.is_empty()) {
             let head = WatchResponse { fragment: i < last, ..self.response(revision) };
             let events = encode_events(part.iter().copied(), self.include_previous);
-            let memory =
-                etcd.collections().reserve_unsent(&etcd.collection, events.len()).map_err(to_status)?;
-            outbox.push(head, events, memory);
+            outbox.push(head, etcd.api.account().attach(events).map_err(over_budget)?);
         }
         Ok(())
     }
@@ -153,10 +150,14 @@ impl WatchListener for Watcher {
             return true;
         }
         let encode = |(selected, include_previous): &(Vec<usize>, bool)| {
-            encode_events(selected.iter().filter_map(|i| revision.events.get(*i)), *include_previous)
+            let events = selected.iter().filter_map(|i| revision.events.get(*i));
+            (encode_events(events, *include_previous), SharedGrant::default())
         };
         let cache = cache.get_or_insert_default::<EncodedEvents>();
-        let events = cache.0.entry((selected, self.include_previous)).or_insert_with_key(encode).clone();
+        let (events, grant) = cache.0.entry((selected, self.include_previous)).or_insert_with_key(encode);
+        let Some(events) = grant.attach(self.client.etcd.api.account(), events, events.len()) else {
+            return false;
+        };
         self.client.outbox.offer(revision.revision, self.response(revision.revision), events)
     }
 
@@ -175,14 +176,14 @@ struct WatcherState {
     watcher: Arc<Watcher>,
     cursor: WatchCursor,
     /// Counts the watcher towards the memory budget.
-    _memory: Reservation,
+    _memory: Grant,
 }
 
 /// A watcher that was created without a leader. It gets its cursor when the leader has told the current revision.
 struct WaitingWatcher {
     watcher: Arc<Watcher>,
     from: u64,
-    memory: Reservation,
+    memory: Grant,
 }
 
 /// A collection's hub and its current revision.
@@ -203,8 +204,6 @@ struct WatchStreamTask {
     /// Began after the last of the waiting watchers was created, so its revision is current for all of them.
     subscribing: Option<Subscribing>,
     id_next: i64,
-    /// The part of the memory budget that the watchers use.
-    memory: ConnectionQuota,
     /// Whether any watcher has asked for progress notifications.
     sends_progress: bool,
 }
@@ -230,7 +229,8 @@ impl WatchStreamTask {
     /// Serves the stream until the client disconnects.
     async fn serve(&mut self, mut requests: Streaming<WatchRequest>) -> Result<(), Status> {
         let client = Arc::clone(&self.client);
-        let outbox = &client.outbox;
+        let (outbox, _waiter) =
+            (&client.outbox, client.etcd.api.account().reserve_waiter(0).map_err(over_budget)?);
         let info = client.etcd.api.info();
         let (mut reloads, interval) = (info.access.reloads(), info.settings.etcd_limits.progress_interval);
         let mut idle = interval_at(Instant::now() + interval, interval);
@@ -297,7 +297,7 @@ impl WatchStreamTask {
     }
 
     fn send(&self, answer: WatchResponse) {
-        self.client.outbox.push(answer, Bytes::new(), None);
+        self.client.outbox.push(answer, Bytes::new());
     }
 
     fn has_watcher(&self, id: i64) -> bool {
@@ -321,11 +321,11 @@ impl WatchStreamTask {
         } else if r.watch_id != 0 && self.has_watcher(r.watch_id) {
             return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
-        let memory = self.memory.new_reservation();
         // The hub has its own copy of the keys.
-        if memory.grow(WATCHER_BYTES + 2 * (r.key.len() + r.range_end.len())).is_err() {
+        let bytes = WATCHER_BYTES + 2 * (r.key.len() + r.range_end.len());
+        let Ok(memory) = self.client.etcd.api.account().reserve(Class::Waiters, bytes) else {
             return self.refuse("etcdserver: too many watchers for this node's memory").await;
-        }
+        };
         let mut id = r.watch_id;
         if id == 0 {
             while self.has_watcher(self.id_next) {
@@ -373,13 +373,7 @@ impl WatchStreamTask {
     }
 
     /// Gives its cursor to a watcher whose `created` response has been sent.
-    fn start(
-        &mut self,
-        watcher: Arc<Watcher>,
-        from: Option<u64>,
-        memory: Reservation,
-        (hub, now): &Subscription,
-    ) {
+    fn start(&mut self, watcher: Arc<Watcher>, from: Option<u64>, memory: Grant, (hub, now): &Subscription) {
         self.client.etcd.leadership.listen_to(hub);
         let Some(cursor) = WatchCursor::new(Arc::clone(hub), *now, from) else {
             // Clients respond to a compaction by listing again.
@@ -438,10 +432,8 @@ impl WatchStreamTask {
         let include_previous = self.lagging().any(|w| w.watcher.include_previous);
         let client = Arc::clone(&self.client);
         Some(Box::pin(async move {
-            let _permit = client.etcd.collections().history_permit(&client.etcd.collection).await;
             // The history has the changes of all keys. Each watcher is checked before it gets those in its range.
-            let node = client.etcd.collections().on_behalf_of(Caller::default());
-            (after, node.history(&client.etcd.collection, after, include_previous).await)
+            (after, client.etcd.collections().history(&client.etcd.collection, after, include_previous).await)
         }))
     }
 
@@ -574,16 +566,13 @@ impl Etcd {
         let decoder = Codec::<WatchResponse, WatchRequest>::default().decoder();
         let requests =
             Streaming::new_request(decoder, request.into_body(), None, Some(self.message_bytes_max()));
-        let tenant = Tenant::new(self.api.handle().caller(), Some(&self.collection));
-        let outbox = Arc::new(Outbox::for_tenant(self.api.info().memory_budget.watch_queues(tenant)));
+        let outbox = Arc::new(Outbox::new(self.api.account().clone()));
         let client = Arc::new(WatchClient {
             etcd: self.clone(),
             outbox: Arc::clone(&outbox),
             fallen_behind: Mutex::default(),
         });
         let (watchers, behind, waiting, subscribing) = Default::default();
-        let memory = ConnectionQuota::new(&self.api.info().memory_budget);
-        memory.charge_to(Some(tenant));
         let stream = WatchStreamTask {
             client,
             watchers,
@@ -591,7 +580,6 @@ impl Etcd {
             waiting,
             subscribing,
             id_next: 0,
-            memory,
             sends_progress: false,
         };
         task::spawn(stream.run(requests));

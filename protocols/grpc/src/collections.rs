@@ -16,8 +16,8 @@ use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use proto::v1::set_quota_request::Quota;
 use ring::RingId;
-use runtime::memory_budget::ConnectionQuota;
-use runtime::{offload, request_budget, task};
+use runtime::budget::Class;
+use runtime::{offload, task, value_trees};
 use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
 use service::error::{closed, collection_error};
@@ -171,16 +171,17 @@ impl Service for GrpcApi {
         let name = collection_key(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
         let ring = self.current_ring();
-        let reservation =
-            request_budget::reserve_stream(&self.info().memory_budget).map_err(ApiError::from)?;
-        let watch = self.collections().watch(&name, span_from_wire(r.span), from, r.shows_before).await;
+        let span = span_from_wire(r.span);
+        self.account().charge_to_collection(&name);
+        let waiter = self.account().reserve_waiter(span.size_bytes()).map_err(ApiError::from)?;
+        let watch = self.collections().watch(&name, span, from, r.shows_before).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
         // Backpressure: responses are built only as fast as the client reads them. The second place is for the final error.
         let (responses, stream) = mpsc::channel(2);
         let last = responses.clone().try_reserve_owned().expect("the channel is new");
         let api = self.clone();
         task::spawn(async move {
-            let _reservation = reservation;
+            let _waiter = waiter;
             let end = tokio::select! {
                 () = api.info().shutdown.cancelled() => closed(runtime::handle::HandleError::NotSubmitted),
                 () = responses.closed() => return,
@@ -254,7 +255,8 @@ impl GrpcApi {
         ring: Option<RingId>,
         responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
     ) -> ApiError {
-        let quota = ConnectionQuota::new(&self.info().memory_budget);
+        // tonic's buffer keeps the size of the longest message until the stream ends.
+        let mut buffer = self.account().grant(Class::Responses);
         let gone = || closed(runtime::handle::HandleError::NotSubmitted);
         let progress =
             |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
@@ -293,17 +295,18 @@ impl GrpcApi {
                 }
             };
             for revision in next.revisions {
-                let (bytes, quota) = (revision.size_bytes(), quota.clone());
+                let Ok(place) = responses.reserve().await else { return gone() };
+                let bytes = revision.size_bytes();
                 let convert = move || {
-                    let trees = quota.reserve(request_budget::revision_tree_bytes(&revision));
-                    trees.map(|trees| (revision_to_wire(&revision), trees))
+                    let granted =
+                        buffer.resize(buffer.bytes().max(bytes + value_trees::revision_bytes(&revision)));
+                    (granted.map(|()| revision_to_wire(&revision)), buffer)
                 };
-                let (built, _trees) = match offload::run_blocking_if_large(bytes, convert).await {
-                    Ok(converted) => converted,
+                let built;
+                (built, buffer) = offload::convert_if_large(self.account(), bytes, convert).await;
+                match built {
+                    Ok(built) => place.send(Ok(built)),
                     Err(report) => return report.into(),
-                };
-                if responses.send(Ok(built)).await.is_err() {
-                    return gone();
                 }
             }
         }

@@ -15,14 +15,15 @@ use http_server::pages::{self, unknown_method};
 use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::unary::UnaryCall;
 use proto::error::ApiError;
-use proto::unary::RequestCheck;
+use proto::scan::Schema;
 use proto::v1::backups_server::BackupsServer;
 use proto::v1::cluster_server::ClusterServer;
 use proto::v1::collections_server::CollectionsServer;
 use proto::v1::kv_server::KvServer;
 use proto::v1::transactions_server::TransactionsServer;
-use runtime::tenant::Tenant;
-use runtime::{offload, task};
+use runtime::budget::Account;
+use runtime::task;
+use service::Api;
 use service::limits::TRANSACTION_BYTES_MAX;
 use service::readiness::Health;
 use std::io;
@@ -74,7 +75,6 @@ struct GrpcEndpoint {
     api: GrpcApi,
     services: Vec<GrpcService>,
     json: JsonMethods,
-    request_check: RequestCheck,
 }
 
 /// The native API on a node's client port.
@@ -95,7 +95,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     // These reveal nothing about the ring or its keys.
     let public =
         Route { is_grpc_only: true, has_deadline: true, draining: Draining::Ignore, ..Route::default() };
-    let cluster = Route { needs_auth: true, builds_value_trees: true, ..public };
+    let cluster = Route { needs_auth: true, ..public };
     let data = Route { draining: Draining::Move, ..cluster };
     // A retried commit may already have been applied, so it must not be rejected unread.
     let transactions = Route { refuses_over_limit_itself: true, ..data };
@@ -120,13 +120,10 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
         GrpcService::new("/grpc.reflection.v1.ServerReflection/", public, max, move |_| v1.clone()),
         GrpcService::new("/grpc.reflection.v1alpha.ServerReflection/", public, max, move |_| v1alpha.clone()),
     ];
+    // Built now, so that no call waits for it.
+    Schema::get();
     let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED));
-    Ok(Box::new(GrpcEndpoint {
-        request_check: request_check(api.info()),
-        api,
-        services,
-        json: JsonMethods::new()?,
-    }))
+    Ok(Box::new(GrpcEndpoint { api, services, json: JsonMethods::new()? }))
 }
 
 impl GrpcEndpoint {
@@ -149,10 +146,10 @@ impl GrpcEndpoint {
             let answer = report_response(&self.json.unknown(path));
             return Box::pin(core::future::ready(Ok(drain_request(answer, request.into_body()))));
         };
-        Box::pin(offload::run_call(async move {
+        Box::pin(async move {
             let call = |request| service.call(api.clone(), request);
-            Ok(method.answer(request, call, service.message_bytes_max, &api.info().memory_budget).await)
-        }))
+            Ok(method.answer(request, call, service.message_bytes_max).await)
+        })
     }
 }
 
@@ -166,18 +163,17 @@ impl Protocol for GrpcEndpoint {
         Some(Route { is_grpc_only: false, is_transcoded: true, ..route })
     }
 
-    fn call(&self, caller: Caller, mut request: Request<ClientBody>) -> ResponseFuture {
-        request.extensions_mut().insert(self.request_check.clone());
-        let api = GrpcApi(self.api.on_behalf_of(caller));
+    fn call(&self, api: Api, mut request: Request<ClientBody>) -> ResponseFuture {
+        request.extensions_mut().insert(request_check(&api));
+        api.account().expect_value_trees();
+        let api = GrpcApi(api);
         if request.uri().path().starts_with(json::PREFIX) {
             return self.call_json(api, request);
         }
         let Some(service) = self.service(request.uri().path()) else {
             return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
         };
-        Box::pin(offload::run_call(
-            service.call(api, request.map(|body| Body::new(GrpcRequestBody::new(body)))),
-        ))
+        service.call(api, request.map(|body| Body::new(GrpcRequestBody::new(body))))
     }
 
     fn error_response(&self, path: &str, report: &Diagnostic) -> Response<Body> {
@@ -188,9 +184,10 @@ impl Protocol for GrpcEndpoint {
         KvMethod::from_path(path).map(|_| FastPath::Unary)
     }
 
-    fn tenant(&self, request: &Request<()>) -> Option<Tenant> {
+    fn identify(&self, request: &Request<()>, account: &Account) {
         let caller = self.api.info().access.authenticate(request.headers(), request.extensions());
-        Some(Tenant::new(&caller.unwrap_or_else(|_| Caller::nobody()), None))
+        account.charge_to_user(&caller.unwrap_or_else(|_| Caller::nobody()));
+        account.charge_to_plain_keys();
     }
 
     fn serve_unary(&self, call: UnaryCall<'_>) {

@@ -15,14 +15,17 @@ use prost::Message;
 use proto::codec;
 use proto::error::ApiError;
 use proto::v1::{BatchRequest, BatchResponse, GetResponse, Staleness};
+use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired};
-use runtime::memory_budget::Reservation;
-use runtime::tenant::Tenant;
-use runtime::{offload, request_budget};
+use runtime::offload::{self, value_bytes};
+use runtime::value_trees;
 use service::error::deadline_exceeded;
 use service::limits::VALUES_BYTES_MAX;
 use std::rc::Rc;
 use tonic::Status;
+
+/// The state of one operation of a batch, here and in the core.
+const OPERATION_BYTES: usize = 512;
 
 /// A method of `kvnode.v1.Kv`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,13 @@ impl GrpcApi {
             Ok(caller) => RequestContext { caller, parent, timeout },
             Err(report) => return responder.refuse(report),
         };
+        responder.account().charge_to_user(&context.caller);
+        if message.len() > Class::Requests.free_bytes() {
+            responder.account().charge_to_plain_keys();
+            if let Err(status) = responder.hold_request(message.len()) {
+                return responder.send_status(status);
+            }
+        }
         let call = KvCall { api: self, core, context, responder };
         match method {
             KvMethod::Get => call.unary(message, GrpcApi::prepare_get),
@@ -131,8 +141,9 @@ impl KvCall<'_> {
                 }
                 if is_expensive {
                     let value = value.clone();
-                    return responder.encode_and_send(move |quota| {
-                        encode_nested(&value, tail, |bytes| quota.reserve(bytes))
+                    return responder.encode_and_send(value_bytes(&reply), move |grant| {
+                        Ok(encode_nested(&value, tail, |bytes| grant.resize(bytes))
+                            .map_err(ApiError::from)?)
                     });
                 }
             }
@@ -151,8 +162,11 @@ impl KvCall<'_> {
         if n == 0 {
             return responder.send_message(&BatchResponse::default());
         }
-        let tenant = Some(Tenant::new(&context.caller, None));
-        responder.charge_to(tenant);
+        let account = responder.account().clone();
+        account.charge_to_plain_keys();
+        if let Err(status) = responder.hold_request(n * OPERATION_BYTES) {
+            return responder.send_status(status);
+        }
         let batch = Rc::new(RefCell::new(PendingBatch::new(n, responder)));
         for (i, operation) in operations.into_iter().enumerate() {
             let allowed = |o: PreparedOperation| {
@@ -165,7 +179,7 @@ impl KvCall<'_> {
                         Ok(reply) => PendingBatch::set(&batch, i, BatchSlot::Reply(finish, reply)),
                         Err(DeadlineExpired) => batch.borrow_mut().on_deadline(timeout.unwrap_or_default()),
                     };
-                    core.submit(tenant, request, context.parent, context.timeout, Box::new(answer));
+                    core.submit(&account, request, context.parent, context.timeout, Box::new(answer));
                 }
                 Err(error) => PendingBatch::set(&batch, i, BatchSlot::Failed(error)),
             }
@@ -188,6 +202,8 @@ struct PendingBatch {
     waiting: usize,
     /// The length of all values that were read.
     value_bytes: usize,
+    /// Counts them until the response is built.
+    grant: Grant,
     /// The length of those that are neither strings nor bytes.
     nested_bytes: usize,
     /// Whether the response must be built on another thread.
@@ -203,16 +219,25 @@ impl PendingBatch {
             slots,
             waiting: n,
             value_bytes: 0,
+            grant: responder.account().grant(Class::Responses),
             nested_bytes: 0,
             is_expensive: false,
             responder: Some(responder),
         }
     }
 
-    fn set(this: &RefCell<PendingBatch>, i: usize, slot: BatchSlot) {
+    fn set(this: &RefCell<PendingBatch>, i: usize, mut slot: BatchSlot) {
         let this = &mut *this.borrow_mut();
         if this.responder.is_none() {
             return;
+        }
+        if let BatchSlot::Reply(_, reply) = &slot
+            && offload::is_large(this.value_bytes + value_bytes(reply))
+            && value_bytes(reply) > 0
+            && let Err(report) =
+                this.grant.resize(VALUES_BYTES_MAX.min(this.value_bytes + value_bytes(reply)))
+        {
+            slot = BatchSlot::Failed(report.into());
         }
         if let BatchSlot::Reply(_, reply) = &slot {
             this.value_bytes += value_bytes(reply);
@@ -228,13 +253,14 @@ impl PendingBatch {
         }
         this.waiting -= 1;
         if this.waiting == 0
-            && let Some(mut responder) = this.responder.take()
+            && let Some(responder) = this.responder.take()
         {
             let slots = core::mem::take(&mut this.slots);
-            // A small response is built and encoded synchronously, so its decoded values need no reservation.
-            let reservation = this.is_expensive.then(|| responder.new_reservation());
+            // A small response is built and encoded synchronously, so its decoded values need no grant.
+            let account = this.is_expensive.then(|| responder.account().clone());
+            this.grant.force(0);
             responder.build_and_send(this.is_expensive, this.value_bytes, move || {
-                response(slots, reservation.as_ref())
+                response(slots, account.as_ref())
             });
         }
     }
@@ -261,18 +287,14 @@ impl PendingBatch {
     }
 }
 
-fn value_bytes(reply: &Reply) -> usize {
-    if let Reply::Value { value: Some(value), .. } = reply.without_age() { value.as_bytes().len() } else { 0 }
-}
-
-/// Builds a batch's response. Its lists and objects are charged to `reservation`, and omitted if they do not fit.
-fn response(slots: Vec<BatchSlot>, reservation: Option<&Reservation>) -> Result<BatchResponse, ApiError> {
+/// Builds a batch's response. Its lists and objects are charged to `account`, and omitted if they do not fit.
+fn response(slots: Vec<BatchSlot>, account: Option<&Account>) -> Result<BatchResponse, ApiError> {
     let mut results = BatchResults::new(slots.len());
     for slot in slots {
         match slot {
             BatchSlot::Reply(finish, reply) => {
-                match reservation.map_or(Ok(()), |reservation| {
-                    reservation.grow_for_response(request_budget::reply_tree_bytes(&reply))
+                match account.map_or(Ok(()), |account| {
+                    account.hold(Class::Responses, value_trees::reply_bytes(&reply))
                 }) {
                     Ok(()) => results.add_reply(finish, reply)?,
                     Err(report) => results.add(Err(report.into()))?,

@@ -6,19 +6,18 @@ pub(crate) mod response;
 
 use crate::transactions::{EXECUTE, refusal_of_unread};
 use bytes::{Bytes, BytesMut};
-use errors::{Diagnostic, abbreviate, duration_text, size_text};
+use errors::{Diagnostic, abbreviate};
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::{Full, LengthLimitError};
-use http_server::body::{ClientBody, drain_request, read_to_end};
+use http_body_util::Full;
+use http_server::body::{ClientBody, drain_request};
 use http_server::protocol::ResponseFuture;
 use http_server::transcoder::{Options, StreamFormat, Transcoder};
-use http_server::{BODY_TIME_MAX, BoxError};
 use prost_reflect::MethodDescriptor;
 use proto::error::ApiError;
 use response::{JSON, JSON_LINES, report_response, respond};
-use runtime::memory_budget::MemoryBudget;
-use runtime::{offload, request_budget};
+use runtime::budget::Account;
+use runtime::json_scan;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io;
@@ -118,7 +117,6 @@ impl JsonMethod {
         request: Request<ClientBody>,
         service: impl FnOnce(Request<Body>) -> ResponseFuture,
         message_bytes_max: usize,
-        budget: &Arc<MemoryBudget>,
     ) -> Response<Body> {
         let (mut head, mut body) = request.into_parts();
         // A link on another site passes the CSRF check, and the router does not authenticate OPTIONS.
@@ -130,9 +128,10 @@ impl JsonMethod {
                 let cause = format!("the URL has the query \"{}\"", abbreviate(query));
                 return Err(ApiError::from(self.malformed(cause)).into());
             }
-            let text = read_body(&mut body, TEXT_FACTOR * message_bytes_max).await?;
-            offload::charge(text.len()).await;
-            let message = self.encode(&text)?;
+            let text = body.read_to_end(TEXT_FACTOR * message_bytes_max).await;
+            let (text, account) =
+                (text.map_err(|error| ApiError::from(Diagnostic::from(error)))?, body.account().clone());
+            let message = self.encode(&account, &text)?;
             drop(text);
             head.uri = self.grpc_uri.clone();
             head.headers.remove("grpc-encoding");
@@ -142,10 +141,10 @@ impl JsonMethod {
                 respond(
                     StatusCode::OK,
                     JSON_LINES,
-                    self.transcoder.stream(output, response, STREAM_FORMAT, budget).await?,
+                    self.transcoder.stream(output, response, STREAM_FORMAT, account).await?,
                 )
             } else {
-                let text = self.transcoder.unary(&output, response, "\n").await?;
+                let text = self.transcoder.unary(&output, response, "\n", &account).await?;
                 respond(StatusCode::OK, JSON, Body::new(Full::new(text)))
             })
         };
@@ -154,12 +153,11 @@ impl JsonMethod {
         drain_request(answer, body)
     }
 
-    /// Converts a body to a message with gRPC's prefix, within the current call's memory budget. An empty body is `{}`.
-    pub fn encode(&self, body: &[u8]) -> Result<Bytes, ApiError> {
+    /// Converts a body to a message with gRPC's prefix, if the account has room for that. An empty body is `{}`.
+    pub fn encode(&self, account: &Account, body: &[u8]) -> Result<Bytes, ApiError> {
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-        let (tree_bytes, _) = request_budget::scan_json(body, |_| false);
-        request_budget::reserve_text(body.len())
-            .and_then(|()| request_budget::reserve(tree_bytes))
+        account
+            .hold_text(body.len(), json_scan::measure(body, |_| false).0)
             .map_err(|report| self.refusal(body, report))?;
         let text =
             core::str::from_utf8(body).map_err(|e| self.malformed(format!("the body is not UTF-8: {e}")))?;
@@ -200,31 +198,6 @@ impl JsonMethod {
             cause,
             fix,
         )
-    }
-}
-
-async fn read_body(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Status> {
-    let incomplete = |cause: String| {
-        let message = "the request is incomplete; nothing was applied";
-        ApiError::from(Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "send it again")).into()
-    };
-    let failed = |e: BoxError| match e.downcast::<Status>() {
-        Ok(over_budget) => *over_budget,
-        Err(e) if e.is::<LengthLimitError>() => ApiError::from(Diagnostic::new(
-            errors::VALUE_TOO_LONG,
-            "the request is too long; nothing was applied",
-            format!(
-                "the limit on a JSON body is {}",
-                size_text(u64::try_from(bytes_max).unwrap_or(u64::MAX))
-            ),
-            "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
-        ))
-        .into(),
-        Err(e) => incomplete(e.to_string()),
-    };
-    match read_to_end(body, bytes_max, BODY_TIME_MAX).await {
-        Ok(read) => read.map_err(failed),
-        Err(_) => Err(incomplete(format!("its body did not arrive within {}", duration_text(BODY_TIME_MAX)))),
     }
 }
 

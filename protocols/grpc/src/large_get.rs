@@ -46,24 +46,24 @@ pub(super) fn encode_shared(value: &Value, tail: &GetResponse) -> Option<[Bytes;
 }
 
 /// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
-pub(super) fn encode_nested<R, E>(
+pub(super) fn encode_nested<E>(
     value: &Value,
     tail: GetResponse,
-    reserve: impl FnOnce(usize) -> Result<R, E>,
-) -> Result<(Bytes, R), E> {
+    reserve: impl FnOnce(usize) -> Result<(), E>,
+) -> Result<Bytes, E> {
     if !(1..=INLINE_DEPTH_MAX).contains(&value.shape().depth) {
-        let reserved = reserve(value.as_bytes().len())?;
-        return Ok((framed(&GetResponse { value: Some(value_to_wire(value)), ..tail }), reserved));
+        reserve(value.as_bytes().len())?;
+        return Ok(framed(&GetResponse { value: Some(value_to_wire(value)), ..tail }));
     }
     let mut counted = Count(0);
     counted.put_delimited(1, &value.view());
     let size = counted.0 + tail.encoded_len();
-    let reserved = reserve(size)?;
+    reserve(size)?;
     let mut message = Vec::with_capacity(PREFIX_BYTES + size);
     put_prefix(&mut message, size);
     message.put_delimited(1, &value.view());
     message.put_message(&tail);
-    Ok((message.into(), reserved))
+    Ok(message.into())
 }
 
 /// Where a message is written, or only measured.
@@ -193,7 +193,7 @@ mod tests {
         fn lists_and_objects_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
             let value = Value::encode(&data);
             let tail = GetResponse { version, ..GetResponse::default() };
-            let (message, _) = encode_nested(&value, tail, Ok::<_, ()>).expect("the reservation succeeds");
+            let message = encode_nested(&value, tail, |_| Ok::<_, ()>(())).expect("the reservation succeeds");
             prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version, stale: None }));
         }
 

@@ -9,9 +9,9 @@ use proto::codec::malformed;
 use proto::error::ApiError;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
+use service::Api;
 use service::error::failure;
-use service::info::ServerInfo;
 use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
 
@@ -35,16 +35,14 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
 }
 
 /// The request extension that has [`admit`] called before a message is decoded.
-pub(crate) fn request_check(info: &ServerInfo) -> RequestCheck {
-    // Built now, so that no call waits for it.
-    Schema::get();
-    let operations_max = info.batch_operations_max;
-    RequestCheck::new(move |path, message| admit(path, message, operations_max))
+pub(crate) fn request_check(api: &Api) -> RequestCheck {
+    let (account, operations_max) = (api.account().clone(), api.info().batch_operations_max);
+    RequestCheck::new(move |path, message| admit(&account, path, message, operations_max))
 }
 
-/// Checks the counts, and reserves the decoded size in the current call's budget.
-pub fn admit(path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
-    request_budget::reserve(check_counts(path, message, operations_max)?).map_err(|report| match path {
+/// Checks the counts, and holds the decoded size.
+pub fn admit(account: &Account, path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
+    account.hold(Class::Requests, check_counts(path, message, operations_max)?).map_err(|report| match path {
         EXECUTE => refusal_before_decoding(message, report).into(),
         _ => ApiError::from(report).into(),
     })

@@ -15,7 +15,6 @@ use proto::client_api::value_from_wire;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::handle::HandleError;
-use runtime::request_budget;
 use service::collections::{CollectionError, QueueEntry, QueuePosition, WaitQueue};
 use service::error::collection_error;
 use store::collection::{KeyRange, Op, Txn, TxnOpResult};
@@ -66,7 +65,8 @@ impl GrpcApi {
         let (collection, lease) = validate(&r.collection, &r.name, r.lease)?;
         let value =
             r.value.map_or_else(|| Ok(Value::string("")), |v| value_from_wire(Some(v))).map_err(malformed)?;
-        request_budget::reserve_wait()?;
+        self.account().charge_to_collection(&collection);
+        let _waiter = self.account().reserve_waiter(r.name.len())?;
         let queue = self.collections().lock_queue(&collection, r.name.as_bytes());
         let entry = queue.enqueue(lease, &value).await.map_err(|e| collection_error(&collection, e))?;
         let is_owner = tokio::select! {

@@ -17,7 +17,7 @@ use proto::transaction_log;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::transactions_server::Transactions;
 use proto::v1::{self, ExecuteRequest, ExecuteResponse, OperationResult};
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
 use service::error::{failure, transaction_conflict};
 use service::limits::{VALUES_BYTES_MAX, check_log_keys};
 use sha2::{Digest, Sha256};
@@ -112,9 +112,10 @@ pub(super) fn refusal_before_decoding(message: &[u8], report: Diagnostic) -> Api
     refusal_of_unread(RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit), report)
 }
 
-fn decode_log(r: &ExecuteRequest) -> Result<TxLog, ApiError> {
-    let reserve =
-        || request_budget::reserve(transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(ApiError::from);
+fn decode_log(account: &Account, r: &ExecuteRequest) -> Result<TxLog, ApiError> {
+    let reserve = || {
+        account.hold(Class::Requests, transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(ApiError::from)
+    };
     if let Err(refused) = check_log_keys(&r.log).map_err(|f| failure(&f, "")).and_then(|()| reserve()) {
         let unknown = Failure::Unknown { waited: Duration::ZERO };
         return Err(if r.repeated_commit { failure(&unknown, "") } else { refused });
@@ -135,7 +136,7 @@ impl GrpcApi {
             r.operations.len(),
             "send them in several calls, passing the log from call to call",
         )?;
-        let log = decode_log(&r)?;
+        let log = decode_log(self.account(), &r)?;
         // An ID with operations but an empty log is refused: fresh reads cannot be told apart from a retry.
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };

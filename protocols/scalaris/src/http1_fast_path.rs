@@ -11,8 +11,10 @@
 mod head;
 mod shared_socket;
 
-use crate::endpoint::{CompletedCall, JsonRpc, JsonRpcDispatch, closing_refusal};
+use crate::endpoint::{CompletedCall, JsonRpcDispatch, closing_refusal};
 use crate::fast_path::FastPathCall;
+use crate::server::Server;
+use auth::Caller;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;
 use core::future::poll_fn;
@@ -26,9 +28,9 @@ use http_server::{HALF_CLOSED_MAX, HEAD_TIMEOUT};
 use httparse::Status;
 use messages::Request;
 use ring::Time;
+use runtime::budget::{Account, Class};
 use runtime::buffer::rewind;
 use runtime::event_loop::AdmissionTicket;
-use runtime::memory_budget::{ConnectionQuota, Reservation};
 use runtime::task::poll_when_woken;
 use shared_socket::{RemainingWork, SharedSocket};
 use std::io;
@@ -48,8 +50,7 @@ const READ_BYTES: usize = 4 << 10;
 
 /// State shared by all calls on a connection.
 pub(super) struct JsonRpcConnection<'a> {
-    /// Acts as the anonymous caller.
-    pub(super) endpoint: &'a Arc<JsonRpc>,
+    pub(super) endpoint: &'a Arc<Server>,
     pub(super) http: Http1Connection<'a>,
 }
 
@@ -57,10 +58,8 @@ pub(super) struct JsonRpcConnection<'a> {
 struct FastRequest {
     head: RequestHead,
     head_bytes: usize,
-    /// The JSON-RPC handler with the caller's permissions.
-    pages: Arc<JsonRpc>,
-    /// Marks the connection as busy, and counts the body against the memory budget.
-    held: (ConnectionQuota, Option<Reservation>),
+    caller: Caller,
+    account: Account,
 }
 
 /// A connection and its received but unanswered bytes.
@@ -116,7 +115,7 @@ impl Reader {
     }
 
     /// Awaits a response; `None` if the client disconnects first.
-    async fn answered(&mut self, answer: impl Future<Output = String>) -> Option<String> {
+    async fn answered<T>(&mut self, answer: impl Future<Output = T>) -> Option<T> {
         let mut answer = pin!(answer);
         poll_fn(|context| match answer.as_mut().poll(context) {
             Poll::Pending if self.is_gone(context) => Poll::Ready(None),
@@ -185,50 +184,63 @@ impl JsonRpcConnection<'_> {
     async fn answer(&self, reader: &mut Reader, post: FastRequest, used_at: &Cell<Time>) -> io::Result<bool> {
         let (head, head_bytes, runtime) = (post.head, post.head_bytes, self.http.runtime);
         let end = head_bytes + head.body_bytes;
-        let taken = post.pages.dispatch(runtime, head.page, head.kind, &reader.buffer[head_bytes..end]);
+        let taken = self.endpoint.dispatch(
+            runtime,
+            (&post.account, &post.caller),
+            head.page,
+            head.kind,
+            &reader.buffer[head_bytes..end],
+        );
         reader.buffer.advance(end);
-        let keep = |bytes| self.http.quota.reserve(bytes).map_err(|full| io::Error::other(full.message));
-        let answer = match taken {
+        let (answer, account) = match taken {
             JsonRpcDispatch::General(answer) => {
                 // Refresh the clock, so that parsing time counts against the iteration's budget.
                 used_at.set(self.http.core.now());
-                let _held = post.held;
-                reader.answered(answer).await
+                (reader.answered(answer).await.map(Ok), post.account)
             }
             JsonRpcDispatch::FastPath(call, request) => {
-                self.submit(&reader.socket, post, call, request);
+                self.submit(&reader.socket, post.account, call, request);
+                // The account ends with the reply, because this task may sleep on after that.
+                let resume = || self.begin_call(&post.caller);
                 match reader.replied(!head.is_last).await {
-                    None => None,
+                    None => return Ok(false),
                     Some(RemainingWork::Nothing) => return Ok(true),
                     Some(RemainingWork::Bytes(bytes)) => {
-                        let _kept = keep(bytes.len())?;
+                        let _unsent = resume()
+                            .reserve(Class::Responses, bytes.len())
+                            .map_err(|full| io::Error::other(full.message))?;
                         return reader.socket.write(&bytes).await.map(|()| true);
                     }
                     Some(RemainingWork::All(all)) => {
-                        let (_in_use, (pages, replied)) = (self.http.quota.for_call(), *all);
-                        reader.answered(Box::pin(pages.build_response(runtime, replied))).await
+                        let (account, (server, replied)) = (resume(), *all);
+                        (
+                            reader
+                                .answered(Box::pin(server.build_response(runtime, &account, replied)))
+                                .await,
+                            account,
+                        )
                     }
                 }
             }
         };
-        let Some(answer) = answer else { return Ok(false) };
-        let _kept = match self.http.quota.reserve(answer.len()) {
-            Ok(kept) => kept,
-            Err(report) => {
-                drop(answer);
+        account.settle();
+        let answer = match answer.map(|answer| account.attach(answer?.into())) {
+            None => return Ok(false),
+            Some(Ok(answer)) => answer,
+            Some(Err(report)) => {
                 return reader.socket.write(closing_refusal(&report).as_bytes()).await.map(|()| false);
             }
         };
         let is_last = head.is_last || self.http.closing.is_cancelled();
-        reader.socket.answer(self.http.core.now(), answer.as_bytes(), is_last).await?;
+        reader.socket.answer(self.http.core.now(), &answer, is_last).await?;
         used_at.set(self.http.core.cached_now());
         Ok(!is_last)
     }
 
     /// Submits a request to the core. The reply goes to the shared socket.
-    fn submit(&self, socket: &Rc<SharedSocket>, post: FastRequest, call: FastPathCall, request: Request) {
-        let (socket, FastRequest { pages, held, .. }) = (Rc::downgrade(socket), post);
-        self.http.core.submit_timed(request, move |reply, began, now| {
+    fn submit(&self, socket: &Rc<SharedSocket>, account: Account, call: FastPathCall, request: Request) {
+        let (socket, pages, held) = (Rc::downgrade(socket), Arc::clone(self.endpoint), account.clone());
+        self.http.core.submit_timed(&account, request, move |reply, began, now| {
             drop(held);
             if let Some(socket) = socket.upgrade() {
                 socket.on_reply(now, pages, CompletedCall { call, reply, took: now.since(began) });
@@ -251,31 +263,32 @@ impl JsonRpcConnection<'_> {
         Some(post)
     }
 
-    /// The endpoint with the permissions of a request that cannot be cross-site; `None` if authentication fails.
-    fn endpoint_for(&self, headers: &[httparse::Header<'_>]) -> Option<Arc<JsonRpc>> {
-        if let Some(endpoint) = self.shared_endpoint() {
-            return Some(endpoint);
+    /// The caller of a request that cannot be cross-site; `None` if authentication fails.
+    fn caller(&self, headers: &[httparse::Header<'_>]) -> Option<Caller> {
+        if !self.endpoint.info().access.has_users() {
+            return Some(Caller::UNAUTHENTICATED);
         }
         let request = headers.iter().fold(http::Request::builder(), |r, h| r.header(h.name, h.value));
         let mut request = request.body(()).ok()?;
         self.http.identity.attach_to(&mut request);
-        let caller =
-            self.endpoint.info().access.authenticate(request.headers(), request.extensions()).ok()?;
-        Some(Arc::new(self.endpoint.on_behalf_of(caller)))
+        self.endpoint.info().access.authenticate(request.headers(), request.extensions()).ok()
     }
 
-    /// The endpoint for all callers, if authentication is off.
-    fn shared_endpoint(&self) -> Option<Arc<JsonRpc>> {
-        (!self.endpoint.info().access.has_users()).then(|| Arc::clone(self.endpoint))
+    fn begin_call(&self, caller: &Caller) -> Account {
+        let account = self.http.accounts.begin_call();
+        account.charge_to_user(caller);
+        account.charge_to_plain_keys();
+        account
     }
 
     /// Parses the head of the current request; `None` if it needs the slow path.
     fn parse_head(&self, reader: &mut Reader) -> Option<Status<FastRequest>> {
         let Reader { buffer, cached_head: (known_bytes, known), .. } = reader;
         // With authentication on, the same credentials may have lost their permissions.
-        let repeated = known.filter(|_| buffer.starts_with(known_bytes)).zip(self.shared_endpoint());
-        let (head, pages) = if let Some(repeated) = repeated {
-            repeated
+        let repeated =
+            known.filter(|_| buffer.starts_with(known_bytes) && !self.endpoint.info().access.has_users());
+        let (head, caller) = if let Some(head) = repeated {
+            (head, Caller::UNAUTHENTICATED)
         } else {
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             let mut request = httparse::Request::new(&mut headers);
@@ -286,9 +299,12 @@ impl JsonRpcConnection<'_> {
             let head = RequestHead::of(&request)
                 .filter(|head| head.body_bytes <= most && head_bytes <= HEAD_BYTES_MAX)?;
             buffer[..head_bytes].clone_into(known_bytes);
-            (*known.insert(head), self.endpoint_for(request.headers)?)
+            (*known.insert(head), self.caller(request.headers)?)
         };
-        let held = (self.http.quota.for_call(), self.http.quota.reserve(head.body_bytes).ok()?);
-        Some(Status::Complete(FastRequest { head, head_bytes: known_bytes.len(), pages, held }))
+        let account = self.begin_call(&caller);
+        if head.body_bytes > Class::Requests.free_bytes() {
+            account.hold(Class::Requests, head.body_bytes).ok()?;
+        }
+        Some(Status::Complete(FastRequest { head, head_bytes: known_bytes.len(), caller, account }))
     }
 }

@@ -1,8 +1,7 @@
 //! Scalaris' JSON-RPC API, from request bytes to response bytes.
 //!
 //! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls.
-//! [`server::Server`] executes them, and depends only on the trait [`node::Node`], which `endpoint` implements for a running
-//! node. Operations and transactions are in [`api`], and [`erlang`] serves them over Erlang's distribution protocol.
+//! `server` executes them. Operations and transactions are in [`api`], and [`erlang`] serves them over Erlang's distribution protocol.
 //!
 //! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
 //! server. Differences are in `docs/reference/scalaris.md`.
@@ -18,10 +17,10 @@ pub mod error;
 mod fast_path;
 mod http1_fast_path;
 pub mod json;
-pub mod node;
+mod node;
 pub mod outcome;
 mod port;
-pub mod server;
+mod server;
 pub mod token;
 #[cfg(test)]
 mod transaction_tests;

@@ -1,27 +1,29 @@
 //! Registers the API with the client port.
 
 use crate::call::Page;
-use crate::endpoint::{JsonRpc, refused};
+use crate::endpoint::refusal;
 use crate::http1_fast_path::JsonRpcConnection;
+use crate::server::Server;
 use auth::Caller;
 use errors::Diagnostic;
 use futures_util::future::LocalBoxFuture;
 use http::{Request, Response};
-use http_server::body::ClientBody;
+use http_body_util::Full;
+use http_server::body::{ClientBody, drain_request};
 use http_server::pages::unknown_method;
 use http_server::protocol::{Http1Connection, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::stream::ClientStream;
-use runtime::offload;
+use service::Api;
 use std::io;
 use std::sync::Arc;
 use tonic::body::Body;
 
-struct ScalarisProtocol(Arc<JsonRpc>);
+struct ScalarisProtocol(Arc<Server>);
 
 /// Scalaris' JSON-RPC API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let api = setup.api.on_behalf_of(Caller::UNAUTHENTICATED);
-    Ok(Box::new(ScalarisProtocol(Arc::new(JsonRpc::new(&api)))))
+    Ok(Box::new(ScalarisProtocol(Arc::new(Server::new(&api)))))
 }
 
 impl Protocol for ScalarisProtocol {
@@ -29,16 +31,20 @@ impl Protocol for ScalarisProtocol {
         Page::at(path).map(|_| Route { needs_auth: true, ..Route::default() })
     }
 
-    fn call(&self, caller: Caller, request: Request<ClientBody>) -> ResponseFuture {
+    fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {
         let Some(page) = Page::at(request.uri().path()) else {
             return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
         };
-        let endpoint = self.0.on_behalf_of(caller);
-        Box::pin(offload::run_call(async move { Ok(endpoint.handle(page, request).await) }))
+        let server = self.0.for_call(api.account().clone(), api.handle().caller().clone());
+        Box::pin(async move {
+            let (head, mut body) = request.into_parts();
+            let answer = server.answer(page, &head, &mut body).await;
+            Ok(drain_request(answer.map(text_body), body))
+        })
     }
 
     fn error_response(&self, _path: &str, report: &Diagnostic) -> Response<Body> {
-        refused(report)
+        refusal(report).map(text_body)
     }
 
     /// A fragmented request may be missed; the slow path serves it.
@@ -53,4 +59,8 @@ impl Protocol for ScalarisProtocol {
     ) -> LocalBoxFuture<'a, io::Result<Option<ClientStream>>> {
         Box::pin(JsonRpcConnection { endpoint: &self.0, http: connection }.serve(stream))
     }
+}
+
+fn text_body(text: String) -> Body {
+    Body::new(Full::from(text))
 }

@@ -15,10 +15,9 @@ mod fast_path;
 mod operations;
 mod page;
 mod range;
-mod response_budget;
 mod vm;
 
-pub use page::refusal;
+pub(crate) use page::{are_quick, refusal};
 
 use crate::api::latencies::Latencies;
 use crate::api::operation::Outcome;
@@ -27,11 +26,15 @@ use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
 use crate::error::refused;
 use crate::json::Json;
 use crate::node::Node;
+use auth::Caller;
 use core::time::Duration;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
 use proto::error::ApiError;
-use response_budget::reserve_results;
+use runtime::budget::Account;
+use service::Api;
+use service::error::{closed, explain};
+use service::info::ServerInfo;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -43,25 +46,28 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// The JSON-RPC server of a node, for one caller.
 #[derive(Debug)]
-pub struct Server<N> {
-    node: N,
+pub(crate) struct Server {
+    node: Node,
     /// Shared by all callers.
     latencies: Arc<Latencies>,
 }
 
-impl<N: Node> Server<N> {
-    /// Creates a server for `node`.
-    pub fn new(node: N) -> Server<N> {
-        Server { node, latencies: Arc::default() }
+impl Server {
+    pub(crate) fn new(api: &Api) -> Server {
+        Server {
+            node: Node { handle: api.handle().clone(), info: api.info_shared() },
+            latencies: Arc::default(),
+        }
     }
 
-    /// The node that executes the calls.
-    pub fn node(&self) -> &N {
-        &self.node
+    pub(crate) fn info(&self) -> &ServerInfo {
+        &self.node.info
     }
 
-    /// Returns the same server for another caller, on whose behalf `node` acts.
-    pub fn with(&self, node: N) -> Server<N> {
+    /// The same server with the account and the permissions of one call.
+    pub(crate) fn for_call(&self, account: Account, caller: Caller) -> Server {
+        let node =
+            Node { handle: self.node.handle.for_call(account, caller), info: Arc::clone(&self.node.info) };
         Server { node, latencies: Arc::clone(&self.latencies) }
     }
 
@@ -78,7 +84,7 @@ impl<N: Node> Server<N> {
                     let answer = self.item(item, is_over.then(batch_too_long)).await;
                     let size = answer.as_ref().map_or(0, Json::size);
                     bytes += size;
-                    is_full = is_full || bytes > BATCH_BYTES_MAX || reserve_results(size).is_err();
+                    is_full = is_full || bytes > BATCH_BYTES_MAX || self.node.hold_results(size).is_err();
                     answers.extend(answer);
                 }
                 RpcResponses::Batch(answers)
@@ -126,7 +132,7 @@ impl<N: Node> Server<N> {
 
     /// Submits a request to the core and waits for the reply.
     async fn request_core(&self, core_request: Request) -> Result<Reply, Error> {
-        self.node.submit(core_request).await?.await
+        Ok(self.node.handle.request(core_request).await.map_err(closed)?)
     }
 
     async fn status(&self) -> Result<NodeStatus, Error> {
@@ -136,7 +142,7 @@ impl<N: Node> Server<N> {
 
     /// The error for a reply that does not match its request.
     fn unexpected(&self, reply: &Reply) -> Error {
-        self.node.explain("", reply)
+        explain("", reply).into()
     }
 }
 

@@ -104,6 +104,19 @@ pub fn typed_of_value(value: &Value) -> Result<Json, Unrepresentable> {
     Ok(Json::Serialized(out.into()))
 }
 
+/// The approximate size of a value as JSON. A control character takes six bytes, which also covers the tags inside lists and objects.
+pub(crate) fn json_bytes(value: &Value) -> usize {
+    if let View::Bytes(bytes) = value.view() {
+        return bytes.len().div_ceil(3) * 4;
+    }
+    let escapes = value.as_bytes().iter().map(|byte| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        ..0x20 => 5,
+        _ => 0,
+    });
+    value.as_bytes().len() + escapes.sum::<usize>()
+}
+
 fn typed(name: &str, value: Json) -> Json {
     Json::object([("type", Json::string(name)), ("value", value)])
 }

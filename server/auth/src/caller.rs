@@ -52,6 +52,12 @@ impl Caller {
         Caller(Principal::User { user: Arc::clone(user), token: token.map(Arc::from) })
     }
 
+    /// Whether the caller is a user, and neither the node nor a client of a node without users.
+    #[inline]
+    pub fn is_user(&self) -> bool {
+        matches!(self.0, Principal::User { .. })
+    }
+
     /// The caller's name, for logs and messages.
     pub fn name(&self) -> &str {
         match &self.0 {

@@ -1,86 +1,90 @@
-//! Response bodies that count against the memory budget until the client has received them.
+//! Response bodies that count to their call's account until the client has received them.
 
 use bytes::Bytes;
 use core::pin::Pin;
-use core::task::{Context, Poll, ready};
+use core::task::{Context, Poll, Waker, ready};
 use errors::Diagnostic;
 use http::Response;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use proto::error::ApiError;
-use runtime::memory_budget::{ConnectionQuota, Reservation};
+use runtime::budget::{Account, Class, Grant};
 use tonic::Status;
 use tonic::body::Body;
 
-/// Wraps a response. `request` is the reservation that the call has held so far.
+type NextFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
+
+/// Settles the account of a call, and charges its response instead.
 ///
 /// A response of known length is reserved before its status is sent, so that the client can get an error instead.
 pub(super) fn account_response(
     answer: Response<Body>,
-    request: Reservation,
-    quota: ConnectionQuota,
+    account: Account,
     is_grpc: bool,
 ) -> Result<Response<Body>, Diagnostic> {
-    let (mut request, mut whole) = (Some(request), None);
-    if let Some(bytes) = answer.body().size_hint().exact().filter(|_| !is_grpc) {
-        request = None;
-        whole = quota.reserve(usize::try_from(bytes).unwrap_or(usize::MAX))?;
+    let (head, mut inner) = answer.into_parts();
+    // tonic encodes lazily. That must happen on the call's thread, and while the call still holds its memory.
+    let first = if is_grpc {
+        Pin::new(&mut inner).poll_frame(&mut Context::from_waker(Waker::noop()))
+    } else {
+        Poll::Pending
+    };
+    account.settle();
+    let known_bytes = usize::try_from(inner.size_hint().lower()).unwrap_or(usize::MAX);
+    let prepaid = account.reserve(Class::Responses, if is_grpc { 0 } else { known_bytes })?;
+    let mut body = AccountedBody { inner, first: None, prepaid: Some(prepaid), account, is_grpc };
+    if let Poll::Ready(first) = first {
+        body.first = body.charge(first);
     }
-    Ok(answer
-        .map(|inner| Body::new(AccountedBody { inner, request, whole, quota, is_grpc, has_failed: false })))
+    Ok(Response::from_parts(head, Body::new(body)))
 }
 
 struct AccountedBody {
     inner: Body,
-    /// Held until the first frame: gRPC keeps the response as a tree until it encodes it.
-    request: Option<Reservation>,
-    /// Covers all frames, if their size was known.
-    whole: Option<Reservation>,
-    quota: ConnectionQuota,
+    first: Option<Result<Frame<Bytes>, Status>>,
+    /// Covers the only frame of a response of known length.
+    prepaid: Option<Grant>,
+    account: Account,
     is_grpc: bool,
-    has_failed: bool,
+}
+
+impl AccountedBody {
+    fn charge(
+        &mut self,
+        frame: Option<Result<Frame<Bytes>, Status>>,
+    ) -> Option<Result<Frame<Bytes>, Status>> {
+        let data = match frame?.map(Frame::into_data) {
+            Ok(Ok(data)) => data,
+            Ok(Err(trailers)) => return Some(Ok(trailers)),
+            Err(status) => return Some(Err(status)),
+        };
+        let mut grant = self.prepaid.take().unwrap_or_else(|| self.account.grant(Class::Responses));
+        let Err(report) = grant.resize(data.len()) else {
+            return Some(Ok(Frame::data(grant.attach_to(data))));
+        };
+        self.inner = Body::empty();
+        let (status, mut trailers) = (Status::from(ApiError::from(report)), http::HeaderMap::new());
+        // The headers may have been sent, but gRPC reports the status in trailers.
+        Some(match status.add_header(&mut trailers) {
+            Ok(()) if self.is_grpc => Ok(Frame::trailers(trailers)),
+            _ => Err(status),
+        })
+    }
 }
 
 impl HttpBody for AccountedBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.has_failed {
-            return Poll::Ready(None);
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> NextFrame {
+        if self.first.is_some() {
+            return Poll::Ready(self.first.take());
         }
-        let next = ready!(Pin::new(&mut self.inner).poll_frame(context));
-        self.request = None;
-        let frame = match next {
-            Some(Ok(frame)) => frame,
-            other => return Poll::Ready(other),
-        };
-        let data = match frame.into_data() {
-            Ok(data) => data,
-            Err(other) => return Poll::Ready(Some(Ok(other))),
-        };
-        if let Some(whole) = &self.whole {
-            return Poll::Ready(Some(Ok(Frame::data(whole.clone().attach_to(data)))));
-        }
-        Poll::Ready(Some(match self.quota.account(data) {
-            Ok(data) => Ok(Frame::data(data)),
-            Err(report) => {
-                self.has_failed = true;
-                let status = Status::from(ApiError::from(report));
-                let mut trailers = http::HeaderMap::new();
-                // The headers are already sent, but gRPC reports the status in trailers.
-                match status.add_header(&mut trailers) {
-                    Ok(()) if self.is_grpc => Ok(Frame::trailers(trailers)),
-                    _ => Err(status),
-                }
-            }
-        }))
+        let frame = ready!(Pin::new(&mut self.inner).poll_frame(context));
+        Poll::Ready(self.charge(frame))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.has_failed || self.inner.is_end_stream()
+        self.first.is_none() && self.inner.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -7,7 +7,7 @@
 
 use core::time::Duration;
 use parking_lot::Mutex;
-use runtime::memory_budget::ConnectionQuota;
+use runtime::budget::Connection;
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,8 +60,6 @@ const IDLE_MIN: Duration = Duration::from_secs(5);
 const EVICTION_SCAN_INTERVAL: Duration = Duration::from_millis(20);
 /// How long an evicted connection may take to close gracefully.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Clones of an idle connection's quota: one in its task, and one in [`ServedConnections`].
-const IDLE_QUOTA_CLONES: usize = 2;
 
 /// Hands out connection slots.
 #[derive(Clone)]
@@ -81,7 +79,7 @@ struct ServedConnections {
 }
 
 struct ServedConnection {
-    quota: ConnectionQuota,
+    connection: Arc<Connection>,
     idle_since: Instant,
     closing: CancellationToken,
 }
@@ -94,7 +92,7 @@ impl ServedConnections {
             return false;
         }
         self.scanned_at = Some(now);
-        for one in self.all.values_mut().filter(|o| o.quota.was_used(IDLE_QUOTA_CLONES)) {
+        for one in self.all.values_mut().filter(|o| o.connection.was_used()) {
             one.idle_since = now;
         }
         let idle = self.all.values().filter(|o| now.duration_since(o.idle_since) >= IDLE_MIN);
@@ -142,7 +140,7 @@ impl ConnectionAdmission {
     /// Returns `None` if the connection must be closed immediately. `closing` is cancelled to evict it.
     pub(super) async fn admit(
         &self,
-        quota: &ConnectionQuota,
+        connection: &Arc<Connection>,
         closing: &CancellationToken,
     ) -> Option<ConnectionPermit> {
         let try_acquire = |s: &Arc<Semaphore>| Arc::clone(s).try_acquire_owned().ok();
@@ -158,8 +156,8 @@ impl ConnectionAdmission {
         served.last += 1;
         let number = served.last;
         if is_served {
-            let (quota, closing) = (quota.clone(), closing.clone());
-            served.all.insert(number, ServedConnection { quota, idle_since: Instant::now(), closing });
+            let (connection, closing) = (Arc::clone(connection), closing.clone());
+            served.all.insert(number, ServedConnection { connection, idle_since: Instant::now(), closing });
         }
         Some(ConnectionPermit { is_served, number, served: Arc::clone(&self.served), _permit: permit })
     }
@@ -168,6 +166,10 @@ impl ConnectionAdmission {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn connection() -> Arc<Connection> {
+        Arc::new(Connection::new(&Arc::default()))
+    }
 
     #[test]
     fn file_descriptors_are_reserved_for_peers() {
@@ -182,35 +184,28 @@ mod tests {
         let a = ConnectionAdmission::new(2, REFUSALS_MAX);
         let mut held = Vec::new();
         for i in 0..2 + REFUSALS_MAX {
-            let admitted = a.admit(&ConnectionQuota::default(), &CancellationToken::new()).await;
+            let admitted = a.admit(&connection(), &CancellationToken::new()).await;
             held.push(admitted.expect("a slot is free"));
             assert_eq!(held[i].is_served, i < 2, "{i}");
         }
-        assert!(a.admit(&ConnectionQuota::default(), &CancellationToken::new()).await.is_none());
+        assert!(a.admit(&connection(), &CancellationToken::new()).await.is_none());
         held.clear();
-        assert!(
-            a.admit(&ConnectionQuota::default(), &CancellationToken::new())
-                .await
-                .is_some_and(|p| p.is_served)
-        );
+        assert!(a.admit(&connection(), &CancellationToken::new()).await.is_some_and(|p| p.is_served));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_longest_idle_connection_is_evicted_at_the_limit() {
         let a = ConnectionAdmission::new(3, 0);
         let closing: Vec<CancellationToken> = (0..3).map(|_| CancellationToken::new()).collect();
-        let shares: Vec<ConnectionQuota> = (0..3).map(|_| ConnectionQuota::default()).collect();
+        let shares: Vec<Arc<Connection>> = (0..3).map(|_| connection()).collect();
         let mut held = Vec::new();
-        for (quota, closing) in shares.iter().zip(&closing) {
-            held.push(a.admit(quota, closing).await);
+        for (connection, closing) in shares.iter().zip(&closing) {
+            held.push(a.admit(connection, closing).await);
         }
-        assert!(
-            a.admit(&ConnectionQuota::default(), &CancellationToken::new()).await.is_none(),
-            "all are new"
-        );
+        assert!(a.admit(&connection(), &CancellationToken::new()).await.is_none(), "all are new");
         tokio::time::advance(IDLE_MIN).await;
-        let _call = shares[0].for_call();
-        drop(shares[1].for_call());
+        let _call = shares[0].begin_call();
+        drop(shares[1].begin_call());
         let ends = async {
             closing[2].cancelled().await;
             drop(held.pop());

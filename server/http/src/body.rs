@@ -1,4 +1,7 @@
-//! Request bodies of both HTTP versions, counted against the memory budget.
+//! Request bodies of both HTTP versions.
+//!
+//! Invariant: a protocol gets the bytes of a body only through [`ClientBody::read_to_end`] or as a `GrpcRequestBody`, and both charge
+//! them to the call's account.
 
 mod discard;
 
@@ -6,174 +9,153 @@ pub use discard::drain_request;
 
 use crate::BoxError;
 use crate::request_stream::RequestStream;
-use bytes::{BufMut, Bytes, BytesMut};
-use core::pin::{Pin, pin};
-use core::task::{Context, Poll, ready};
+use bytes::Bytes;
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::task::{Context, Poll};
 use core::time::Duration;
-use errors::Diagnostic;
+use errors::{Diagnostic, duration_text, size_text};
 use http::Request;
 use http::header::CONTENT_LENGTH;
-use http_body_util::{BodyExt, Limited};
-use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
-use proto::error::ApiError;
-use runtime::memory_budget::Reservation;
-use tokio::time::error::Elapsed;
+use hyper::body::{Body as _, Incoming};
+use runtime::allocator::reclaim_freed_blocks;
+use runtime::budget::{Account, Class};
+use runtime::offload;
 use tokio::time::{Instant, timeout_at};
 
-/// The time that each byte adds to a body's timeout: what it takes at 1 Mbit/s.
+/// How long a body may take to arrive, beyond what its size needs on a slow link.
+const TIME_MAX: Duration = Duration::from_secs(60);
+/// The time that each byte adds to that: what it takes at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
 
-/// Reads a whole body of at most `bytes_max`. It may take `timeout`, and the time that the bytes so far need on a slow link.
-/// Each frame is copied at once, since a list of tiny ones takes many times their size.
-pub async fn read_to_end<B>(
-    body: B,
-    bytes_max: usize,
-    timeout: Duration,
-) -> Result<Result<Bytes, BoxError>, Elapsed>
-where
-    B: HttpBody<Error: Into<BoxError>>,
-{
-    let (mut body, mut bytes) = (pin!(Limited::new(body, bytes_max)), BytesMut::new());
-    let deadline = Instant::now() + timeout;
-    loop {
-        let earned = TIME_PER_BYTE * u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        match timeout_at(deadline + earned, body.frame()).await? {
-            Some(Ok(frame)) => frame.into_data().into_iter().for_each(|data| bytes.put(data)),
-            Some(Err(error)) => return Ok(Err(error)),
-            None => return Ok(Ok(bytes.freeze())),
+/// Why a body was not read. Nothing was applied.
+#[derive(Debug, thiserror::Error)]
+pub enum BodyError {
+    /// It is longer than this limit.
+    #[error("the limit on this body is {}", size_text(u64::try_from(*.0).unwrap_or(u64::MAX)))]
+    TooLong(usize),
+    /// It arrives too slowly.
+    #[error("the body did not arrive within {}", duration_text(TIME_MAX))]
+    Late,
+    /// The connection or the stream has failed.
+    #[error("the body cannot be read: {0}")]
+    Broken(BoxError),
+    /// There is no memory for it.
+    #[error("{}", .0.message)]
+    OverBudget(Diagnostic),
+}
+
+impl From<BodyError> for Diagnostic {
+    fn from(error: BodyError) -> Diagnostic {
+        let (code, message, fix) = match error {
+            BodyError::OverBudget(report) => return report,
+            BodyError::TooLong(_) => (
+                errors::VALUE_TOO_LONG,
+                "the request is too long; nothing was applied",
+                "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
+            ),
+            BodyError::Late | BodyError::Broken(_) => {
+                (errors::REQUEST_MALFORMED, "the request is incomplete; nothing was applied", "send it again")
+            }
+        };
+        Diagnostic::new(code, message, error.to_string(), fix)
+    }
+}
+
+impl From<BodyError> for tonic::Status {
+    fn from(error: BodyError) -> tonic::Status {
+        if let BodyError::Broken(error) = error {
+            return tonic::Status::from_error(error);
         }
+        proto::error::ApiError::from(Diagnostic::from(error)).into()
     }
 }
 
 /// The body of a client's request.
 pub struct ClientBody {
     source: Source,
-    /// Counts the body against the memory budget; `None` while it is being discarded.
-    reservation: Option<Reservation>,
+    /// The `Content-Length`, or 0.
+    announced_bytes: usize,
+    pub(crate) account: Account,
 }
 
-enum Source {
-    /// An HTTP/1.1 body.
+pub(crate) enum Source {
     Http1(Incoming),
-    /// An HTTP/2 body.
-    Http2(Http2Body),
+    /// The bytes that have been read already, and the rest.
+    Http2(Bytes, RequestStream),
 }
 
 impl ClientBody {
-    /// An HTTP/1.1 body. Its bytes stay reserved while a clone of `reservation` exists.
-    pub(crate) fn http1(body: Incoming, reservation: Reservation) -> ClientBody {
-        ClientBody { source: Source::Http1(body), reservation: Some(reservation) }
+    pub(crate) fn wrap(request: Request<Source>, account: Account) -> Request<ClientBody> {
+        let announced = request.headers().get(CONTENT_LENGTH).and_then(|n| n.to_str().ok()?.parse().ok());
+        request.map(|source| ClientBody { source, announced_bytes: announced.unwrap_or(0), account })
     }
 
-    /// The same for HTTP/2.
-    pub(crate) fn http2(body: Http2Body, reservation: Reservation) -> ClientBody {
-        ClientBody { source: Source::Http2(body), reservation: Some(reservation) }
+    /// The account of its call.
+    pub fn account(&self) -> &Account {
+        &self.account
     }
 
-    pub(crate) fn is_http1(&self) -> bool {
-        matches!(self.source, Source::Http1(_))
-    }
-
-    /// The reservation that counts this body's bytes.
-    pub(crate) fn reservation(&self) -> Option<Reservation> {
-        self.reservation.clone()
-    }
-
-    /// Reserves the next `bytes` of an HTTP/2 body before they arrive.
-    pub(crate) fn reserve_ahead(&mut self, bytes: usize) -> Result<(), Diagnostic> {
-        match &mut self.source {
-            Source::Http2(body) if bytes > 0 && self.reservation.is_some() => body.rest.reserve_ahead(bytes),
-            Source::Http1(_) | Source::Http2(_) => Ok(()),
-        }
-    }
-
-    /// Stops counting further bytes, because they will be discarded.
-    pub(crate) fn stop_accounting(&mut self) {
-        self.reservation = None;
-    }
-}
-
-/// An HTTP/2 body whose first bytes may already have been read.
-pub(crate) struct Http2Body {
-    first: Bytes,
-    rest: RequestStream,
-    /// The `Content-Length`, if any.
-    announced: Option<u64>,
-    /// The part of the latest frame that was reserved ahead.
-    reserved_bytes: usize,
-}
-
-impl Http2Body {
-    pub(crate) fn new<T>(request: &Request<T>, first: Bytes, rest: RequestStream) -> Http2Body {
-        let announced = request.headers().get(CONTENT_LENGTH);
-        let announced = announced.and_then(|n| n.to_str().ok()?.parse().ok());
-        Http2Body { first, rest, announced, reserved_bytes: 0 }
-    }
-
-    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if !self.first.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(core::mem::take(&mut self.first)))));
-        }
-        let data = ready!(self.rest.poll_data(context));
-        self.reserved_bytes = self.rest.hand_over_chunk();
-        Poll::Ready(data.map(|data| data.map(Frame::data)))
-    }
-}
-
-impl HttpBody for ClientBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let (frame, reserved_bytes) = match &mut self.source {
-            Source::Http1(body) => {
-                (Pin::new(body).poll_frame(context).map(|f| f.map(|f| f.map_err(BoxError::from))), 0)
+    /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one offloads the call.
+    pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
+        let (mut bytes, mut data, began) = (Vec::new(), Bytes::new(), Instant::now());
+        self.account.charge_to_plain_keys();
+        loop {
+            // All that is announced is paid for at once. Otherwise concurrent uploads take each other's memory, and all fail halfway.
+            let needed = self.announced_bytes.max(bytes.len() + data.len());
+            if needed > bytes_max {
+                return Err(BodyError::TooLong(bytes_max));
+            } else if needed > bytes.capacity() {
+                let capacity = needed.max(bytes.len() + bytes.len() / 2);
+                self.account
+                    .hold(Class::Requests, capacity - bytes.capacity())
+                    .map_err(BodyError::OverBudget)?;
+                if offload::is_large(capacity) {
+                    reclaim_freed_blocks();
+                }
+                bytes.reserve_exact(capacity - bytes.len());
             }
-            Source::Http2(body) => (body.poll_frame(context), body.reserved_bytes),
-        };
-        if let (Some(reservation), Poll::Ready(Some(Ok(frame)))) = (&self.reservation, &frame)
-            && let Some(data) = frame.data_ref().filter(|data| data.len() > reserved_bytes)
-            && let Err(report) = reservation.grow(data.len() - reserved_bytes)
-        {
-            // tonic responds with the status that it finds in a body error.
-            return Poll::Ready(Some(Err(Box::new(tonic::Status::from(ApiError::from(report))))));
+            bytes.extend_from_slice(&core::mem::take(&mut data));
+            self.set_prepaid(bytes.capacity() - bytes.len());
+            let next = timeout_at(began + time_max(bytes.len()), poll_fn(|context| self.poll_data(context)));
+            let Some(next) = next.await.map_err(|_| BodyError::Late)? else { break };
+            data = next?;
         }
-        frame
+        offload::charge(bytes.len()).await;
+        Ok(bytes.into())
     }
 
-    fn is_end_stream(&self) -> bool {
-        match &self.source {
-            Source::Http1(body) => body.is_end_stream(),
-            Source::Http2(body) => body.first.is_empty() && body.rest.is_end_stream(),
+    /// Declares that the reader has paid for the next `bytes`, so that they are not refused when they arrive.
+    pub(crate) fn set_prepaid(&mut self, bytes: usize) {
+        if let Source::Http2(_, rest) = &mut self.source {
+            rest.set_prepaid(bytes);
         }
     }
 
-    fn size_hint(&self) -> SizeHint {
-        match &self.source {
-            Source::Http1(body) => body.size_hint(),
-            Source::Http2(body) => body.announced.map_or_else(SizeHint::default, SizeHint::with_exact),
+    pub(crate) fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        match &mut self.source {
+            Source::Http1(body) => Pin::new(body)
+                .poll_frame(context)
+                .map_ok(|frame| frame.into_data().unwrap_or_default())
+                .map_err(|error| BodyError::Broken(error.into())),
+            Source::Http2(first, rest) if first.is_empty() => rest.poll_data(context),
+            Source::Http2(first, _) => Poll::Ready(Some(Ok(core::mem::take(first)))),
         }
     }
+}
+
+/// The time within which more than `arrived_bytes` must have arrived.
+fn time_max(arrived_bytes: usize) -> Duration {
+    TIME_MAX + TIME_PER_BYTE * u32::try_from(arrived_bytes).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::stream::{self, StreamExt};
-    use http_body_util::StreamBody;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_body_may_arrive_over_a_slow_link_but_not_trickle() {
-        for (bytes_per_s, is_in_time) in [(250_000, true), (1000, false)] {
-            let frames = stream::iter(0..60).then(|_| async move {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                Ok::<_, BoxError>(Frame::data(Bytes::from(vec![0; bytes_per_s])))
-            });
-            let read = read_to_end(StreamBody::new(frames), usize::MAX, crate::BODY_TIME_MAX).await;
-            assert_eq!(matches!(read, Ok(Ok(_))), is_in_time);
-        }
+    #[test]
+    fn a_body_may_arrive_over_a_slow_link_but_not_trickle() {
+        let (slow, trickling) = (time_max(100 * 250_000), time_max(100 * 1000));
+        assert!((trickling..slow).contains(&Duration::from_secs(100)));
     }
 }

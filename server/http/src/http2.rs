@@ -7,10 +7,9 @@
 //! Invariants:
 //! 1. `h2` holds at most one batch of received frames (`inbound`). Calls are accepted, and bodies copied out (`request_stream`),
 //!    before it reads the next.
-//! 2. Every call counts against the memory budget until its response is sent (`call_slots`).
+//! 2. Every call has an account until its response is sent.
 
-use super::body::{ClientBody, Http2Body};
-use super::call_slots::{CallSlot, CallSlots};
+use super::body::{BodyError, ClientBody, Source};
 use super::client_identity::ClientIdentity;
 use super::inbound::Inbound;
 use super::liveness::Liveness;
@@ -31,17 +30,15 @@ use futures_util::stream::FuturesUnordered;
 use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
 use http::{Request, Response, StatusCode, Uri};
-use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, Prefix};
+use runtime::budget::{Account, Class};
 use runtime::event_loop::{AdmissionTicket, CoreHandle};
-use runtime::memory_budget::Reservation;
 use runtime::task;
 use service::drain::DrainGuard;
 use std::rc::Rc;
 use std::sync::Arc;
 use telemetry::traces::parent_from_headers;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
 /// Streams that one connection may have open.
 const STREAMS_MAX: u32 = 4096;
@@ -75,7 +72,6 @@ pub(super) struct Http2Connection {
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
     /// The request bodies that are still arriving.
     pumps: RefCell<FuturesUnordered<RequestPump>>,
-    slots: CallSlots,
     /// Set once the connection carries a call that any node could answer, so that it is drained when this node leaves.
     /// Administration and health checks are meant for this node, and do not set it.
     drain_guard: RefCell<Option<DrainGuard>>,
@@ -124,7 +120,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
                 is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();
                 let is_drained = is_expired && (calls.drain_guard.borrow().is_some() || drain.is_exiting());
                 is_closing = is_drained
-                    || calls.slots.is_wasteful()
+                    || calls.router.accounts.is_wasteful()
                     || Pin::new(&mut closing).poll(context).is_ready();
             }
             if is_closing && liveness.shut_down(&mut connection, &socket, context) {
@@ -164,19 +160,18 @@ fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize
 struct Call {
     request: Request<()>,
     respond: SendResponse<Bytes>,
-    slot: CallSlot,
+    account: Account,
 }
 
 fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let fast_path = fast_path_of(&calls.router, &request);
     let (head, mut body) = request.into_parts();
     let mut request = Request::from_parts(head, ());
-    let slot = match calls.slots.take() {
-        Ok(slot) => slot,
-        Err(report) => return calls.refuse(&request, respond, report),
-    };
     calls.router.identity.attach_to(&mut request);
-    let mut call = Call { request, respond, slot };
+    let mut call = Call { request, respond, account: calls.router.accounts.begin_call() };
+    if let Err(report) = calls.router.accounts.admit_calls() {
+        return calls.refuse(call, report);
+    }
     let mut reader = MessageReader::default();
     if let Some((protocol, fast_path)) = fast_path {
         calls.note_draining(Draining::Move);
@@ -186,24 +181,22 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
         if let Some(message) = reader.read_arrived(&mut body) {
             return calls.serve_unary(protocol, call, message);
         }
-        calls.router.quota.charge_to(calls.router.protocols[protocol].tenant(&call.request));
+        calls.router.protocols[protocol].identify(&call.request, &call.account);
     }
-    // The call has to wait, and counts against the memory budget meanwhile.
-    let reservation = calls.router.quota.new_reservation();
-    if let Err(report) = reservation.grow(CALL_OVERHEAD_BYTES) {
-        return calls.refuse(&call.request, call.respond, report);
+    if let Err(report) = call.account.hold(Class::Waiters, CALL_OVERHEAD_BYTES) {
+        return calls.refuse(call, report);
     }
     detach_uri(call.request.uri_mut());
-    let mut body = calls.buffer(body, reservation.clone());
+    let mut body = calls.buffer(body, &call.account);
     let Some((protocol, _)) = fast_path.filter(|_| !reader.is_irregular()) else {
-        return calls.relay(call, reader.bytes.freeze(), body, reservation);
+        return calls.relay(call, reader.bytes.freeze(), body);
     };
     let calls = Rc::clone(calls);
     task::spawn_local(async move {
-        match reader.read_rest(&mut body, &call.request, &reservation).await {
+        match reader.read_rest(&mut body, &call).await {
             Ok(Some(message)) => calls.serve_unary(protocol, call, message),
-            Ok(None) => calls.relay(call, reader.bytes.freeze(), body, reservation),
-            Err(status) => calls.responder(call.respond, None).send_status(status),
+            Ok(None) => calls.relay(call, reader.bytes.freeze(), body),
+            Err(error) => calls.responder(call.respond, call.account).send_status(error.into()),
         }
     });
 }
@@ -223,7 +216,6 @@ impl Http2Connection {
         closing: CancellationToken,
     ) -> Http2Connection {
         Http2Connection {
-            slots: CallSlots::new(&clients.api.info().memory_budget),
             pumps: RefCell::default(),
             clients,
             router,
@@ -245,13 +237,13 @@ impl Http2Connection {
     }
 
     /// Moves a body out of `h2`, now and as it arrives.
-    fn buffer(&self, body: RecvStream, reservation: Reservation) -> RequestStream {
-        let (body, pump) = RequestStream::new(body, reservation);
+    fn buffer(&self, body: RecvStream, account: &Account) -> RequestStream {
+        let (body, pump) = RequestStream::new(body, account);
         self.pumps.borrow_mut().extend(pump);
         body
     }
 
-    fn serve_unary(&self, protocol: usize, Call { request, respond, slot }: Call, message: Bytes) {
+    fn serve_unary(&self, protocol: usize, Call { request, respond, account }: Call, message: Bytes) {
         let api = &self.clients.api;
         let parent = if api.info().is_tracing() { parent_from_headers(request.headers()) } else { None };
         self.router.protocols[protocol].serve_unary(UnaryCall {
@@ -260,30 +252,29 @@ impl Http2Connection {
             message,
             parent,
             timeout: deadline::from_headers(request.headers()),
-            responder: self.responder(respond, Some(slot)),
+            responder: self.responder(respond, account),
         });
     }
 
-    fn serve_stream(&self, protocol: usize, Call { request, respond, slot }: Call, body: RecvStream) {
+    fn serve_stream(&self, protocol: usize, Call { request, respond, account }: Call, body: RecvStream) {
         self.router.protocols[protocol].serve_stream(StreamCall {
             core: &self.core,
             request: &request,
-            body: self.buffer(body, self.router.quota.new_reservation()),
-            slot: slot.shared(),
+            body: self.buffer(body, &account),
+            account,
             respond,
-            quota: self.router.quota.for_call(),
             runtime: &self.clients.runtime,
         });
     }
 
-    fn responder(&self, respond: SendResponse<Bytes>, slot: Option<CallSlot>) -> Responder {
-        Responder::new(respond, slot, self.clients.runtime.clone(), self.router.quota.for_call())
+    fn responder(&self, respond: SendResponse<Bytes>, account: Account) -> Responder {
+        Responder::new(respond, self.clients.runtime.clone(), account)
     }
 
     /// Refuses a call with headers alone, which do not wait for flow control.
-    fn refuse(&self, request: &Request<()>, mut respond: SendResponse<Bytes>, report: Diagnostic) {
-        if is_grpc(request) {
-            return self.responder(respond, None).refuse(report);
+    fn refuse(&self, Call { request, mut respond, account }: Call, report: Diagnostic) {
+        if is_grpc(&request) {
+            return self.responder(respond, account).refuse(report);
         }
         let mut response = Response::new(());
         *response.status_mut() =
@@ -293,17 +284,17 @@ impl Http2Connection {
     }
 
     /// Passes a call to the slow path.
-    fn relay(&self, call: Call, first: Bytes, rest: RequestStream, reservation: Reservation) {
-        let Call { request, respond, slot } = call;
+    fn relay(&self, call: Call, first: Bytes, rest: RequestStream) {
+        let Call { request, respond, account } = call;
         let (_, route) = self.router.find(request.uri().path());
         self.note_draining(route.draining);
-        let body = ClientBody::http2(Http2Body::new(&request, first, rest), reservation);
-        let (request, router, runtime) = (request.map(|()| body), self.router.clone(), &self.clients.runtime);
+        let request = ClientBody::wrap(request.map(|()| Source::Http2(first, rest)), account);
+        let (router, runtime) = (self.router.clone(), &self.clients.runtime);
         if route.is_cheap_stream {
-            let answer = relay::answer_from(runtime.clone(), router, request, respond, slot.shared());
+            let answer = relay::answer_from(runtime.clone(), router, request, respond);
             self.streaming.borrow_mut().push(Box::pin(answer));
         } else {
-            task::spawn_on(runtime, relay::answer(router, request, respond, slot.shared()));
+            task::spawn_on(runtime, relay::answer(router, request, respond));
         }
     }
 }
@@ -364,26 +355,16 @@ impl MessageReader {
     }
 
     /// Waits for the message. `None` if the call needs the slow path, which also reports a body that ends early.
-    async fn read_rest(
-        &mut self,
-        body: &mut RequestStream,
-        request: &Request<()>,
-        reservation: &Reservation,
-    ) -> Result<Option<Bytes>, Status> {
-        let (mut missing_bytes, mut reserved_bytes) = (uncounted_head_bytes(request) + self.bytes.len(), 0);
+    async fn read_rest(&mut self, body: &mut RequestStream, call: &Call) -> Result<Option<Bytes>, BodyError> {
+        let (mut grant, head_bytes) =
+            (call.account.grant(Class::Requests), uncounted_head_bytes(&call.request));
         while !self.is_irregular() {
-            reservation.grow(missing_bytes).map_err(ApiError::from)?;
-            reserved_bytes += missing_bytes;
+            grant.resize(head_bytes + self.bytes.len()).map_err(BodyError::OverBudget)?;
             let Some(data) = body.data().await else { break };
-            let data = data.map_err(Status::from_error)?;
-            body.hand_over_chunk();
-            missing_bytes = data.len();
-            if let Some(message) = self.push(data) {
+            if let Some(message) = self.push(data?) {
                 return Ok(Some(message));
             }
         }
-        // The slow path counts them again.
-        reservation.shrink(reserved_bytes);
         Ok(None)
     }
 }

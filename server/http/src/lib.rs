@@ -8,7 +8,6 @@ mod accounted_body;
 mod admission;
 mod authority;
 pub mod body;
-pub mod call_slots;
 pub mod client_identity;
 mod deadline;
 mod frames;
@@ -37,9 +36,9 @@ use http2::Http2Connection;
 use idle_connections::IdleConnections;
 use protocol::{Constructor, Http1Connection, ProtocolSetup};
 use router::Router;
+use runtime::budget::Connection;
 use runtime::event_loop::{ClientListener, ClientThreads, CoreHandle};
 use runtime::handle::NodeHandle;
-use runtime::memory_budget::ConnectionQuota;
 use runtime::task;
 use service::Api;
 use service::info::ServerInfo;
@@ -69,8 +68,6 @@ const FIRST_BYTE_AT_SHUTDOWN: Duration = Duration::from_secs(1);
 const ACCEPT_GRACE: Duration = Duration::from_millis(20);
 /// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
-/// How long the body of an HTTP request may take to arrive, beyond what its size needs on a slow link.
-pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
 /// not distinguish it from a client that has gone.
 pub const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
@@ -114,7 +111,6 @@ impl ClientServer {
         });
         let readiness = Readiness::new(handle.clone(), Arc::clone(&info));
         task::spawn(readiness.clone().run(shutdown.clone()));
-        info.memory_budget.set(info.settings.core.memory_bytes_max, client_reserve_bytes(&info));
         let limits = ConnectionLimits::new(info.settings.connections_max);
         let admission = ConnectionAdmission::new(limits.served, limits.refused);
         task::spawn(Arc::clone(&info.access).watch_users_file(shutdown.clone()));
@@ -123,7 +119,7 @@ impl ClientServer {
         let setup =
             ProtocolSetup { api: api.clone(), readiness: readiness.clone(), shutdown: shutdown.clone() };
         let protocols = protocols.iter().map(|create| create(&setup)).collect::<io::Result<_>>()?;
-        let router = Router::new(protocols, Arc::clone(&api.info().access), readiness.clone());
+        let router = Router::new(protocols, api.clone(), readiness.clone());
         let served = CancellationToken::new();
         let (runtime, silent) = (Handle::current(), IdleConnections::new(limits.idle));
         Ok(ClientServer {
@@ -258,16 +254,16 @@ impl ClientServer {
         };
         let Some((detected_stream, identity)) = detected_stream else { return };
         // Only a connection that has sent something takes a slot.
-        let (quota, closing) =
-            (ConnectionQuota::new(&self.api.info().memory_budget), self.shutdown.child_token());
-        let Some(admitted) = self.admission.admit(&quota, &closing).await else {
+        let (accounts, closing) =
+            (Arc::new(Connection::new(&self.api.info().budget)), self.shutdown.child_token());
+        let Some(admitted) = self.admission.admit(&accounts, &closing).await else {
             let limit = self.admission.limit();
             return tracing::debug!(limit, "closed a client connection: connection limit reached");
         };
         let mut router = self.router.clone();
         router.identity = identity;
         router.client_address = client_address;
-        router.quota = quota;
+        router.accounts = accounts;
         router.opened_at = opened_at;
         router.exceeded_connection_limit = (!admitted.is_served).then(|| self.admission.limit());
         let ended = match detected_stream {
@@ -282,7 +278,7 @@ impl ClientServer {
                     core: &core,
                     runtime: &self.runtime,
                     identity: &router.identity,
-                    quota: &router.quota,
+                    accounts: &router.accounts,
                     opened_at,
                     closing: &closing,
                 };
@@ -383,14 +379,6 @@ async fn refuse_unless_used(stream: &mut ClientStream) -> Option<()> {
     stream.write_all(frames::GOAWAY_UNPROCESSED).await.ok()?;
     stream.shutdown().await.ok()?;
     None
-}
-
-/// Bytes reserved for requests and responses: a quarter of the limit, but no more than three of the longest values. On a small node
-/// up to a third, so that any value it could accept can be read.
-fn client_reserve_bytes(info: &ServerInfo) -> usize {
-    let longest = info.message_bytes_max();
-    let memory_bytes = info.settings.core.memory_bytes_max;
-    longest.min(memory_bytes / 3).max((memory_bytes / 4).min(3 * longest))
 }
 
 /// Makes the kernel drop new SYN packets. Closing a listener resets the connections in its backlog, and a

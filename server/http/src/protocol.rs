@@ -4,22 +4,19 @@
 //! that it needs. It may also serve its most frequent calls on the connection's thread, where nothing may block.
 
 use crate::body::ClientBody;
-use crate::call_slots::SharedSlot;
 use crate::client_identity::ClientIdentity;
 use crate::pages;
 use crate::request_stream::RequestStream;
 use crate::stream::ClientStream;
 use crate::unary::{Responder, UnaryCall};
-use auth::Caller;
 use bytes::Bytes;
 use core::convert::Infallible;
 use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use h2::server::SendResponse;
 use http::{Request, Response};
+use runtime::budget::{Account, Connection};
 use runtime::event_loop::CoreHandle;
-use runtime::memory_budget::ConnectionQuota;
-use runtime::tenant::Tenant;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
@@ -35,6 +32,7 @@ pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>
 pub type Constructor = fn(&ProtocolSetup) -> io::Result<Box<dyn Protocol>>;
 
 /// What a protocol is created from.
+#[derive(Clone)]
 pub struct ProtocolSetup {
     /// The node, with its own permissions. [`Api::on_behalf_of`] restricts it to a caller's.
     pub api: Api,
@@ -49,8 +47,8 @@ pub trait Protocol: Send + Sync {
     /// How requests for `path` are treated; `None` if the path is not this protocol's.
     fn route(&self, path: &str) -> Option<Route>;
 
-    /// Answers a request for one of its paths. `caller` is authenticated if the route asks for that.
-    fn call(&self, caller: Caller, request: Request<ClientBody>) -> ResponseFuture;
+    /// Answers a request for one of its paths. `api` has the call's account, and its caller if the route asks for that.
+    fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture;
 
     /// The response to a request, other than gRPC, that was refused before [`Protocol::call`].
     fn error_response(&self, _path: &str, report: &Diagnostic) -> Response<Body> {
@@ -62,10 +60,8 @@ pub trait Protocol: Send + Sync {
         None
     }
 
-    /// The tenant to which the memory of such a call counts while its message is still arriving.
-    fn tenant(&self, _request: &Request<()>) -> Option<Tenant> {
-        None
-    }
+    /// Names the tenant of such a call whose message is still arriving.
+    fn identify(&self, _request: &Request<()>, _account: &Account) {}
 
     /// Authenticates and answers a call for which [`Protocol::fast_path`] returned [`FastPath::Unary`].
     fn serve_unary(&self, call: UnaryCall<'_>) {
@@ -106,11 +102,10 @@ pub struct Route {
     pub has_deadline: bool,
     /// gRPC calls beyond the connection limit reach the protocol, marked with [`OverConnectionLimit`].
     pub refuses_over_limit_itself: bool,
-    /// Values in the core's replies become trees of `kvnode.v1.Value`, which count against the memory budget.
-    pub builds_value_trees: bool,
     /// An HTTP/1 client that closes its sending side cancels the request at once.
     pub is_cancelled_by_eof: bool,
-    /// The response is a long-lived stream that is cheap to poll, so the task of its HTTP/2 connection sends it.
+    /// The response is a long-lived stream that is cheap to poll, so the task of its HTTP/2 connection sends it. The protocol
+    /// charges its frames itself, because many streams share them.
     pub is_cheap_stream: bool,
     /// What a call means for its HTTP/2 connection when the node leaves.
     pub draining: Draining,
@@ -145,19 +140,17 @@ pub struct StreamCall<'a> {
     pub request: &'a Request<()>,
     /// The client's messages.
     pub body: RequestStream,
-    /// Counts the call against the memory budget. It must be attached to each frame of the response.
-    pub slot: SharedSlot,
+    /// Pays for the call. Each frame of the response must be attached to it.
+    pub account: Account,
     /// Sends the response.
     pub respond: SendResponse<Bytes>,
-    /// Marks the connection as busy until it is dropped.
-    pub quota: ConnectionQuota,
     pub(crate) runtime: &'a Handle,
 }
 
 impl StreamCall<'_> {
     /// A responder with which to refuse the call.
     pub fn into_responder(self) -> Responder {
-        Responder::new(self.respond, None, self.runtime.clone(), self.quota)
+        Responder::new(self.respond, self.runtime.clone(), self.account)
     }
 }
 
@@ -169,8 +162,8 @@ pub struct Http1Connection<'a> {
     pub runtime: &'a Handle,
     /// The client's certificate, if it presented one.
     pub identity: &'a ClientIdentity,
-    /// The connection's share of the memory budget.
-    pub quota: &'a ConnectionQuota,
+    /// Opens the account of each call.
+    pub accounts: &'a Connection,
     /// When the connection was accepted.
     pub opened_at: Instant,
     /// Cancelled to close the connection after the call in flight.

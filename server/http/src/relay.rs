@@ -3,7 +3,6 @@
 use super::router::Router;
 use crate::BoxError;
 use crate::body::ClientBody;
-use crate::call_slots::SharedSlot;
 use crate::unary::wait_for_capacity;
 use bytes::Bytes;
 use core::convert::Infallible;
@@ -19,14 +18,9 @@ use tokio::runtime::Handle;
 use tonic::body::Body;
 
 /// Serves a request. Completes when the whole response is queued, or the client has reset the stream.
-pub(super) async fn answer(
-    router: Router,
-    request: Request<ClientBody>,
-    respond: SendResponse<Bytes>,
-    slot: SharedSlot,
-) {
+pub(super) async fn answer(router: Router, request: Request<ClientBody>, respond: SendResponse<Bytes>) {
     let is_head = request.method() == Method::HEAD;
-    deliver(router.answer(request), is_head, respond, slot).await;
+    deliver(router.answer(request), is_head, respond).await;
 }
 
 /// Like [`answer`], but only the handler runs on `runtime`. The response body must be cheap to poll.
@@ -35,20 +29,15 @@ pub(super) async fn answer_from(
     router: Router,
     request: Request<ClientBody>,
     respond: SendResponse<Bytes>,
-    slot: SharedSlot,
 ) {
     let answer = router.answer(request);
     // The stream may be long-lived, so keep nothing else in memory.
     drop(router);
-    deliver(Box::pin(async move { offload::run_on(&runtime, answer).await }), false, respond, slot).await;
+    deliver(Box::pin(async move { offload::join(runtime.spawn(answer)).await }), false, respond).await;
 }
 
-async fn deliver<F>(
-    mut answer: Pin<Box<F>>,
-    is_head: bool,
-    mut respond: SendResponse<Bytes>,
-    slot: SharedSlot,
-) where
+async fn deliver<F>(mut answer: Pin<Box<F>>, is_head: bool, mut respond: SendResponse<Bytes>)
+where
     F: Future<Output = Result<Response<Body>, Infallible>> + ?Sized,
 {
     let response = poll_fn(|context| {
@@ -60,14 +49,13 @@ async fn deliver<F>(
     let Some(response) = response.await else { return };
     drop(answer);
     // The receiver may have been dropped.
-    let _ = send(response, is_head, respond, &slot).await;
+    let _ = send(response, is_head, respond).await;
 }
 
 async fn send(
     response: Response<Body>,
     is_head: bool,
     mut respond: SendResponse<Bytes>,
-    slot: &SharedSlot,
 ) -> Result<(), BoxError> {
     let (mut head, mut body) = response.into_parts();
     // HTTP/2 forbids both headers.
@@ -104,7 +92,7 @@ async fn send(
             Ok(data) => {
                 let is_last = body.is_end_stream();
                 wait_for_capacity(&mut stream, data.len()).await?;
-                stream.send_data(slot.attach_to(data), is_last)?;
+                stream.send_data(data, is_last)?;
                 if is_last {
                     return Ok(());
                 }

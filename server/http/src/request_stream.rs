@@ -7,23 +7,17 @@
 //! 1. Unread bytes count against the memory budget. A body that does not fit ends with an error.
 //! 2. The flow-control window reopens only for bytes that the call has read.
 
-use crate::BoxError;
+use crate::body::BodyError;
 use crate::frames::PAYLOAD_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker, ready};
-use errors::Diagnostic;
 use h2::{FlowControl, RecvStream};
 use parking_lot::Mutex;
-use proto::error::ApiError;
-use runtime::memory_budget::Reservation;
+use runtime::budget::{Account, Class, Grant};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tonic::Status;
-
-/// This much is covered by the call's slot, so that leases are renewed even while the budget is exhausted.
-const UNCOUNTED_BYTES: usize = 256;
 
 /// The bytes that a client sends on one stream.
 pub struct RequestStream(Arc<Mutex<Buffer>>);
@@ -39,35 +33,29 @@ struct Buffer {
     unread_bytes: usize,
     /// The size of the last chunk that was read. It counts until the reader returns for the next.
     lent_bytes: usize,
-    /// The next so many bytes count before they arrive.
-    ahead_bytes: usize,
-    reservation: Reservation,
-    reserved_bytes: usize,
+    /// The reader has paid for the next so many bytes.
+    prepaid_bytes: usize,
+    grant: Grant,
     window: FlowControl,
     /// No more bytes will be added.
     is_closed: bool,
-    error: Option<BoxError>,
+    error: Option<BodyError>,
     reader: Option<Waker>,
     pump: Option<Waker>,
 }
 
 impl Buffer {
     fn counted_bytes(&self) -> usize {
-        (self.unread_bytes + self.lent_bytes).saturating_sub(UNCOUNTED_BYTES).max(self.ahead_bytes)
+        (self.unread_bytes + self.lent_bytes).saturating_sub(self.prepaid_bytes)
     }
 
-    fn push(&mut self, data: &[u8]) -> Result<(), BoxError> {
+    fn push(&mut self, data: &[u8]) -> Result<(), BodyError> {
         self.unread_bytes += data.len();
-        let missing_bytes = self.counted_bytes() - self.reserved_bytes;
-        if missing_bytes > 0
-            && let Err(report) = self.reservation.grow(missing_bytes)
-        {
+        if let Err(report) = self.grant.resize(self.counted_bytes()) {
             self.unread_bytes -= data.len();
             self.reopen_window(data.len());
-            // tonic responds with the status that it finds in a body error.
-            return Err(Box::new(Status::from(ApiError::from(report))));
+            return Err(BodyError::OverBudget(report));
         }
-        self.reserved_bytes += missing_bytes;
         match self.chunks.back_mut() {
             Some(last) if last.len() + data.len() <= PAYLOAD_BYTES_MAX => last.extend_from_slice(data),
             _ if data.is_empty() => {}
@@ -81,15 +69,15 @@ impl Buffer {
         &mut self,
         source: &mut RecvStream,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), BoxError>> {
+    ) -> Poll<Result<(), BodyError>> {
         while let Some(data) = ready!(source.poll_data(context)) {
-            self.push(&data?)?;
+            self.push(&data.map_err(|error| BodyError::Broken(error.into()))?)?;
         }
         // No protocol uses the trailers of a request.
         Poll::Ready(Ok(()))
     }
 
-    fn close(&mut self, end: Result<(), BoxError>) {
+    fn close(&mut self, end: Result<(), BodyError>) {
         if !core::mem::replace(&mut self.is_closed, true) {
             self.error = end.err();
         }
@@ -102,9 +90,7 @@ impl Buffer {
     }
 
     fn release_surplus(&mut self) {
-        let counted_bytes = self.counted_bytes();
-        self.reservation.shrink(self.reserved_bytes - counted_bytes);
-        self.reserved_bytes = counted_bytes;
+        self.grant.force(self.counted_bytes());
     }
 
     fn reopen_window(&mut self, bytes: usize) {
@@ -114,18 +100,14 @@ impl Buffer {
 }
 
 impl RequestStream {
-    /// Takes over a body, whose unread bytes are added to `reservation`. There is no pump if all of it has arrived.
-    pub(crate) fn new(
-        mut source: RecvStream,
-        reservation: Reservation,
-    ) -> (RequestStream, Option<RequestPump>) {
+    /// Takes over a body, whose unread bytes count to `account`. There is no pump if all of it has arrived.
+    pub(crate) fn new(mut source: RecvStream, account: &Account) -> (RequestStream, Option<RequestPump>) {
         let mut buffer = Buffer {
             chunks: VecDeque::new(),
             unread_bytes: 0,
             lent_bytes: 0,
-            ahead_bytes: 0,
-            reservation,
-            reserved_bytes: 0,
+            prepaid_bytes: 0,
+            grant: account.grant(Class::Requests),
             window: source.flow_control().clone(),
             is_closed: false,
             error: None,
@@ -140,12 +122,12 @@ impl RequestStream {
         (RequestStream(buffer), pump)
     }
 
-    /// The next bytes; `None` at the end. An error is a [`Status`] if the memory budget is exhausted.
-    pub async fn data(&mut self) -> Option<Result<Bytes, BoxError>> {
+    /// The next bytes; `None` at the end.
+    pub async fn data(&mut self) -> Option<Result<Bytes, BodyError>> {
         poll_fn(|context| self.poll_data(context)).await
     }
 
-    pub(crate) fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BoxError>>> {
+    pub(crate) fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
         let buffer = &mut *self.0.lock();
         let chunk = buffer.chunks.pop_front();
         buffer.lent_bytes = chunk.as_ref().map_or(0, BytesMut::len);
@@ -164,31 +146,11 @@ impl RequestStream {
         }
     }
 
-    /// Reserves the next `bytes`, so that they cannot be refused when they arrive.
-    pub(crate) fn reserve_ahead(&mut self, bytes: usize) -> Result<(), Diagnostic> {
+    /// Declares that the reader has paid for the chunk that it read last, and for the next `bytes`.
+    pub(crate) fn set_prepaid(&mut self, bytes: usize) {
         let buffer = &mut *self.0.lock();
-        if bytes > buffer.reserved_bytes {
-            buffer.reservation.grow(bytes - buffer.reserved_bytes)?;
-            buffer.reserved_bytes = bytes;
-        }
-        buffer.ahead_bytes = buffer.ahead_bytes.max(bytes);
-        Ok(())
-    }
-
-    /// Stops counting the chunk that was read last, because the reader counts it from now on. Returns the part of it that was
-    /// reserved ahead, which stays in the reservation.
-    pub(crate) fn hand_over_chunk(&mut self) -> usize {
-        let buffer = &mut *self.0.lock();
-        let kept_bytes = core::mem::take(&mut buffer.lent_bytes).min(buffer.ahead_bytes);
-        buffer.ahead_bytes -= kept_bytes;
-        buffer.reserved_bytes -= kept_bytes;
+        (buffer.lent_bytes, buffer.prepaid_bytes) = (0, bytes);
         buffer.release_surplus();
-        kept_bytes
-    }
-
-    pub(crate) fn is_end_stream(&self) -> bool {
-        let buffer = self.0.lock();
-        buffer.is_closed && buffer.chunks.is_empty() && buffer.error.is_none()
     }
 }
 
@@ -197,7 +159,7 @@ impl Drop for RequestStream {
         let buffer = &mut *self.0.lock();
         buffer.close(Ok(()));
         let unread_bytes = core::mem::take(&mut buffer.unread_bytes);
-        (buffer.chunks, buffer.lent_bytes, buffer.ahead_bytes) = (VecDeque::new(), 0, 0);
+        (buffer.chunks, buffer.lent_bytes) = (VecDeque::new(), 0);
         buffer.release_surplus();
         if unread_bytes > 0 {
             buffer.reopen_window(unread_bytes);
@@ -230,7 +192,7 @@ impl Drop for RequestPump {
         let buffer = &mut *self.buffer.lock();
         buffer.pump = None;
         if !buffer.is_closed {
-            buffer.close(Err(Box::new(h2::Error::from(h2::Reason::CANCEL))));
+            buffer.close(Err(BodyError::Broken(h2::Error::from(h2::Reason::CANCEL).into())));
             buffer.wake_reader();
         }
     }

@@ -1,23 +1,25 @@
 //! The slow path: authenticates a request and passes it to the protocol that serves its path.
 
 use crate::accounted_body::account_response;
-use crate::body::{ClientBody, drain_request};
+use crate::body::{ClientBody, Source, drain_request};
 use crate::client_identity::{ClientAddress, ClientIdentity, tls_required};
 use crate::deadline;
 use crate::pages::{self, ProbePages};
 use crate::protocol::{OverConnectionLimit, Protocol, ResponseFuture, Route, is_grpc};
-use auth::{AccessControl, Caller};
+use auth::Caller;
 use core::convert::Infallible;
 use core::future::ready;
 use errors::Diagnostic;
 use http::{Method, Request, Response};
 use hyper::body::Incoming;
 use proto::error::ApiError;
-use runtime::memory_budget::ConnectionQuota;
-use runtime::request_budget;
+use runtime::budget::{Class, Connection};
+use runtime::offload;
+use service::Api;
 use service::error::deadline_exceeded;
 use service::readiness::Readiness;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -32,10 +34,11 @@ const TYPICAL_HEAD_BYTES: usize = 3 << 10;
 pub(super) struct Router {
     /// The first that claims a path serves it.
     pub(super) protocols: Arc<[Box<dyn Protocol>]>,
-    access: Arc<AccessControl>,
+    api: Arc<Api>,
+    runtime: Handle,
     pages: Arc<ProbePages>,
-    /// This connection's share of the memory budget.
-    pub(super) quota: ConnectionQuota,
+    /// Opens the accounts of this connection's calls.
+    pub(super) accounts: Arc<Connection>,
     /// The connection limit, if this connection exceeds it. Its calls are then rejected.
     pub(super) exceeded_connection_limit: Option<usize>,
     pub(super) identity: ClientIdentity,
@@ -51,21 +54,18 @@ impl hyper::service::Service<Request<Incoming>> for Router {
 
     fn call(&self, mut request: Request<Incoming>) -> ResponseFuture {
         self.identity.attach_to(&mut request);
-        self.answer(request.map(|body| ClientBody::http1(body, self.quota.new_reservation())))
+        self.answer(ClientBody::wrap(request.map(Source::Http1), self.accounts.begin_call()))
     }
 }
 
 impl Router {
-    pub(super) fn new(
-        protocols: Arc<[Box<dyn Protocol>]>,
-        access: Arc<AccessControl>,
-        readiness: Readiness,
-    ) -> Router {
+    pub(super) fn new(protocols: Arc<[Box<dyn Protocol>]>, api: Api, readiness: Readiness) -> Router {
         Router {
             protocols,
-            access,
             pages: Arc::new(ProbePages::new(readiness)),
-            quota: ConnectionQuota::default(),
+            accounts: Arc::new(Connection::new(&api.info().budget)),
+            api: Arc::new(api),
+            runtime: Handle::current(),
             exceeded_connection_limit: None,
             identity: ClientIdentity::Accepted { certificate: None, listener: None },
             client_address: None,
@@ -86,7 +86,7 @@ impl Router {
         if self.identity == ClientIdentity::RejectedPlaintext {
             return Err(tls_required());
         }
-        self.access.check_csrf(request)?;
+        self.api.info().access.check_csrf(request)?;
         if route.is_grpc_only && !is_grpc(request) {
             return Err(Diagnostic::new(
                 errors::NOT_GRPC,
@@ -101,31 +101,39 @@ impl Router {
             // Pages answer OPTIONS without credentials. One that overlooks the method must not run the request.
             Ok(Caller::nobody())
         } else {
-            self.access.authenticate(request.headers(), request.extensions())
+            self.api.info().access.authenticate(request.headers(), request.extensions())
         }
     }
 
     /// Serves a request. It counts against the memory budget until it is answered, then its response until sent.
     pub(super) fn answer(&self, request: Request<ClientBody>) -> ResponseFuture {
-        let (quota, is_grpc) = (self.quota.clone(), is_grpc(&request));
-        let reservation = request.body().reservation().unwrap_or_else(|| quota.new_reservation());
+        let (account, is_grpc) = (request.body().account.clone(), is_grpc(&request));
         let (protocol, route) = self.find(request.uri().path());
-        let head_bytes = uncounted_head_bytes(&request);
-        if head_bytes > 0
-            && let Err(report) = reservation.grow(head_bytes)
-        {
-            return Box::pin(ready(Ok(refuse(protocol, request, report))));
-        }
-        let (protocols, uri) = (Arc::clone(&self.protocols), request.uri().clone());
+        let deadline =
+            deadline::from_headers(request.headers()).filter(|_| route.has_deadline).map(|limit| {
+                // Other clients would take gRPC's error, whose HTTP status is 200, for a success.
+                let late =
+                    || error_response(protocol, request.uri().path(), deadline_exceeded(limit).diagnostic());
+                (limit, (!is_grpc).then(late))
+            });
+        let (protocols, uri, payer) = (Arc::clone(&self.protocols), request.uri().clone(), account.clone());
         let answer = self.dispatch(protocol, route, request);
-        let answer = request_budget::scope(reservation.clone(), route.builds_value_trees, answer);
-        Box::pin(async move {
+        let call = Box::pin(async move {
             let response = answer.await?;
-            Ok(account_response(response, reservation, quota, is_grpc).unwrap_or_else(|report| {
+            if route.is_cheap_stream && is_grpc {
+                payer.settle();
+                return Ok(response);
+            }
+            Ok(account_response(response, payer, is_grpc).unwrap_or_else(|report| {
                 let protocol = protocols.iter().find(|protocol| protocol.route(uri.path()).is_some());
                 error_response(protocol.map(AsRef::as_ref), uri.path(), &report)
             }))
-        })
+        });
+        let call = offload::run_call(account, self.runtime.clone(), offload::LARGE_BYTES, call);
+        match deadline {
+            Some((limit, late)) => Box::pin(deadline::with_deadline(limit, call, late)),
+            None => Box::pin(call),
+        }
     }
 
     fn dispatch(
@@ -134,7 +142,9 @@ impl Router {
         route: Route,
         mut request: Request<ClientBody>,
     ) -> ResponseFuture {
-        let caller = match self.authenticate(route, &request) {
+        let account = request.body().account.clone();
+        let held = account.hold(Class::Requests, uncounted_head_bytes(&request));
+        let caller = match held.and_then(|()| self.authenticate(route, &request)) {
             Ok(caller) => caller,
             Err(report) => return Box::pin(ready(Ok(refuse(protocol, request, report)))),
         };
@@ -154,15 +164,7 @@ impl Router {
             request.extensions_mut().insert(OverConnectionLimit(limit));
         }
         if let Some(protocol) = protocol {
-            let Some(limit) = deadline::from_headers(request.headers()).filter(|_| route.has_deadline) else {
-                return protocol.call(caller, request);
-            };
-            // Other clients would take gRPC's error, whose HTTP status is 200, for a success.
-            let late = (!is_grpc(&request)).then(|| {
-                protocol.error_response(request.uri().path(), deadline_exceeded(limit).diagnostic())
-            });
-            // The deadline also covers the wait for an offload permit.
-            return Box::pin(deadline::with_deadline(limit, protocol.call(caller, request), late));
+            return protocol.call(self.api.for_call(account, caller), request);
         }
         if is_grpc(&request) {
             return Box::pin(ready(Ok(pages::unknown_method(request.uri().path()))));

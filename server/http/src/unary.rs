@@ -1,7 +1,6 @@
 //! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream.
 
 use crate::BoxError;
-use crate::call_slots::CallSlot;
 use auth::Caller;
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -16,10 +15,9 @@ use messages::Reply;
 use prost::Message;
 use proto::error::ApiError;
 use proto::framing::framed;
-use runtime::allocator::reclaim_freed_blocks;
+use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired};
-use runtime::memory_budget::{ConnectionQuota, Reservation};
-use runtime::tenant::Tenant;
+use runtime::{offload, task};
 use service::error::deadline_exceeded;
 use telemetry::traces::TraceParent;
 use tokio::runtime::Handle;
@@ -59,35 +57,31 @@ pub struct UnaryCall<'a> {
 /// Sends the response to one call.
 pub struct Responder {
     respond: SendResponse<Bytes>,
-    /// `None` for a call that is refused.
-    slot: Option<CallSlot>,
     /// The runtime on which large responses are built.
     runtime: Handle,
-    /// The quota that responses are charged to until the client has read them.
-    quota: ConnectionQuota,
-    /// The memory already reserved for the response.
-    reservation: Option<Reservation>,
-    /// The memory reserved for the decoded request until it is answered.
-    request: Option<Reservation>,
+    account: Account,
+    /// The memory for the response.
+    grant: Grant,
 }
 
 impl Responder {
-    pub(super) fn new(
-        respond: SendResponse<Bytes>,
-        slot: Option<CallSlot>,
-        runtime: Handle,
-        quota: ConnectionQuota,
-    ) -> Responder {
-        Responder { respond, slot, runtime, quota, reservation: None, request: None }
+    pub(super) fn new(respond: SendResponse<Bytes>, runtime: Handle, account: Account) -> Responder {
+        Responder { respond, runtime, grant: account.grant(Class::Responses), account }
     }
 
-    /// Counts the response, and the connection's further reservations, to a tenant.
+    /// The account of the call.
     #[inline]
-    pub fn charge_to(&self, tenant: Option<Tenant>) {
-        self.quota.charge_to(tenant);
+    pub fn account(&self) -> &Account {
+        &self.account
     }
 
-    /// Charges an authorized request to its tenant and submits it. `answer` gets the reply, unless the client's deadline passes.
+    /// Holds the memory of the request until it is answered.
+    #[inline]
+    pub fn hold_request(&self, bytes: usize) -> Result<(), Status> {
+        self.account.hold(Class::Requests, bytes).map_err(|report| ApiError::from(report).into())
+    }
+
+    /// Submits an authorized request. `answer` gets the reply, unless the client's deadline passes.
     pub fn submit(
         self,
         core: &CoreHandle,
@@ -95,43 +89,29 @@ impl Responder {
         request: messages::Request,
         answer: impl FnOnce(Reply, Responder) + 'static,
     ) {
-        let (tenant, timeout) = (Tenant::of_request(&context.caller, &request), context.timeout);
-        self.charge_to(tenant);
+        let (account, timeout) = (self.account.clone(), context.timeout);
         let done = move |reply| match reply {
             Ok(reply) => answer(reply, self),
             Err(DeadlineExpired) => self.send_status(deadline_exceeded(timeout.unwrap_or_default()).into()),
         };
-        core.submit(tenant, request, context.parent, timeout, Box::new(done));
+        core.submit(&account, request, context.parent, timeout, Box::new(done));
     }
 
-    /// Counts the decoded request towards the node's memory until it is answered.
-    pub fn reserve_request(&mut self, bytes: usize) -> Result<(), Status> {
-        if bytes > 0 {
-            self.request.insert(self.quota.new_reservation()).grow(bytes).map_err(ApiError::from)?;
-        }
-        Ok(())
-    }
-
-    /// Starts a reservation that lasts until the call is answered.
-    pub fn new_reservation(&mut self) -> Reservation {
-        self.request.insert(self.quota.new_reservation()).clone()
-    }
-
-    /// Sends a framed message that `encode` builds on another thread, after it has reserved the memory for it.
+    /// Reserves `value_bytes`, and sends a framed message that `encode` builds on another thread. It may resize the grant.
     pub fn encode_and_send(
         mut self,
-        encode: impl FnOnce(&ConnectionQuota) -> Result<(Bytes, Option<Reservation>), Diagnostic> + Send + 'static,
+        value_bytes: usize,
+        encode: impl FnOnce(&mut Grant) -> Result<Bytes, Status> + Send + 'static,
     ) {
-        self.runtime.clone().spawn_blocking(move || {
-            reclaim_freed_blocks();
-            match encode(&self.quota) {
-                Ok((message, reservation)) => {
-                    self.reservation = reservation;
-                    self.send_parts([message]);
-                }
-                Err(report) => self.refuse(report),
-            }
+        if let Err(report) = self.grant.resize(value_bytes) {
+            return self.refuse(report);
+        }
+        let (account, runtime) = (self.account.clone(), self.runtime.clone());
+        let send: Box<dyn FnOnce() + Send> = Box::new(move || match encode(&mut self.grant) {
+            Ok(message) => self.send_parts([message]),
+            Err(status) => self.send_status(status),
         });
+        task::spawn(async move { offload::convert(&account, &runtime, send).await });
     }
 
     /// Reserves `value_bytes`, then builds and sends a response. An expensive one is built on another thread.
@@ -142,24 +122,14 @@ impl Responder {
         value_bytes: usize,
         make: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) {
-        match self.quota.reserve(value_bytes) {
-            Ok(reservation) => self.reservation = reservation,
-            Err(report) => return self.refuse(report),
-        }
         if is_expensive {
-            self.runtime.clone().spawn_blocking(move || {
-                reclaim_freed_blocks();
-                self.send(make());
-            });
-        } else {
-            self.send(make());
+            return self
+                .encode_and_send(value_bytes, |_| make().map(|message| framed(&message)).map_err(E::into));
         }
-    }
-
-    fn send<T: Message, E: Into<Status>>(self, answer: Result<T, E>) {
-        match answer {
-            Ok(message) => self.send_message(&message),
-            Err(why) => self.send_status(why.into()),
+        match self.grant.resize(value_bytes).map(|()| make()) {
+            Ok(Ok(message)) => self.send_message(&message),
+            Ok(Err(why)) => self.send_status(why.into()),
+            Err(report) => self.refuse(report),
         }
     }
 
@@ -168,21 +138,18 @@ impl Responder {
         self.send_parts([framed(message)]);
     }
 
-    /// Sends a message that consists of several buffers. The largest is charged until the client has read it.
+    /// Sends a message that consists of several buffers. It is charged until the client has read the last.
     pub fn send_parts<const N: usize>(mut self, mut parts: [Bytes; N]) {
-        if let Some(longest) = parts.iter_mut().max_by_key(|p| p.len()) {
-            let bytes = core::mem::take(longest);
-            let accounted = match self.reservation.take() {
-                Some(reservation) => Ok(reservation.attach_to(bytes)),
-                None => self.quota.account(bytes),
-            };
-            match accounted {
-                Ok(bytes) => *longest = bytes,
-                Err(report) => return self.refuse(report),
-            }
+        self.account.settle();
+        let bytes = parts.iter().map(Bytes::len).sum();
+        if self.grant.bytes() >= bytes / 2 {
+            // The estimate was granted, and the response has been built.
+            self.grant.force(bytes);
+        } else if let Err(report) = self.grant.resize(bytes) {
+            return self.refuse(report);
         }
-        if let (Some(slot), Some(last)) = (self.slot.take(), parts.iter_mut().rfind(|p| !p.is_empty())) {
-            *last = slot.attach_to(core::mem::take(last));
+        if let Some(last) = parts.iter_mut().rfind(|part| !part.is_empty()) {
+            *last = self.grant.attach_to(core::mem::take(last));
         }
         let mut head = Response::new(());
         head.headers_mut().insert(CONTENT_TYPE, GRPC);

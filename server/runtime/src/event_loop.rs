@@ -26,9 +26,8 @@ mod thread;
 mod waiter;
 mod window;
 
-use crate::memory_budget::MemoryBudget;
+use crate::budget::{Account, Budget, Class, Grant, Tenant, wait_max};
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
-use crate::tenant::Tenant;
 use crate::wal::{BatchSender, WalInput};
 use admission::RequestAdmission;
 use clock::CachedClock;
@@ -53,7 +52,7 @@ use telemetry::recent::RecentActivity;
 use telemetry::traces::Tracer;
 use tokio::sync::mpsc;
 use tracing::warn;
-use waiter::{ReplyHandler, ReplyWaiter, Submission, operation_kind, request_bytes, takes_turns};
+use waiter::{ReplyHandler, ReplyWaiter, Submission, operation_kind, takes_turns};
 
 pub use admission::AdmissionTicket;
 pub use client_threads::ClientThreads;
@@ -79,6 +78,9 @@ struct LoopState {
     core: Box<dyn Core>,
     transport: Transport,
     wal: Option<BatchSender>,
+    /// The memory of the batch in flight.
+    wal_grant: Grant,
+    wait_max: Duration,
     events: mpsc::Sender<Event>,
     waiters: FxHashMap<RequestId, ReplyWaiter>,
     /// How many of the waiters wait for an operation, as opposed to a watch or an administrative request.
@@ -96,7 +98,7 @@ struct Inner {
     clock: CachedClock,
     me: NodeRef,
     traffic: Arc<Traffic>,
-    memory_budget: Arc<MemoryBudget>,
+    budget: Arc<Budget>,
     recent: Arc<RecentActivity>,
     state: RefCell<LoopState>,
     /// This iteration's replies, which are delivered after its peer messages.
@@ -130,7 +132,8 @@ impl EventLoop {
                     EventLoop(inner).on_peer_input(input);
                 }
             });
-            let limits = core.operation_limits();
+            let (operations_max, operation_deadline) = core.operation_limits();
+            let wait_max = wait_max(operation_deadline);
             let state = LoopState {
                 core,
                 transport: Transport::new(Arc::clone(peers), on_input),
@@ -139,7 +142,9 @@ impl EventLoop {
                 waiters: FxHashMap::default(),
                 operations: 0,
                 deadlines: BTreeSet::new(),
-                fair_queue: FairQueue::new(limits),
+                fair_queue: FairQueue::new(operations_max, wait_max),
+                wait_max,
+                wal_grant: Account::of_node(peers.budget()).grant(Class::Wal),
                 refused: Vec::new(),
                 tracer,
                 request_last: 0,
@@ -150,7 +155,7 @@ impl EventLoop {
                 replies: RefCell::default(),
                 me: peers.me(),
                 traffic: Arc::clone(peers.traffic()),
-                memory_budget: Arc::clone(peers.memory_budget()),
+                budget: Arc::clone(peers.budget()),
                 recent,
                 state: RefCell::new(state),
                 is_due: Cell::new(true),
@@ -213,9 +218,12 @@ impl EventLoop {
     /// Passes input from the WAL's writer to the core.
     fn on_wal_input(&self, input: WalInput) {
         let now = self.now();
-        let core = &mut self.0.state.borrow_mut().core;
+        let LoopState { core, wal_grant, .. } = &mut *self.0.state.borrow_mut();
         match input {
-            WalInput::Synced(end_position) => core.handle_synced(now, end_position),
+            WalInput::Synced(end_position) => {
+                wal_grant.force(0);
+                core.handle_synced(now, end_position);
+            }
             WalInput::DiskFull(is_full) => core.set_disk_full(is_full),
             WalInput::Space(space) => core.set_wal_space(space),
             WalInput::DiskGone => core.set_disk_gone(),
@@ -225,7 +233,7 @@ impl EventLoop {
 
     /// Takes a request. The caller has just read the clock.
     fn submit(&self, submission: Submission, handler: ReplyHandler) {
-        let (Submission { mut request, tenant, parent, began, timeout }, now) =
+        let (Submission { mut request, tenant, parent, began, waited, timeout }, now) =
             (submission, self.cached_now());
         if !self.0.io_threads.borrow().is_empty() {
             reallocation::reallocate(&mut request);
@@ -245,6 +253,7 @@ impl EventLoop {
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
+        let began = Time(began.0.saturating_sub((Time(0) + waited).0));
         state.operations += usize::from(operation.is_some());
         state
             .waiters
@@ -252,11 +261,11 @@ impl EventLoop {
         let tenant = tenant.filter(|_| takes_turns(&request, operation));
         match tenant {
             Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
-                if !state.fair_queue.push(now, tenant, id, request_bytes(&request), request) {
+                if !state.fair_queue.push(began, tenant, id, request) {
                     state.refused.push(id);
                 }
             }
-            _ => state.start_request(now, tenant, id, request, trace),
+            _ => state.start_request(now, began, tenant, id, request, trace),
         }
         self.schedule_iteration();
     }
@@ -278,7 +287,7 @@ impl EventLoop {
                     // Without a waiter, the client's deadline has passed.
                     let Some(waiter) = state.waiters.get(&id) else { continue };
                     let trace = waiter.span.as_ref().map(|span| span.trace());
-                    state.start_request(self.cached_now(), Some(tenant), id, request, trace);
+                    state.start_request(self.cached_now(), waiter.began, Some(tenant), id, request, trace);
                 }
                 Turn::Refuse(id) => state.refused.push(id),
             }
@@ -391,8 +400,8 @@ impl EventLoop {
         inner.io_threads.borrow_mut().iter_mut().for_each(ReplySender::flush);
         let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
-        inner.memory_budget.set_data_bytes(state.core.data_bytes());
-        state.core.set_external_bytes(inner.memory_budget.external_bytes());
+        let granted_bytes = inner.budget.exchange_usage(state.core.memory_usage());
+        state.core.set_external_bytes(inner.budget.limits().reserve_bytes(), granted_bytes);
         while let Some(report) = state.core.poll_report() {
             inner.recent.record(&report);
         }
@@ -482,6 +491,7 @@ impl LoopState {
     fn start_request(
         &mut self,
         now: Time,
+        began: Time,
         tenant: Option<Tenant>,
         id: RequestId,
         request: Request,
@@ -489,6 +499,7 @@ impl LoopState {
     ) {
         self.fair_queue.record_start(now, tenant, id);
         self.core.set_trace(trace);
+        self.core.set_waited(now.since(began).min(self.wait_max));
         self.core.handle_request(now, id, request);
     }
 
@@ -496,9 +507,10 @@ impl LoopState {
     fn start_write(&mut self) {
         let Some(wal) = &mut self.wal else { return };
         if let Some(batch) = self.core.poll_write() {
+            self.wal_grant.force(storage::codec::buffered_bytes(&batch.records));
             wal.send(batch);
         }
-        wal.update_peak(self.core.data_bytes(), || self.core.wal_peak_bytes());
+        wal.update_peak(self.core.memory_usage().total_bytes(), || self.core.wal_peak_bytes());
     }
 
     /// Handles the node's messages to itself, and expired timers.

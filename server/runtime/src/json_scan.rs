@@ -26,6 +26,20 @@ pub struct Array<'a> {
     pub elements: usize,
 }
 
+/// The memory for the trees of a text, and the length of the longest array for which `is_limited` holds.
+pub fn measure(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) -> (usize, usize) {
+    if text.len() < SCANNED_BYTES_MIN {
+        return (0, 0);
+    }
+    let mut longest = 0;
+    let tree_bytes = tree_bytes(text, |array| {
+        if is_limited(&array) {
+            longest = longest.max(array.elements);
+        }
+    });
+    (tree_bytes, longest)
+}
+
 /// Estimates the memory for the trees of `text`, without the contents of strings. `on_array` sees each array that is not empty.
 pub fn tree_bytes<'a>(text: &'a [u8], mut on_array: impl FnMut(Array<'a>)) -> usize {
     let mut open: Vec<Array<'a>> = Vec::new();

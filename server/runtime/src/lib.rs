@@ -1,21 +1,20 @@
 //! The IO shell around the core: the event loop that owns it, the transport to other nodes, the WAL's threads, and the
-//! memory budget.
+//! budget for memory and work.
 //!
 //! Nothing here knows a client protocol. The tasks of client connections reach the core through
 //! [`event_loop::CoreHandle`], and all other tasks through [`handle::NodeHandle`].
 
 pub mod allocator;
+pub mod budget;
 pub mod buffer;
 pub mod event_loop;
 pub mod handle;
 pub mod json_scan;
 pub mod listener;
-pub mod memory_budget;
 pub mod node_tls;
 pub mod offload;
 pub mod peer;
-pub mod request_budget;
 pub mod signals;
 pub mod task;
-pub mod tenant;
+pub mod value_trees;
 pub mod wal;

@@ -16,7 +16,8 @@ use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use proto::v1;
-use runtime::{offload, request_budget};
+use runtime::budget::{Account, Class};
+use runtime::offload;
 use store::Key;
 use store::backup::BackupEntry;
 use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId};
@@ -135,12 +136,12 @@ fn restore_id(run: Option<v1::RestoreRun>) -> Result<RestoreId, Diagnostic> {
     })
 }
 
-/// The entries of a block, whose memory is reserved in the current call's budget.
-async fn decode_block(bytes: Bytes) -> Result<Vec<BackupEntry>, Diagnostic> {
+/// The entries of a block, whose memory is held until the call is answered.
+async fn decode_block(account: &Account, bytes: Bytes) -> Result<Vec<BackupEntry>, Diagnostic> {
     let block = Block::from_bytes(bytes).map_err(|e| e.diagnose("the block"))?;
     let content_bytes = block.content_bytes();
-    request_budget::reserve(CONTENT_COPIES * content_bytes + ENTRIES_MAX * size_of::<BackupEntry>())?;
-    let entries = offload::run_blocking_if_large(content_bytes, move || block.entries()).await;
+    account.hold(Class::Requests, CONTENT_COPIES * content_bytes + ENTRIES_MAX * size_of::<BackupEntry>())?;
+    let entries = offload::convert_if_large(account, content_bytes, move || block.entries()).await;
     entries.map_err(|e| e.diagnose("the block"))
 }
 
@@ -198,7 +199,7 @@ impl Api {
         let load = |entries| BackupRequest::Load { restore, entries };
         // Nothing is decompressed for a caller who may not restore.
         self.authorize_step(load(Vec::new()))?;
-        self.backup_step(load(decode_block(r.block).await?)).await.map(drop)
+        self.backup_step(load(decode_block(self.account(), r.block).await?)).await.map(drop)
     }
 
     /// Opens a ring in which every block is loaded.

@@ -212,7 +212,8 @@ impl Api {
         let s = self.node_status().await?;
         let reply = self.call_core(Request::Members).await?;
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
-        let findings = findings::all(&s, &members, &self.info);
+        let mut findings = findings::all(&s, &members, &self.info);
+        findings.extend(self.full_quotas.finding(&self.handle, &s).await);
         let missing = availability::missing_members(&self.handle, &s).await;
         Ok(v1::StatusResponse {
             severities: findings.iter().map(|line| i32::from(severity(line.severity))).collect(),
@@ -238,6 +239,7 @@ impl Api {
             access: self.info.access.exposure(self.info.client_bound).sentence,
             durability: Some(durability::to_proto(&s, self.info.disk.as_deref())),
             zones: Some(zones(&s.zones)),
+            memory: Some(crate::memory::to_proto(&self.info.budget)),
             availability: Some(availability::to_proto(&s, &missing)),
         })
     }

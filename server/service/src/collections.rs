@@ -11,8 +11,7 @@ mod hub;
 mod list;
 mod lock_queue;
 mod range;
-mod range_permits;
-mod shares;
+mod slots;
 mod stale;
 mod watch;
 
@@ -21,7 +20,7 @@ pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
 pub use lock_queue::{Predecessor, QueueEntry, QueuePosition, WaitQueue};
-pub use shares::QueryPermit;
+pub use slots::needs_slot;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
@@ -32,12 +31,8 @@ use hub::WatchHubs;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::stale::Staleness;
 use messages::{Failure, Reply};
-use range_permits::RangePermits;
+use runtime::budget::{Account, Work};
 use runtime::handle::{HandleError, NodeHandle};
-use runtime::memory_budget::MemoryBudget;
-use runtime::request_budget;
-use runtime::tenant::Tenant;
-use shares::ReadPermits;
 use stale::OldestAge;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn, TxnResult};
@@ -57,7 +52,7 @@ pub enum CollectionError {
     Store(StoreError),
     /// The ring could not serve the operation. The failure says whether it may have been applied.
     Failure(Failure),
-    /// This node has stopped, or the caller lacks the permission.
+    /// This node has stopped or has no room for the call, or the caller lacks the permission.
     Closed(HandleError),
     /// The response to a range without a limit is too large.
     ResponseTooLarge,
@@ -133,10 +128,6 @@ impl From<StoreError> for CollectionError {
 pub struct Collections {
     handle: NodeHandle,
     hubs: Arc<WatchHubs>,
-    large_ranges: Arc<RangePermits>,
-    permits: Arc<ReadPermits>,
-    /// The node's memory budget, which determines how large a response may be.
-    memory: Arc<MemoryBudget>,
     unlimited_bytes_max: usize,
     page_bytes_max: usize,
     /// If set, ranges and the list of leases are stale reads.
@@ -150,17 +141,9 @@ pub struct Collections {
 impl Collections {
     /// The collections of the ring that this node belongs to.
     pub fn new(handle: NodeHandle) -> Collections {
-        Collections::with_memory(handle, Arc::default())
-    }
-
-    /// Like `new`, with responses sized to fit a memory budget.
-    pub(crate) fn with_memory(handle: NodeHandle, memory: Arc<MemoryBudget>) -> Collections {
         Collections {
             handle,
             hubs: Arc::default(),
-            large_ranges: Arc::default(),
-            permits: Arc::default(),
-            memory,
             unlimited_bytes_max: range::UNLIMITED_BYTES_MAX,
             page_bytes_max: RANGE_BYTES_MAX,
             staleness: None,
@@ -186,11 +169,22 @@ impl Collections {
 
     /// A handle that acts with the permissions of `caller`.
     pub fn on_behalf_of(&self, caller: Caller) -> Collections {
-        Collections { handle: self.handle.on_behalf_of(caller), ..self.clone() }
+        self.with_handle(self.handle.on_behalf_of(caller))
     }
 
-    fn tenant(&self, collection: &Key) -> Tenant {
-        Tenant::new(self.handle.caller(), Some(collection))
+    pub(crate) fn with_handle(&self, handle: NodeHandle) -> Collections {
+        Collections {
+            handle,
+            hubs: Arc::clone(&self.hubs),
+            oldest: self.oldest.clone(),
+            catalog: self.catalog.clone(),
+            ..*self
+        }
+    }
+
+    /// The account that pays for what is done through this handle.
+    pub fn account(&self) -> &Account {
+        self.handle.account()
     }
 
     /// Changes a collection.
@@ -238,7 +232,7 @@ impl Collections {
         if self.depends_on_lease_keys(collection, &query) {
             return self.query_leases(collection, query).await;
         }
-        let _permit = self.query_permit(collection, &query).await?;
+        let _slot = if needs_slot(&query) { Some(self.enter(Work::Page, collection).await?) } else { None };
         let reply = self.handle.request(query_request(collection.clone(), query, self.staleness)).await?;
         if let (Reply::Stale { age, .. }, Some(oldest)) = (&reply, &self.oldest) {
             oldest.record(*age);
@@ -307,8 +301,7 @@ impl Collections {
     pub async fn subscribe(&self, collection: &Key) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         let now = self.revision(collection).await?;
         // The hub serves all watchers, so it inherits neither this caller's permissions nor its limits.
-        let shared =
-            Collections::with_memory(self.handle.on_behalf_of(Caller::default()), Arc::clone(&self.memory));
+        let shared = Collections::new(self.handle.for_node());
         Ok((self.hubs.get_or_start(&shared, collection, now), now))
     }
 
@@ -319,7 +312,6 @@ impl Collections {
         span: &KeyRange,
     ) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         self.check_range_permission(collection, span)?;
-        request_budget::charge_to(Some(self.tenant(collection)));
         self.on_behalf_of(Caller::default()).subscribe(collection).await
     }
 

@@ -21,7 +21,7 @@ pub fn closed(c: HandleError) -> ApiError {
     let cause = c.to_string();
     let fix = "use another node; every node serves every key";
     let (code, message) = match c {
-        HandleError::Refused(report) => return (*report).into(),
+        HandleError::Refused(report) | HandleError::OverBudget(report) => return (*report).into(),
         HandleError::NotSubmitted => (errors::NODE_STOPPED, "this node has stopped; nothing was applied"),
         HandleError::NotAnswered => {
             (errors::NODE_LOST, "this node stopped before it responded; the outcome is unknown")
@@ -76,7 +76,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::Busy => r(
             errors::NODE_BUSY,
             "too many operations are in flight; nothing was applied".into(),
-            "a request queue on this node or on the key's leader is full".into(),
+            "this node or the key's leader has a full queue, or its memory is taken by other calls".into(),
             "retry with backoff and less concurrency, or raise --requests-max (KVNODE_REQUESTS_MAX)".into(),
         ),
         Failure::Full => r(

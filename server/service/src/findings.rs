@@ -1,23 +1,18 @@
 //! The problems that `status` reports, one sentence each.
 
-use crate::availability::{self, can_take_data};
-use crate::durability;
 use crate::info::ServerInfo;
-use errors::{count_text, rounded_size_text};
+use crate::{availability, durability, memory};
+use errors::count_text;
 use formats::health::Line;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase};
-use ring::NodeRef;
 use runtime::peer::{PACKETS_FIX, PeerError};
-
-const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
-const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
 
 /// All findings, with the worst first.
 pub(crate) fn all(s: &NodeStatus, members: &[MemberView], info: &ServerInfo) -> Vec<Line> {
     let mut out =
         Vec::from_iter((s.phase != Phase::Member).then(|| Line::critical(info.phase_sentence(s.phase))));
     out.extend(findings(s));
-    out.extend(full_members(members, s.node).map(Line::critical));
+    out.extend(memory::findings(s, members, info));
     out.extend(
         info.access.finding().into_iter().chain(info.setting_findings.iter().cloned()).map(Line::warning),
     );
@@ -79,48 +74,14 @@ fn findings(s: &NodeStatus) -> Vec<Line> {
     if let Some(ring) = s.foreign_ring {
         out.push(Line::critical(format!("split brain: another ring, {ring}, answers at an address of this ring: the log names it; see 'kvnode dissolve --help'")));
     }
-    if s.bytes > s.bytes_max {
-        let (used, limit) = (rounded_size_text(s.bytes), rounded_size_text(s.bytes_max));
-        out.push(Line::critical(format!(
-            "memory is full: {used} of {limit}; writes are refused: {MEMORY_FIX}"
-        )));
-    } else if s.writes_refused > 0 {
-        let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
-        let (lack, fix) = match s.durability.members_durable {
-            0 => ("memory", MEMORY_FIX),
-            _ => ("memory or disk space", MEMORY_OR_DISK_FIX),
-        };
-        out.push(Line::warning(format!(
-            "{} {writes} refused for lack of {lack} in the last minute: {fix}",
-            s.writes_refused
-        )));
-    }
     out.extend(durability::findings(s));
     out
-}
-
-/// Names the other members that are out of memory or disk space: writes to their partitions are refused at every node.
-fn full_members(members: &[MemberView], me: NodeRef) -> Option<String> {
-    let full = members.iter().filter(|m| m.info.is_full && m.info.node != me && can_take_data(m));
-    // An impaired member has a finding of its own. Older releases do not say which of the two a durable member lacks.
-    let full = full.filter(|m| m.info.impairment().is_none());
-    let (what, fix) = match full.clone().any(|m| m.info.node.id.is_durable()) {
-        true => ("memory or disk", MEMORY_OR_DISK_FIX),
-        false => ("memory", MEMORY_FIX),
-    };
-    let addresses: Vec<String> = full.map(|m| m.info.node.addr.to_string()).collect();
-    let first = addresses.first()?;
-    let others = match addresses.len() - 1 {
-        0 => String::new(),
-        n => format!(" and {n} more"),
-    };
-    Some(format!("{what} is full at {first}{others}, so writes are refused: {fix}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ring::{NodeId, RingId};
+    use ring::{NodeId, NodeRef, RingId};
     use std::net::SocketAddr;
 
     fn findings(s: &NodeStatus) -> Vec<String> {

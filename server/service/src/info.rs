@@ -6,7 +6,7 @@ use crate::virtual_nodes::VirtualNodes;
 use auth::AccessControl;
 use config::Settings;
 use messages::api::Phase;
-use runtime::memory_budget::MemoryBudget;
+use runtime::budget::Budget;
 use runtime::node_tls::NodeTls;
 use runtime::peer::Peers;
 use std::net::SocketAddr;
@@ -45,8 +45,8 @@ pub struct ServerInfo {
     pub probe_interval: Duration,
     /// The counters of the event loop and the transport.
     pub traffic: Arc<Traffic>,
-    /// The memory budget for client requests and responses.
-    pub memory_budget: Arc<MemoryBudget>,
+    /// The budget for the memory and the work that clients cause.
+    pub budget: Arc<Budget>,
     /// Recent transactions and hot keys.
     pub recent: Arc<RecentActivity>,
     /// The transport, if there is one.
@@ -87,7 +87,7 @@ impl ServerInfo {
             virtual_nodes: None,
             probe_interval: Duration::from_secs(1),
             traffic: Arc::default(),
-            memory_budget: Arc::default(),
+            budget: Arc::default(),
             recent: Arc::default(),
             peers: None,
             disk: None,

@@ -19,6 +19,7 @@ pub mod info;
 mod leaders;
 pub mod limits;
 mod local_keys;
+mod memory;
 mod metrics;
 pub mod plain_keys;
 mod probe_key;
@@ -33,6 +34,7 @@ use auth::Caller;
 use collections::Collections;
 use discovery::Catalog;
 use info::ServerInfo;
+use runtime::budget::{Account, Limits};
 use runtime::handle::NodeHandle;
 use std::sync::Arc;
 
@@ -43,18 +45,24 @@ pub struct Api {
     collections: Collections,
     catalog: Arc<Catalog>,
     info: Arc<ServerInfo>,
-    /// Bounds the listings of plain keys that run at once.
-    listings: Arc<plain_keys::ListingPermits>,
+    /// The collections that have reached their quotas, for `status`.
+    full_quotas: Arc<memory::FullQuotas>,
 }
 
 impl Api {
     /// The API of the node behind `handle`.
     pub fn new(handle: NodeHandle, info: Arc<ServerInfo>) -> Api {
-        let mut collections = Collections::with_memory(handle.clone(), Arc::clone(&info.memory_budget));
-        let listings = Arc::default();
+        let core = &info.settings.core;
+        info.budget.set_limits(Limits {
+            memory_bytes: core.memory_bytes_max,
+            message_bytes_max: info.message_bytes_max(),
+            operation_deadline: core.operation_deadline,
+        });
+        let handle = handle.for_call(Account::of_node(&info.budget), handle.caller().clone());
+        let mut collections = Collections::new(handle.clone());
         let catalog = Arc::new(Catalog::new(collections.clone()));
         collections.catalog = Some(Arc::clone(&catalog));
-        Api { catalog, collections, handle, info, listings }
+        Api { catalog, collections, handle, info, full_quotas: Arc::default() }
     }
 
     /// The ring's collections.
@@ -69,15 +77,27 @@ impl Api {
         &self.catalog
     }
 
-    /// A handle that acts with the permissions of `caller`.
+    /// A handle that acts with the permissions of `caller`, on the same account.
     pub fn on_behalf_of(&self, caller: Caller) -> Api {
+        self.for_call(self.account().clone(), caller)
+    }
+
+    /// A handle that acts with the permissions of `caller`, on the account of its call.
+    pub fn for_call(&self, account: Account, caller: Caller) -> Api {
+        let handle = self.handle.for_call(account, caller);
         Api {
-            handle: self.handle.on_behalf_of(caller.clone()),
+            collections: self.collections.with_handle(handle.clone()),
+            handle,
             info: Arc::clone(&self.info),
             catalog: Arc::clone(&self.catalog),
-            listings: Arc::clone(&self.listings),
-            collections: self.collections.on_behalf_of(caller),
+            full_quotas: Arc::clone(&self.full_quotas),
         }
+    }
+
+    /// The account that pays for what is done through this handle.
+    #[inline]
+    pub fn account(&self) -> &Account {
+        self.handle.account()
     }
 
     /// The handle to the node's event loop.

@@ -25,6 +25,13 @@ impl Api {
             authority_expiry_s: expiry.authority_s,
         };
         let mut page = scrape(&process, core_state.as_ref(), &self.info.traffic, self.info.disk.as_deref());
+        let memory = crate::memory::to_proto(&self.info.budget);
+        page.count("kvnode_memory_data_limit_bytes", &[], memory.data_bytes_max);
+        page.count("kvnode_memory_data_free_bytes", &[], memory.data_bytes_free);
+        memory
+            .classes
+            .iter()
+            .for_each(|class| page.count("kvnode_memory_class_bytes", &[&class.name], class.bytes));
         if core_state.is_some()
             && let Ok(Reply::LocalCollections(local)) = self.handle.request(Request::LocalCollections).await
         {

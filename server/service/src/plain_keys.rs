@@ -10,9 +10,6 @@
 //! Source: `docs/design/protocol.md`, "Listing plain keys".
 
 mod merge;
-mod permits;
-
-pub(crate) use permits::ListingPermits;
 
 use crate::Api;
 use crate::collections::Stale;
@@ -27,8 +24,10 @@ use messages::stale::{StaleTarget, Staleness};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use ring::PartitionId;
+use runtime::budget::Work;
 use store::collection::PageBudget;
 use store::{Key, Value};
+use tokio::time::Instant;
 
 /// The keys in a page if the caller sets no limit, and the highest limit.
 const PAGE_KEYS_DEFAULT: usize = 1000;
@@ -168,15 +167,17 @@ impl Api {
             after.is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
         });
         let limit = if limit == 0 { PAGE_KEYS_DEFAULT } else { limit.min(PAGE_KEYS_MAX) };
-        let permit = self.listings.acquire(staleness.is_some()).await;
-        let status = self.on_behalf_of(Caller::default()).node_status().await?;
-        let _permit = match permit {
-            Err(_) if staleness.is_none() && status.partitions_without_quorum > 0 => {
-                return Err(listing_failure(&Failure::Unavailable { waited: permits::WAIT_MAX }, prefix));
+        let node = self.on_behalf_of(Caller::default());
+        let partitions = node.node_status().await?.partitions;
+        self.account().charge_to_plain_keys();
+        let began = Instant::now();
+        let _slot = match self.account().enter(Work::Listing, staleness.is_some()).await {
+            Err(_) if staleness.is_none() && node.node_status().await?.partitions_without_quorum > 0 => {
+                return Err(listing_failure(&Failure::Unavailable { waited: began.elapsed() }, prefix));
             }
-            permit => permit?,
+            slot => slot?,
         };
-        let partitions = status.partitions;
+
         let (mut page, mut age, mut bytes) = (PlainKeyPage::default(), Some(Duration::ZERO), 0);
         let mut after = after.map(|after| Key::new(after.as_bytes()));
         for prefix in &prefixes {

@@ -22,7 +22,8 @@ use proto::etcd::etcdserverpb::{MemberAddRequest, TxnRequest};
 use proto::peer::{Hello, PeerWireError, Welcome, decode_frame_within};
 use proto::scan::Schema;
 use proto::{transaction_log, v1};
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
+use runtime::json_scan;
 use scalaris::body;
 use scalaris::call::Page;
 use scalaris::envelope::{Calls, Error, Item, RpcResponses, answer, body_of, calls_within};
@@ -45,6 +46,7 @@ const CONFIG_FILE_SELECTORS: usize = 12;
 const BUDGET_FACTOR: usize = 16;
 /// What any decoder may allocate: inputs below 1 KiB are decoded without a reservation.
 const ALLOCATION_BYTES_BASE: u64 = 512 << 10;
+const HELD_BYTES: usize = 2 << 10;
 const OPERATIONS_MAX: usize = 1000;
 
 /// The most memory that a decoder may hold at once for an input of this length.
@@ -82,8 +84,8 @@ pub const ALL: [(&str, Decoder); 17] = [
     ("settings", settings),
     ("users", users),
     ("dns", dns::fuzz),
-    ("consul", |bytes| budgeted(bytes, || consul::fuzz(bytes))),
-    ("erlang", |bytes| budgeted(bytes, || scalaris::erlang::fuzz(bytes))),
+    ("consul", |bytes| consul::fuzz(&account_for(bytes), bytes)),
+    ("erlang", |bytes| scalaris::erlang::fuzz(&account_for(bytes), bytes)),
     ("wal", wal_records),
     ("import", cli::transfer::fuzz),
     ("backup", backup_file),
@@ -119,8 +121,11 @@ static TXN_REQUEST: LazyLock<(Transcoder, MessageDescriptor)> = LazyLock::new(||
     (transcoder, kind.expect("etcd has transactions"))
 });
 
-fn budgeted<T>(input: &[u8], decode: impl FnOnce() -> T) -> T {
-    request_budget::with_limit(BUDGET_FACTOR * input.len(), decode)
+fn account_for(input: &[u8]) -> Account {
+    // A connection that holds anything gets half.
+    let account = Account::with_limit(2 * (BUDGET_FACTOR * input.len() + HELD_BYTES));
+    account.force(Class::Requests, HELD_BYTES).hand_over();
+    account
 }
 
 /// A gRPC request, preceded by a byte that selects the method.
@@ -129,18 +134,18 @@ fn grpc_request(bytes: &[u8]) {
     let (path, decode) = GRPC_METHODS[usize::from(*selector) % GRPC_METHODS.len()];
     // The node does not scan small requests, but the scan must accept any bytes.
     let _ = Schema::get().scan(path, message);
-    let admit = || match path.starts_with("/kvnode.") {
-        true => grpc::admit(path, message, OPERATIONS_MAX),
-        false => etcd::admit(path, message),
+    let admitted = match path.starts_with("/kvnode.") {
+        true => grpc::admit(&account_for(bytes), path, message, OPERATIONS_MAX),
+        false => etcd::admit(&account_for(bytes), path, message),
     };
-    if budgeted(bytes, admit).is_ok() {
+    if admitted.is_ok() {
         decode(message);
     }
 }
 
 /// A transaction in the format of etcd's JSON gateway.
 fn gateway(bytes: &[u8]) {
-    let _ = budgeted(bytes, || etcd::encode_json(&TXN_REQUEST.0, bytes, &TXN_REQUEST.1));
+    let _ = etcd::encode_json(&account_for(bytes), &TXN_REQUEST.0, bytes, &TXN_REQUEST.1);
 }
 
 /// A request of the native API as JSON, preceded by a byte that selects the method.
@@ -148,14 +153,14 @@ fn native_json(bytes: &[u8]) {
     let Some((selector, body)) = bytes.split_first() else { return };
     let path = JSON_PATHS[usize::from(*selector) % JSON_PATHS.len()];
     let method = NATIVE_METHODS.get(path).expect("the path names a method");
-    let _ = budgeted(bytes, || method.encode(body));
+    let _ = method.encode(&account_for(bytes), body);
 }
 
 /// A JSON value as the dashboard accepts it.
 fn dashboard_json(bytes: &[u8]) {
-    let (tree_bytes, _) = request_budget::scan_json(bytes, |_| false);
+    let (tree_bytes, _) = json_scan::measure(bytes, |_| false);
     if let (Ok(()), Ok(text)) =
-        (budgeted(bytes, || request_budget::reserve(tree_bytes)), core::str::from_utf8(bytes))
+        (account_for(bytes).hold(Class::Requests, tree_bytes), core::str::from_utf8(bytes))
     {
         let _ = json::parse(text);
     }
@@ -170,10 +175,9 @@ fn json_rpc(bytes: &[u8]) {
         Item::Error { id, error } => Some(answer(id, Err(error))),
         Item::Notification => None,
     };
-    let reserve = |bytes| {
-        request_budget::reserve(bytes).map_err(|full| Error { code: 0, message: full.message, data: None })
-    };
-    let answers = match budgeted(bytes, || calls_within(*page, body::ContentKind::Other, text, &reserve)) {
+    let account = account_for(bytes);
+    let reserve = |bytes| account.hold(Class::Requests, bytes).map_err(Error::from);
+    let answers = match calls_within(*page, body::ContentKind::Other, text, &reserve) {
         Calls::One(item) => RpcResponses::One(one(item)),
         Calls::Batch(items) => RpcResponses::Batch(items.into_iter().filter_map(one).collect()),
     };

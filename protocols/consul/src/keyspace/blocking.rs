@@ -11,14 +11,11 @@ use crate::response::Error;
 use consul_keys::layout::Kind;
 use core::time::Duration;
 use errors::Diagnostic;
-use runtime::request_budget;
 use service::collections::{CollectionError, Watch, WatchBatch};
 use store::StoreError;
 use store::collection::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The memory of a waiting query, without its key.
-const WAITING_BYTES: usize = 4 << 10;
 /// A leader answers the hub's poll every three seconds. After this silence, it may have been lost.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
@@ -40,7 +37,7 @@ impl Keyspace<'_> {
         params: &Params,
         authorize: impl Fn() -> Result<(), Diagnostic>,
     ) -> Result<Woken, Error> {
-        request_budget::reserve(WAITING_BYTES + 3 * span.size_bytes())?;
+        let _waiter = self.api.account().reserve_waiter(span.size_bytes())?;
         let deadline = Instant::now() + params.wait;
         let recheck = async {
             loop {

@@ -13,8 +13,9 @@ use errors::{Diagnostic, size_text};
 use messages::Reply;
 use messages::collections::Query;
 use messages::stale::Staleness;
-use runtime::{offload, request_budget};
-use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale, page_result, query_request};
+use runtime::budget::{Class, Work};
+use runtime::offload;
+use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale, needs_slot, page_result, query_request};
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{
     CollectionItem, KEYS_MAX, KeyRange, PageBudget, Projection, RangeEnd, RangeQuery, RangeResult,
@@ -23,6 +24,8 @@ use store::{Key, StoreError};
 
 /// One step of a scan. It counts towards memory only when it has arrived.
 const PAGE: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
+/// The records of one key, which need no slot.
+const KEY_PAGE: PageBudget = PageBudget { keys_max: 16, ..PAGE };
 /// The memory of a record in a request, beyond its size on the wire.
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
@@ -76,7 +79,7 @@ impl<'a> Reader<'a> {
         let (mut items, mut rest) = (Vec::new(), Some(layout::key_span(key)));
         while let Some(span) = rest {
             let chunk;
-            (chunk, rest) = self.chunk(span, Projection::All).await?;
+            (chunk, rest) = self.chunk(span, Projection::All, KEY_PAGE).await?;
             items.extend(chunk.into_iter().filter(|item| Kind::split(&item.key).is_some()));
         }
         Ok(Records::group(items).remove(key).unwrap_or_default())
@@ -99,7 +102,7 @@ impl<'a> Reader<'a> {
     pub(crate) async fn names(&mut self, prefix: &Key, separator: &[u8]) -> Result<Vec<Key>, Error> {
         let (mut names, mut rest) = (Vec::<Key>::new(), Some(layout::tree_span(prefix)));
         while let Some(span) = rest {
-            let (chunk, after) = self.chunk(span, Projection::Keys).await?;
+            let (chunk, after) = self.chunk(span, Projection::Keys, PAGE).await?;
             let known = names.len();
             rest = after;
             for (key, _) in chunk.iter().filter_map(|i| Kind::split(&i.key)).filter(|r| r.1 == Kind::Value) {
@@ -126,7 +129,7 @@ impl<'a> Reader<'a> {
         let (mut delayed, mut rest) = (BTreeSet::new(), Some(layout::tree_span(prefix)));
         while let Some(span) = rest {
             let chunk;
-            (chunk, rest) = self.chunk(span, Projection::Keys).await?;
+            (chunk, rest) = self.chunk(span, Projection::Keys, PAGE).await?;
             // No transaction could delete more.
             self.scanned_records += u64::try_from(chunk.len()).unwrap_or(KEYS_MAX);
             if self.scanned_records >= KEYS_MAX {
@@ -150,7 +153,7 @@ impl<'a> Reader<'a> {
 
     /// Whether a record of `span` may have been written or deleted after revision `index`.
     pub(crate) async fn has_changed(&mut self, span: &KeyRange, index: u64) -> Result<bool, Error> {
-        let is_large = self.chunk(span.clone(), Projection::Count).await?.1.is_some();
+        let is_large = self.chunk(span.clone(), Projection::Count, PAGE).await?.1.is_some();
         if index >= self.revision {
             return Ok(false);
         }
@@ -190,7 +193,7 @@ impl<'a> Reader<'a> {
             );
         }
         if self.kept_bytes > self.reserved_bytes {
-            request_budget::reserve_response(self.kept_bytes - self.reserved_bytes)?;
+            self.keyspace.api.account().hold(Class::Responses, self.kept_bytes - self.reserved_bytes)?;
             self.reserved_bytes = self.kept_bytes;
         }
         offload::charge(bytes).await;
@@ -201,7 +204,7 @@ impl<'a> Reader<'a> {
         let (mut items, mut rest) = (Vec::new(), Some(span));
         while let Some(span) = rest {
             let chunk;
-            (chunk, rest) = self.chunk(span, Projection::All).await?;
+            (chunk, rest) = self.chunk(span, Projection::All, PAGE).await?;
             self.keep(chunk.iter().map(|item| RECORD_OVERHEAD_BYTES + item.size_bytes()).sum()).await?;
             items.extend(chunk);
         }
@@ -213,16 +216,22 @@ impl<'a> Reader<'a> {
         &mut self,
         span: KeyRange,
         projection: Projection,
+        budget: PageBudget,
     ) -> Result<(Vec<CollectionItem>, Option<KeyRange>), Error> {
         let (keyspace, until) = (self.keyspace, span.until.clone());
         let query =
-            Query::Page(RangeQuery { revision: self.revision, projection, ..RangeQuery::of(span) }, PAGE);
+            Query::Page(RangeQuery { revision: self.revision, projection, ..RangeQuery::of(span) }, budget);
         let staleness = match self.consistency {
             Consistency::Stale(age_max) => {
                 Some(Staleness { age_max: limit(age_max), prefers_current: false })
             }
             Consistency::Default | Consistency::Consistent => None,
         };
+        let mut _slot = None;
+        if needs_slot(&query) {
+            let collections = keyspace.collections().clone().with_staleness(staleness);
+            _slot = Some(collections.enter(Work::Page, &keyspace.name).await.map_err(|e| keyspace.error(e))?);
+        }
         let request = query_request(keyspace.name.clone(), query, staleness);
         let reply = keyspace.api.handle().request(request).await.map_err(|e| keyspace.error(e.into()))?;
         if let Reply::Stale { age, .. } = &reply {

@@ -7,7 +7,6 @@ use crate::response::{Answer, api_error_json, field};
 use formats::discovery::COLLECTION;
 use formats::discovery::instance::{Instance, Origin};
 use formats::discovery::records::{Id, Kind, REGISTRY};
-use runtime::offload;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use store::Key;
@@ -45,7 +44,6 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
         .unwrap_or(ITEMS_MAX)
         .clamp(1, ITEMS_MAX);
     let (prefix, span) = (field(body, "prefix"), span_of(body, field(body, "prefix"))?);
-    offload::leave_event_loop().await;
     let view = reader.catalog(&span).await.map_err(|e| api_error_json(&e))?;
     let mut first = BTreeMap::new();
     for name in view.names().into_iter().filter(|name| name.starts_with(prefix) || prefix.starts_with(name)) {
@@ -79,7 +77,6 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
 /// The services whose names have the request's `prefix`, each with the number of its instances in each state of health.
 pub(super) async fn summary(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let prefix = field(body, "prefix");
-    offload::leave_event_loop().await;
     let view = reader.catalog(&KeyRange::prefix(prefix.as_bytes())).await.map_err(|e| api_error_json(&e))?;
     let mut names = view.names().into_iter().filter(|name| format!("{name}/").starts_with(prefix));
     let service = |name| {

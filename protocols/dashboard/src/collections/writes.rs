@@ -52,7 +52,8 @@ async fn apply(api: &Api, name: &Key, key: &Key, expected: i64, op: Op) -> Answe
 }
 
 pub(super) async fn put(api: &Api, name: &Key, body: &Json) -> Answer {
-    let (key, expected, value) = (key_of(body)?, expected_revision(body)?, value_of(&body["value"])?);
+    let (key, expected, value) =
+        (key_of(body)?, expected_revision(body)?, value_of(api.account(), &body["value"])?);
     if key.as_bytes().is_empty() && expected == 0 {
         return Err(bad_request("\"key\" is empty"));
     }

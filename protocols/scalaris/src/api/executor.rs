@@ -11,8 +11,10 @@ use crate::api::operation::{Edit, Operation, Outcome};
 use crate::api::transaction;
 use core::time::Duration;
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
+use futures_util::future::join_all;
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
+use runtime::budget::{Class, Grant};
 use runtime::handle::NodeHandle;
 use runtime::offload;
 use service::error::{closed, explain, unexpected};
@@ -83,19 +85,20 @@ impl<'a> Executor<'a> {
 
     /// Executes auto-commit operations concurrently.
     pub async fn run_concurrently(&self, some: &[(String, Operation)]) -> Vec<Result<Outcome, ApiError>> {
-        let mut waiting: Vec<_> = some.iter().map(|(k, o)| Box::pin(self.operation(k, o))).collect();
-        let mut outcomes: Vec<Option<Result<Outcome, ApiError>>> = some.iter().map(|_| None).collect();
-        core::future::poll_fn(|context| {
-            for (future, slot) in waiting.iter_mut().zip(&mut outcomes).filter(|(_, slot)| slot.is_none()) {
-                if let core::task::Poll::Ready(outcome) = future.as_mut().poll(context) {
-                    *slot = Some(outcome);
-                }
-            }
-            let is_done = outcomes.iter().all(Option::is_some);
-            if is_done { core::task::Poll::Ready(()) } else { core::task::Poll::Pending }
-        })
-        .await;
-        outcomes.into_iter().flatten().collect()
+        let running: Vec<_> =
+            some.iter().map(|(key, operation)| self.charged_operation(key, operation)).collect();
+        join_all(running).await.into_iter().map(|done| done.map(|(outcome, _)| outcome)).collect()
+    }
+
+    /// Executes an operation whose value is kept while others run.
+    async fn charged_operation(
+        &self,
+        key: &str,
+        operation: &Operation,
+    ) -> Result<(Outcome, Grant), ApiError> {
+        let outcome = self.operation(key, operation).await?;
+        let grant = self.handle.account().reserve(Class::Responses, outcome.value_bytes())?;
+        Ok((outcome, grant))
     }
 
     /// Deletes a key.

@@ -31,6 +31,11 @@ pub struct LatencySummary {
 #[derive(Debug, Default)]
 pub struct Latencies(Mutex<VecDeque<Bucket>>);
 
+/// Unix time in seconds. It never decreases.
+pub(crate) fn unix_seconds() -> u64 {
+    telemetry::moment::Moment::now().stable_unix_ms() / 1000
+}
+
 impl Latencies {
     /// Records the latency of an operation that finished at `now_s`.
     pub fn record(&self, now_s: u64, took: Duration) {

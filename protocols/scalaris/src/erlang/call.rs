@@ -10,6 +10,7 @@ use crate::erlang::error::{CallError, malformed};
 use crate::erlang::term::{Reader, Term, Writer};
 use crate::erlang::value::Decoder;
 use proto::error::ApiError;
+use runtime::budget::Account;
 
 /// No function that is served has more arguments.
 const ARITY_MAX: usize = 4;
@@ -36,7 +37,7 @@ pub(crate) struct CallLimits {
 
 impl Call {
     /// Parses three consecutive terms: the module, the function and the list of arguments.
-    pub(crate) fn parse(bytes: &[u8], limits: CallLimits) -> Result<Call, CallError> {
+    pub(crate) fn parse(account: &Account, bytes: &[u8], limits: CallLimits) -> Result<Call, CallError> {
         let mut reader = Reader(bytes);
         let mut next =
             || reader.term().ok_or_else(|| malformed("it is not in Erlang's external term format"));
@@ -49,13 +50,13 @@ impl Call {
         let arity = all.len();
         let arguments: Vec<Term<'_>> = all.take(ARITY_MAX + 1).collect();
         let mut parser = keys::Parser {
-            decoder: Decoder::new(limits.inflated_bytes_max),
+            decoder: Decoder::new(account.clone(), limits.inflated_bytes_max),
             operations_max: limits.operations_max,
         };
         if let Some(call) = parser.call(&module, &function, &arguments)? {
             return Ok(Call::Keys(call));
         }
-        if let Some(call) = admin::parse(&module, &function, &arguments, limits.operations_max)? {
+        if let Some(call) = admin::parse(account, &module, &function, &arguments, limits.operations_max)? {
             return Ok(Call::Admin(call));
         }
         let mut stack = Writer::default();

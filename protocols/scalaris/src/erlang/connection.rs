@@ -16,11 +16,11 @@ use crate::erlang::state::ServerState;
 use crate::erlang::term::Reader;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;
-use outbox::Outbox;
+use outbox::{Outbox, PendingCall};
 use proto::error::ApiError;
+use runtime::budget::{self, Class};
 use runtime::buffer::rewind;
 use runtime::event_loop::{AdmissionTicket, CoreHandle};
-use runtime::memory_budget::ConnectionQuota;
 use runtime::offload::INLINE_PARSE_BYTES_MAX;
 use runtime::task::poll_when_woken;
 use std::io;
@@ -44,7 +44,7 @@ struct Connection {
     server: Arc<ServerState>,
     core: CoreHandle,
     node: LocalNode,
-    quota: ConnectionQuota,
+
     outbox: Rc<Outbox>,
 }
 
@@ -64,9 +64,8 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let (socket, sending) = stream.into_split();
     let info = server.api.info_shared();
-    let outbox = Outbox::new(sending, slot, info.drain.guard());
-    let connection =
-        Rc::new(Connection { server, core, node, quota: ConnectionQuota::new(&info.memory_budget), outbox });
+    let outbox = Outbox::new(sending, budget::Connection::new(&info.budget), slot, info.drain.guard());
+    let connection = Rc::new(Connection { server, core, node, outbox });
     let mut frames = Frames { socket, buffer: BytesMut::with_capacity(READ_BYTES) };
     let ending = info.shutdown.run_until_cancelled(info.drain.expired(Instant::now()));
     // A frame that is dropped here has not started, so its client may send it to another node.
@@ -84,19 +83,21 @@ impl Frames {
             self.fill(LENGTH_BYTES).await?;
             let length = Reader(&self.buffer).number(LENGTH_BYTES).unwrap_or(0);
             self.buffer.advance(LENGTH_BYTES);
-            connection.outbox.wait_for_capacity().await;
+            let call = connection.outbox.begin_call().await;
             if length == 0 {
                 // Erlang ticks when it is idle, and Java only echoes ticks. Echoing suits both.
-                connection.outbox.send(vec![0; LENGTH_BYTES].into());
+                call.send(vec![0; LENGTH_BYTES]);
                 continue;
             }
+            connection.server.caller().iter().for_each(|caller| call.account.charge_to_user(caller));
+            call.account.charge_to_plain_keys();
             self.fill(length.min(INLINE_PARSE_BYTES_MAX)).await?;
             connection.core.wait_for_admission(&mut AdmissionTicket::default()).await;
             if length <= INLINE_PARSE_BYTES_MAX {
-                connection.dispatch_small(&self.buffer[..length]);
+                connection.dispatch_small(call, &self.buffer[..length]);
                 self.buffer.advance(length);
             } else {
-                Box::pin(timeout(LARGE_FRAME_TIME_MAX, self.read_large(length, &connection))).await??;
+                Box::pin(timeout(LARGE_FRAME_TIME_MAX, self.read_large(call, length, &connection))).await??;
             }
         }
     }
@@ -114,15 +115,19 @@ impl Frames {
     }
 
     /// Reads or skips a frame whose start is in the buffer.
-    async fn read_large(&mut self, length: usize, connection: &Rc<Connection>) -> io::Result<()> {
+    async fn read_large(
+        &mut self,
+        call: PendingCall,
+        length: usize,
+        connection: &Rc<Connection>,
+    ) -> io::Result<()> {
         let start = self.buffer.split_to(length.min(self.buffer.len()));
         let envelope = Envelope::parse(&start, &connection.node).unwrap_or_default();
-        let (reservation, bytes_max) =
-            (connection.quota.new_reservation(), connection.server.frame_bytes_max);
+        let bytes_max = connection.server.frame_bytes_max;
         let admitted = if length > bytes_max {
             Err(too_large("it has", length, bytes_max))
         } else {
-            reservation.grow(length).map_err(ApiError::from)
+            call.account.hold(Class::Requests, length).map_err(ApiError::from)
         };
         let is_kept = admitted.is_ok() && envelope.call.is_some();
         let mut frame = Vec::with_capacity(if is_kept { length } else { 0 });
@@ -136,7 +141,7 @@ impl Frames {
         if rest.limit() > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        connection.dispatch_large(envelope, admitted.map(|()| frame), reservation);
+        connection.dispatch_large(call, envelope, admitted.map(|()| frame));
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ use crate::erlang::error::CallError;
 use crate::erlang::state::ServerState;
 use crate::erlang::term::Writer;
 use crate::erlang::value::NonFinite;
+use runtime::budget::Account;
 use service::Api;
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ struct Execution<'a> {
 /// Returns the response frame for `call`, if its caller expects one.
 pub(crate) async fn respond(
     server: Arc<ServerState>,
+    account: Account,
     node_name: Arc<str>,
     responder: Responder,
     call: Result<Call, CallError>,
@@ -34,7 +36,7 @@ pub(crate) async fn respond(
     let non_finite = responder.non_finite();
     let mut result = Writer::default();
     let executed = async {
-        let (call, api) = (call?, server.api.on_behalf_of(server.caller()?));
+        let (call, api) = (call?, server.api.for_call(account, server.caller()?));
         let execution = Execution { api, server: &server, node_name: &node_name, non_finite };
         match call {
             Call::Keys(call) => execution.keys(call, &mut result).await?,

@@ -5,25 +5,26 @@ use crate::erlang::envelope::Envelope;
 use crate::erlang::handshake::{LocalNode, NameMessage};
 use crate::erlang::term::{Reader, Term, Writer};
 use crate::erlang::value::{Decoder, NonFinite, encoded_bytes_max, write_value};
+use runtime::budget::Account;
 use store::Value;
 
 const LIMITS: CallLimits = CallLimits { inflated_bytes_max: 64 << 20, operations_max: 1000 };
 
 /// Decodes `bytes` as a handshake, a frame, the arguments of a transaction, and a value. Panics only if a decoder violates its contract.
 #[doc(hidden)]
-pub fn fuzz(bytes: &[u8]) {
+pub fn fuzz(account: &Account, bytes: &[u8]) {
     NameMessage::parse(bytes);
     let envelope = Envelope::parse(bytes, &LocalNode::new("node1@localhost", 4));
     if let Some((responder, offset)) = envelope.and_then(|envelope| envelope.call)
-        && let Err(error) = Call::parse(&bytes[offset..], LIMITS)
+        && let Err(error) = Call::parse(account, &bytes[offset..], LIMITS)
     {
         responder.fail(&error);
     }
     let mut call = Writer::default();
-    drop(Call::parse(&call.atom("api_txc").atom("req_list").raw(bytes).0, LIMITS));
+    drop(Call::parse(account, &call.atom("api_txc").atom("req_list").raw(bytes).0, LIMITS));
     drop(call);
     let Some(term) = Reader(bytes).term() else { return };
-    let mut decoder = Decoder::new(LIMITS.inflated_bytes_max);
+    let mut decoder = Decoder::new(account.clone(), LIMITS.inflated_bytes_max);
     if let Ok(value) = decoder.unpack(term, Decoder::value) {
         assert_eq!(Value::try_from_bytes(value.as_bytes()).as_ref(), Ok(&value));
         let mut encoded = Writer::default();

@@ -1,6 +1,6 @@
 //! The state that all connections share.
 
-use crate::api::latencies::{Latencies, LatencySummary};
+use crate::api::latencies::{Latencies, LatencySummary, unix_seconds};
 use crate::erlang::call::CallLimits;
 use crate::erlang::name::NodeNames;
 use crate::erlang::nodes::ProcessNodes;
@@ -10,7 +10,6 @@ use core::time::Duration;
 use errors::Diagnostic;
 use service::Api;
 use std::sync::Arc;
-use telemetry::moment::Moment;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -49,8 +48,4 @@ impl ServerState {
     pub(crate) fn latencies(&self) -> Vec<LatencySummary> {
         self.latencies.summaries(unix_seconds())
     }
-}
-
-fn unix_seconds() -> u64 {
-    Moment::now().stable_unix_ms() / 1000
 }

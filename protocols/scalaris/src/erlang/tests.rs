@@ -47,7 +47,7 @@ fn parse(bytes: &[u8]) -> Term<'_> {
 }
 
 fn stored(bytes: &[u8]) -> Value {
-    Decoder::new(0).value(parse(bytes)).expect("within the limits")
+    Decoder::new(Default::default(), 0).value(parse(bytes)).expect("within the limits")
 }
 
 fn sent(value: &Value) -> Vec<u8> {
@@ -94,12 +94,12 @@ proptest! {
         for (at, byte) in changes {
             *at.get_mut(&mut term) = byte;
         }
-        crate::erlang::fuzz(&term);
+        crate::erlang::fuzz(&Default::default(), &term);
     }
 
     #[test]
     fn a_compressed_term_must_have_its_announced_size_and_fit_the_limit(term in any_term()) {
-        let unpack = |announced, limit| Decoder::new(limit).unpack(parse(&packed(&term, announced)), Decoder::value).ok();
+        let unpack = |announced, limit| Decoder::new(Default::default(), limit).unpack(parse(&packed(&term, announced)), Decoder::value).ok();
         prop_assert_eq!(unpack(term.len(), term.len()), Some(stored(&term)));
         prop_assert_eq!(unpack(term.len(), term.len() - 1), None);
         prop_assert_eq!(unpack(term.len() - 1, 1 << 20), None);
@@ -136,9 +136,9 @@ fn strings_are_told_from_lists_by_their_form() {
 fn nesting_is_limited_as_in_the_store() {
     let nested =
         |depth: usize| [[108, 0, 0, 0, 1].repeat(depth), vec![109, 0, 0, 0, 0], vec![106; depth]].concat();
-    assert!(Decoder::new(0).value(parse(&nested(DEPTH_MAX))).is_ok());
+    assert!(Decoder::new(Default::default(), 0).value(parse(&nested(DEPTH_MAX))).is_ok());
     for depth in [DEPTH_MAX + 1, 5000] {
-        assert!(Decoder::new(0).value(parse(&nested(depth))).is_err());
+        assert!(Decoder::new(Default::default(), 0).value(parse(&nested(depth))).is_err());
     }
 }
 

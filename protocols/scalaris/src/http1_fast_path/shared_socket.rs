@@ -8,7 +8,8 @@
 //! 2. The callback never blocks: bytes that the socket does not accept immediately are left to the task.
 
 use super::head::ResponseHeadWriter;
-use crate::endpoint::{CompletedCall, JsonRpc};
+use crate::endpoint::CompletedCall;
+use crate::server::Server;
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::pin::Pin;
@@ -31,7 +32,7 @@ pub(super) enum RemainingWork {
     Nothing,
     /// Write the rest of the response.
     Bytes(Vec<u8>),
-    All(Box<(Arc<JsonRpc>, CompletedCall)>),
+    All(Box<(Arc<Server>, CompletedCall)>),
 }
 
 pub(super) struct SharedSocket {
@@ -55,8 +56,9 @@ impl SharedSocket {
     }
 
     /// Handles the core's reply to the call in flight.
-    pub(super) fn on_reply(&self, now: Time, pages: Arc<JsonRpc>, replied: CompletedCall) {
-        let left = if self.is_parked.get() && replied.value_bytes() <= VALUE_BYTES_MAX {
+    pub(super) fn on_reply(&self, now: Time, pages: Arc<Server>, replied: CompletedCall) {
+        let left = if self.is_parked.get() && runtime::offload::value_bytes(&replied.reply) <= VALUE_BYTES_MAX
+        {
             let body = pages.render(replied);
             BUFFERS.with_borrow_mut(|(heads, answer)| {
                 heads.begin(answer, now, body.len(), false);

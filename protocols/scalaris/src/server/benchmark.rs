@@ -34,24 +34,20 @@ struct Measurements {
 }
 
 /// Deletes the benchmark's keys on drop, which also covers cancellation when the client disconnects.
-struct KeyCleanup<N: Node> {
-    node: N,
+struct KeyCleanup {
+    node: Node,
     runtime: Handle,
     keys: Vec<String>,
 }
 
-impl<N: Node> Drop for KeyCleanup<N> {
+impl Drop for KeyCleanup {
     fn drop(&mut self) {
         let (node, keys) = (self.node.clone(), core::mem::take(&mut self.keys));
         self.runtime.spawn(async move {
             for key in keys {
                 let change = Change::Delete { condition: Condition::Always };
                 let core_request = Request::Change { key: Key::new(key.as_bytes()), change };
-                let is_done = match node.submit(core_request).await {
-                    Ok(pending) => pending.await.is_ok(),
-                    Err(_) => false,
-                };
-                if !is_done {
+                if node.handle.request(core_request).await.is_err() {
                     tracing::debug!(key, "cannot delete a benchmark key: the node is stopping");
                 }
             }
@@ -59,7 +55,7 @@ impl<N: Node> Drop for KeyCleanup<N> {
     }
 }
 
-impl<N: Node> Server<N> {
+impl Server {
     pub(super) async fn benchmark(&self, call: BenchmarkCall) -> Result<Json, Error> {
         let _one = RUNNING.lock().await;
         let salt = getrandom::u64().unwrap_or(0);
@@ -115,7 +111,7 @@ impl<N: Node> Server<N> {
         let throughput = count / wall_s;
         let list = |j: Json| Json::Array(vec![j]);
         let aborts = || Json::integer(m.aborts);
-        let overlay = self.node.info().overlay_addr;
+        let overlay = self.node.info.overlay_addr;
         Json::object([
             (
                 "servers",

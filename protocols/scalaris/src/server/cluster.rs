@@ -2,11 +2,11 @@
 
 use super::{Server, ok};
 use crate::api::latencies::LatencySummary;
+use crate::api::latencies::unix_seconds;
 use crate::api::process::{ERLANG_VERSION, members_alive};
 use crate::call::MonitorCall;
 use crate::envelope::Error;
 use crate::json::Json;
-use crate::node::{Node, Process};
 use core::time::Duration;
 use messages::Request;
 use messages::api::MemberView;
@@ -17,10 +17,10 @@ const RING_SIZE_WAIT_MAX: Duration = Duration::from_secs(300);
 /// The polling interval for the ring's size.
 const RING_SIZE_PAUSE: Duration = Duration::from_millis(100);
 
-impl<N: Node> Server<N> {
+impl Server {
     /// The value reported as `scalaris_version`.
     pub(super) fn version(&self) -> Json {
-        Json::String(format!("kvnode {}", self.node.info().version))
+        Json::String(format!("kvnode {}", self.node.info.version))
     }
 
     /// The members that are alive.
@@ -31,7 +31,7 @@ impl<N: Node> Server<N> {
 
     /// The number of nodes in this process.
     pub(super) fn nodes_here(&self) -> usize {
-        1 + self.node.process().map_or(0, |p| p.names().len())
+        1 + self.node.info.virtual_nodes.as_ref().map_or(0, |p| p.names().len())
     }
 
     pub(super) async fn monitor(&self, call: MonitorCall) -> Result<Json, Error> {
@@ -49,7 +49,7 @@ impl<N: Node> Server<N> {
             }
             // Both report only this node's measurements.
             MonitorCall::NodePerformance | MonitorCall::ServicePerformance => {
-                Ok(ok(latencies_json(&self.latencies.summaries(self.node.seconds()))))
+                Ok(ok(latencies_json(&self.latencies.summaries(unix_seconds()))))
             }
         }
     }

@@ -1,27 +1,30 @@
 //! Operations on keys: auto-commit operations, transaction steps, and the delete that reports replica counts.
 
-use super::response_budget::ResponseBudget;
 use super::{Server, as_outcome};
 use crate::api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
+use crate::api::latencies::unix_seconds;
 use crate::api::log::Log;
 use crate::api::operation::{Edit, Operation, Outcome, Request};
 use crate::envelope::Error;
 use crate::error::unrepresentable_error;
 use crate::json::Json;
-use crate::node::Node;
 use crate::outcome::outcome_json;
 use crate::token::token_of_log;
+use crate::value::json_bytes;
 use core::time::Duration;
+use runtime::budget::Class;
 use service::limits::VALUES_BYTES_MAX;
 use store::Value;
 use tokio::time::Instant;
 
-impl<N: Node> Server<N> {
+impl Server {
     /// Executes one auto-commit operation.
     pub(super) async fn single(&self, key: &str, operation: &Operation) -> Result<Json, Error> {
         let began = Instant::now();
         let outcome = self.node.executor().operation(key, operation).await?;
         self.record_latency(began);
+        let _text =
+            self.node.handle.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes))?;
         outcome_json(&outcome).map_err(unrepresentable_error)
     }
 
@@ -34,7 +37,7 @@ impl<N: Node> Server<N> {
     pub(super) async fn commit_each(&self, operations: Vec<(String, Operation)>) -> Result<Json, Error> {
         self.node.executor().check_length(operations.len())?;
         let mut results = Vec::with_capacity(operations.len());
-        let (mut bytes, budget) = (0, ResponseBudget::default());
+        let mut bytes = 0;
         for some in operations.chunks(CONCURRENT_OPERATIONS_MAX) {
             let began = Instant::now();
             for (outcome, (key, _)) in self.node.executor().run_concurrently(some).await.into_iter().zip(some)
@@ -45,8 +48,8 @@ impl<N: Node> Server<N> {
                 results.push(if bytes > VALUES_BYTES_MAX {
                     omitted_result()
                 } else {
-                    let render = || Ok(outcome_json(&outcome).unwrap_or_else(|_| omitted_result()));
-                    budget.render(outcome.value_bytes(), render)?
+                    self.node.hold_results(outcome.value().map_or(0, json_bytes))?;
+                    outcome_json(&outcome).unwrap_or_else(|_| omitted_result())
                 });
             }
             self.record_latency(began);
@@ -57,9 +60,10 @@ impl<N: Node> Server<N> {
     /// A step of a transaction.
     pub(super) async fn req_list(&self, mut log: Log, requests: &[Request]) -> Result<Json, Error> {
         let began = Instant::now();
-        let budget = ResponseBudget::default();
+
         let render = |outcome: &Outcome| {
-            budget.render(outcome.value_bytes(), || outcome_json(outcome).map_err(unrepresentable_error))
+            self.node.hold_results(outcome.value().map_or(0, json_bytes))?;
+            outcome_json(outcome).map_err(unrepresentable_error)
         };
         let results = self.node.executor().req_list(&mut log, requests, render).await?;
         self.record_latency(began);
@@ -84,7 +88,7 @@ impl<N: Node> Server<N> {
 
     /// Records the latency of an operation.
     pub(super) fn record_latency(&self, began: Instant) {
-        self.latencies.record(self.node.seconds(), began.elapsed());
+        self.latencies.record(unix_seconds(), began.elapsed());
     }
 }
 

@@ -5,25 +5,18 @@ use crate::body::ContentKind;
 use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Error, Item, RpcResponses};
 use crate::json::Json;
-use crate::node::Node;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Version, header};
-use http_body_util::{BodyExt, LengthLimitError};
-use http_server::BODY_TIME_MAX;
-use http_server::body::read_to_end;
+use http_server::body::{BodyError, ClientBody};
+use runtime::budget::Class;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
-impl<N: Node> Server<N> {
+impl Server {
     /// Handles an HTTP request for `page`. It may leave part of the body unread.
-    pub async fn answer<B>(&self, page: Page, head: &Parts, body: &mut B) -> Response<String>
-    where
-        B: BodyExt + Send + Unpin,
-        B::Data: Send,
-        B::Error: Into<Box<dyn core::error::Error + Send + Sync>>,
-    {
+    pub(crate) async fn answer(&self, page: Page, head: &Parts, body: &mut ClientBody) -> Response<String> {
         let mut response = match head.method {
             Method::POST => self.post(page, head, body).await,
             Method::GET | Method::HEAD => respond(StatusCode::NOT_IMPLEMENTED, "\n"),
@@ -50,44 +43,41 @@ impl<N: Node> Server<N> {
     }
 
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
-    pub async fn answer_body(&self, page: Page, kind: ContentKind, body: &[u8]) -> String {
-        self.node.convert(body.len()).await;
-        let calls = envelope::calls_within(page, kind, body, &|bytes| self.node.reserve(bytes));
+    pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: &[u8]) -> String {
+        let calls = envelope::calls_within(page, kind, body, &|bytes| {
+            Ok(self.node.handle.account().hold(Class::Requests, bytes)?)
+        });
         self.answer_calls(calls).await
     }
 
     /// Returns the JSON response to a body that is already parsed.
-    pub async fn answer_calls(&self, calls: Calls) -> String {
-        let are_quick = match &calls {
-            Calls::One(item) => is_quick(item),
-            Calls::Batch(items) => items.iter().all(is_quick),
-        };
-        if !are_quick {
-            self.node.leave().await;
-        }
+    pub(crate) async fn answer_calls(&self, calls: Calls) -> String {
         envelope::body_of(&self.execute_calls(calls).await)
     }
 
-    async fn post<B>(&self, page: Page, head: &Parts, body: &mut B) -> Response<String>
-    where
-        B: BodyExt + Send + Unpin,
-        B::Data: Send,
-        B::Error: Into<Box<dyn core::error::Error + Send + Sync>>,
-    {
-        let limit = self.node.info().settings.jsonrpc_bytes_max;
+    async fn post(&self, page: Page, head: &Parts, body: &mut ClientBody) -> Response<String> {
+        let limit = self.node.info.settings.jsonrpc_bytes_max;
         // As in Scalaris, a chunked body is rejected. An oversized body is rejected without reading it.
         let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
-        let announced = body.size_hint().lower();
         let kind = ContentKind::of_header(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes));
-        if is_chunked || announced > u64::try_from(limit).unwrap_or(u64::MAX) {
+        if is_chunked {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
-        match read_to_end(body, limit, BODY_TIME_MAX).await {
-            Ok(Ok(body)) => respond(StatusCode::OK, self.answer_body(page, kind, &body).await),
-            Ok(Err(e)) if e.is::<LengthLimitError>() => closing(StatusCode::PAYLOAD_TOO_LARGE),
-            Ok(Err(_)) => closing(StatusCode::BAD_REQUEST),
-            Err(_) => closing(StatusCode::REQUEST_TIMEOUT),
+        match body.read_to_end(limit).await {
+            Ok(body) => respond(StatusCode::OK, self.answer_body(page, kind, &body).await),
+            Err(BodyError::TooLong(_)) => closing(StatusCode::PAYLOAD_TOO_LARGE),
+            Err(BodyError::Broken(_)) => closing(StatusCode::BAD_REQUEST),
+            Err(BodyError::Late) => closing(StatusCode::REQUEST_TIMEOUT),
+            Err(BodyError::OverBudget(report)) => crate::endpoint::refusal(&report),
         }
+    }
+}
+
+/// Whether the calls may run on the connection's thread.
+pub(crate) fn are_quick(calls: &Calls) -> bool {
+    match calls {
+        Calls::One(item) => is_quick(item),
+        Calls::Batch(items) => items.iter().all(is_quick),
     }
 }
 
@@ -117,7 +107,7 @@ fn is_quick(item: &Item) -> bool {
 }
 
 /// The response to an unauthenticated or unauthorized caller.
-pub fn refusal(code: StatusCode, error: Error) -> Response<String> {
+pub(crate) fn refusal(code: StatusCode, error: Error) -> Response<String> {
     let answer = envelope::answer(Json::Null, Err(error));
     respond(code, envelope::body_of(&RpcResponses::One(Some(answer))))
 }

@@ -4,19 +4,21 @@
 //! call merges the results. It works below the replication layer: a key is listed once per replica.
 
 use super::Server;
-use super::response_budget::{ResponseBudget, reserve_results};
 use crate::api::process::{ReplicaEntry, ReplicaListing};
 use crate::call::Page;
 use crate::envelope::Error;
 use crate::error::{refused, unrepresentable_error};
 use crate::json::{Json, parse};
 use crate::node::Node;
-use crate::value::{typed_of_value, value_of_typed};
+use crate::value::{json_bytes, typed_of_value, value_of_typed};
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
 use ring::Position;
+use runtime::handle::HandleError;
+use runtime::offload;
+use service::error::explain;
 use tokio::time::timeout;
 
 /// How long the other processes may take: [`LOCAL_TIMEOUT`], and the handshakes and the call over a distant link.
@@ -35,7 +37,7 @@ struct RangeScan {
     is_complete: bool,
 }
 
-impl<N: Node> Server<N> {
+impl Server {
     /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
     pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
         Ok(range_result(self.scan_ring(from, to).await?))
@@ -48,7 +50,7 @@ impl<N: Node> Server<N> {
         to: Position,
     ) -> Result<ReplicaListing, Diagnostic> {
         let mut found = self.scan_ring(from, to).await.map_err(diagnostic)?;
-        self.node.convert(found.bytes).await;
+        offload::charge(found.bytes).await;
         found.entries.sort_by_key(|(position, _)| *position);
         let count = found.entries.len();
         let entries: Vec<ReplicaEntry> = found.entries.into_iter().filter_map(replica_entry).collect();
@@ -57,7 +59,7 @@ impl<N: Node> Server<N> {
 
     async fn scan_ring(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        let mut queried = vec![self.node.info().client_addr];
+        let mut queried = vec![self.node.info.client_addr];
         let mut waiting = Vec::new();
         for m in self.members_alive().await? {
             match m.info.client_addr {
@@ -81,8 +83,8 @@ impl<N: Node> Server<N> {
                 found.is_complete = false;
                 continue;
             };
-            reserve_results(response.len())?;
-            self.node.convert(response.len()).await;
+            self.node.hold_results(response.len())?;
+            offload::charge(response.len()).await;
             match parse_response(&response) {
                 Some(remote) => {
                     let remote = remote?;
@@ -121,19 +123,24 @@ impl<N: Node> Server<N> {
 }
 
 /// Scans one node page by page. Returns false if the node stopped during the scan.
-async fn scan<N: Node>(node: &N, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
-    let (mut after, budget) = (None, ResponseBudget::default());
+async fn scan(node: &Node, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
+    let mut after = None;
     loop {
-        let Ok(pending) = node.submit(Request::Scan { from, to, after }).await else { return Ok(false) };
-        let Ok(reply) = pending.await else { return Ok(false) };
+        let reply = match node.handle.request(Request::Scan { from, to, after }).await {
+            Ok(reply) => reply,
+            Err(HandleError::OverBudget(report)) => return Err((*report).into()),
+            Err(_) => return Ok(false),
+        };
         let Reply::Scanned { keys, has_more } = reply else {
-            return Err(node.explain("", &reply));
+            return Err(explain("", &reply).into());
         };
         after = keys.last().map(|scanned| (scanned.position, scanned.key.clone()));
         for scanned in keys {
             let value_bytes = scanned.value.as_bytes().len();
             found.bytes += value_bytes;
-            found.entries.push((scanned.position, budget.render(value_bytes, || entry(&scanned))?));
+            offload::charge(value_bytes).await;
+            node.hold_results(json_bytes(&scanned.value) + scanned.key.as_bytes().len())?;
+            found.entries.push((scanned.position, entry(&scanned)?));
         }
         check_size(found)?;
         if !has_more || after.is_none() {

@@ -6,8 +6,8 @@ use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
 use crate::error::refused;
 use crate::json::Json;
-use crate::node::{Node, Process};
 use messages::api::NodeStatus;
+use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn process_name(overlay: SocketAddr) -> Json {
     Json::String(format!("kvnode_{}@{}", overlay.port(), overlay.ip()))
 }
 
-impl<N: Node> Server<N> {
+impl Server {
     pub(super) async fn vm(&self, call: VmCall) -> Result<Json, Error> {
         match call {
             VmCall::GetVersion => Ok(ok(self.version())),
@@ -32,7 +32,7 @@ impl<N: Node> Server<N> {
             VmCall::NumberOfNodes => Ok(ok(Json::integer(self.nodes_here()))),
             VmCall::GetNodes => {
                 let mut all = vec![self.status().await?.node.id.to_string()];
-                all.extend(self.node.process().into_iter().flat_map(|p| p.names()));
+                all.extend(self.node.info.virtual_nodes.as_ref().into_iter().flat_map(|p| p.names()));
                 Ok(ok(names(all)))
             }
             VmCall::AddNodes(n) => {
@@ -60,8 +60,8 @@ impl<N: Node> Server<N> {
         }
     }
 
-    fn process(&self) -> Result<&Arc<N::Process>, Error> {
-        self.node.process().ok_or_else(|| {
+    fn process(&self) -> Result<&Arc<VirtualNodes>, Error> {
+        self.node.info.virtual_nodes.as_ref().ok_or_else(|| {
             refused(
                 errors::NOT_IMPLEMENTED,
                 "this server does not start or stop nodes; nothing was changed",
@@ -72,8 +72,8 @@ impl<N: Node> Server<N> {
     }
 
     fn process_info(&self) -> Json {
-        let (overlay, client) = (self.node.info().overlay_addr, self.node.info().client_addr);
-        let uptime = self.node.info().started.elapsed().as_millis();
+        let (overlay, client) = (self.node.info.overlay_addr, self.node.info.client_addr);
+        let uptime = self.node.info.started.elapsed().as_millis();
         Json::object([
             ("scalaris_version", self.version()),
             ("erlang_version", Json::string(ERLANG_VERSION)),
@@ -89,7 +89,7 @@ impl<N: Node> Server<N> {
     async fn other_processes(&self, max: usize) -> Result<Json, Error> {
         let members = self.members_alive().await?;
         let others =
-            other_processes(&members, self.node.info().client_addr).into_iter().take(max).map(|other| {
+            other_processes(&members, self.node.info.client_addr).into_iter().take(max).map(|other| {
                 Json::object([
                     ("erlang_node", process_name(other.overlay_addr)),
                     ("ip", Json::String(other.client_addr.ip().to_string())),
@@ -102,7 +102,7 @@ impl<N: Node> Server<N> {
 
     /// How many nodes of other processes could take this one's data.
     async fn others_in_ring(&self) -> Result<usize, Error> {
-        let here = self.node.info().client_addr;
+        let here = self.node.info.client_addr;
         let members = self.members_alive().await?;
         Ok(members.iter().filter(|m| m.info.client_addr != Some(here)).count())
     }

@@ -6,13 +6,13 @@
 //!
 //! Source: RFC 9112, section 9.6.
 
-use super::ClientBody;
+use super::{ClientBody, Source};
 use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use http::Response;
-use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
 
@@ -24,26 +24,27 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Delays the response body until `body`, the unread rest of the request, ends. HTTP/2 does not need this.
-pub fn drain_request(answer: Response<Body>, mut body: ClientBody) -> Response<Body> {
-    if !body.is_http1() || body.is_end_stream() {
-        return answer;
+pub fn drain_request(answer: Response<Body>, body: ClientBody) -> Response<Body> {
+    match body.source {
+        Source::Http1(rest) if !rest.is_end_stream() => {
+            answer.map(|answer| Body::new(DrainingBody::new(answer, rest)))
+        }
+        Source::Http1(_) | Source::Http2(..) => answer,
     }
-    body.stop_accounting();
-    answer.map(|a| Body::new(DrainingBody::new(a, body)))
 }
 
 /// A response body that first drains the request.
 struct DrainingBody {
     answer: Body,
     /// None once it has ended, or enough of it was read.
-    request: Option<ClientBody>,
+    request: Option<Incoming>,
     discarded_bytes: usize,
     until: Instant,
     silence: Pin<Box<Sleep>>,
 }
 
 impl DrainingBody {
-    fn new(answer: Body, request: ClientBody) -> DrainingBody {
+    fn new(answer: Body, request: Incoming) -> DrainingBody {
         let (until, silence) = (Instant::now() + TIME_MAX, Box::pin(sleep(SILENCE_MAX)));
         DrainingBody { answer, request: Some(request), discarded_bytes: 0, until, silence }
     }

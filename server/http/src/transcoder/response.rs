@@ -9,9 +9,8 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost_reflect::MessageDescriptor;
 use proto::error::ApiError;
-use runtime::memory_budget::{ConnectionQuota, MemoryBudget};
-use runtime::{offload, request_budget};
-use std::sync::Arc;
+use runtime::budget::{Account, Class};
+use runtime::offload;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -29,7 +28,7 @@ struct Lines {
     transcoder: Transcoder,
     kind: MessageDescriptor,
     format: StreamFormat,
-    quota: ConnectionQuota,
+    account: Account,
     /// The message that was read before the response began.
     first: Option<Bytes>,
     rest: ResponseReader,
@@ -43,25 +42,33 @@ impl Lines {
         };
         let Some(message) = message else { return Ok(None) };
         let (transcoder, kind, envelope) = (self.transcoder.clone(), self.kind.clone(), self.format.envelope);
-        let reservation = self.quota.new_reservation();
-        let line = offload::run_blocking_if_large(message.len(), move || {
-            transcoder.write(&kind, message, envelope, &|bytes| reservation.grow_for_response(bytes))
+        let (account, waiting) = (
+            self.account.clone(),
+            self.account.reserve(Class::Responses, message.len()).map_err(ApiError::from)?,
+        );
+        let line = offload::convert_if_large(&self.account, message.len(), move || {
+            drop(waiting);
+            let line =
+                transcoder.write(&kind, message, envelope, &|bytes| account.hold(Class::Responses, bytes));
+            account.settle();
+            line
         });
         Ok(Some(line.await.map_err(ApiError::from)?.into()))
     }
 }
 
 impl Transcoder {
-    /// The JSON of a unary call's response, followed by `end`. Its memory is added to the current call's.
+    /// The JSON of a unary call's response, followed by `end`. Its memory is held until the call is answered.
     pub async fn unary(
         &self,
         kind: &MessageDescriptor,
         response: Response<Body>,
         end: &str,
+        account: &Account,
     ) -> Result<Bytes, Status> {
         let message = ResponseReader::new(response).next().await?.unwrap_or_default();
         offload::charge(message.len()).await;
-        let text = self.write(kind, message, ["", end], &request_budget::reserve_response);
+        let text = self.write(kind, message, ["", end], &|bytes| account.hold(Class::Responses, bytes));
         Ok(text.map_err(ApiError::from)?.into())
     }
 
@@ -71,12 +78,11 @@ impl Transcoder {
         kind: MessageDescriptor,
         response: Response<Body>,
         format: StreamFormat,
-        budget: &Arc<MemoryBudget>,
+        account: Account,
     ) -> Result<Body, Status> {
         let mut rest = ResponseReader::new(response);
         let first = rest.next().await?;
-        let quota = ConnectionQuota::new(budget);
-        let lines = Lines { transcoder: self.clone(), kind, format, quota, first, rest };
+        let lines = Lines { transcoder: self.clone(), kind, format, account, first, rest };
         let frames = stream::unfold(Some(lines), |lines| async {
             let mut lines = lines?;
             let (line, lines) = match lines.next().await {

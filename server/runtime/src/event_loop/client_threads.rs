@@ -18,6 +18,7 @@ use tracing::debug;
 
 /// Connections that an IO thread has been given and has not begun to serve. Further ones stay in the listen backlog.
 const ARRIVALS_MAX: usize = 16;
+const PEER_CONVERSIONS_MAX: usize = 2;
 
 /// Starts to serve a connection on the current thread.
 type Arrival = Box<dyn FnOnce(CoreHandle) + Send>;
@@ -147,9 +148,12 @@ impl IoThreadSetup {
     }
 }
 
-/// The runtime of a thread that serves sockets. Large calls will move off the current thread.
+/// The runtime of a thread that serves sockets. Its blocking threads convert large peer messages.
 pub(super) fn local_runtime() -> io::Result<LocalRuntime> {
-    offload::mark_event_loop_thread();
     let mut runtime = Builder::new_current_thread();
-    runtime.enable_all().thread_keep_alive(offload::THREAD_KEEP_ALIVE).build_local(LocalOptions::default())
+    runtime
+        .max_blocking_threads(PEER_CONVERSIONS_MAX)
+        .enable_all()
+        .thread_keep_alive(offload::THREAD_KEEP_ALIVE)
+        .build_local(LocalOptions::default())
 }

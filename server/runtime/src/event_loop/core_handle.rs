@@ -7,8 +7,7 @@ use super::clock::CachedClock;
 use super::io_loop::IoLoop;
 use super::waiter::{ReplyHandler, Submission};
 use super::{AdmissionTicket, EventLoop, ReplyCallback};
-use crate::tenant::Tenant;
-use auth::Caller;
+use crate::budget::Account;
 use core::future::poll_fn;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -75,32 +74,37 @@ impl CoreHandle {
         poll_fn(|context| self.poll_admit(self.cached_now(), ticket, context)).await;
     }
 
-    /// Submits a request for a tenant, or for the node itself. `callback` gets the reply, or an error if none arrives within `timeout`.
+    /// Submits a request on an account. `callback` gets the reply, or an error if none arrives within `timeout`.
     #[inline]
     pub fn submit(
         &self,
-        tenant: Option<Tenant>,
+        account: &Account,
         request: Request,
         parent: Option<TraceParent>,
         timeout: Option<Duration>,
         callback: ReplyCallback,
     ) {
-        let submission = Submission { request, tenant, parent, began: self.now(), timeout };
+        let (tenant, waited) = account.begin_operation(&request);
+        let submission = Submission { request, tenant, waited, parent, began: self.now(), timeout };
         match &self.0 {
             Link::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
             Link::Batched(io_loop) => io_loop.submit(submission, callback),
         }
     }
 
-    /// Submits an unauthenticated client's request without a deadline. `callback` also gets the times of the request and the reply.
-    pub fn submit_timed(&self, request: Request, callback: impl FnOnce(Reply, Time, Time) + 'static) {
-        let tenant = Tenant::of_request(&Caller::UNAUTHENTICATED, &request);
+    /// Submits a request without a deadline. `callback` also gets the times of the request and the reply.
+    pub fn submit_timed(
+        &self,
+        account: &Account,
+        request: Request,
+        callback: impl FnOnce(Reply, Time, Time) + 'static,
+    ) {
         let (clock, began) = (self.clock().source(), self.now());
         let answer = move |reply| {
             if let Ok(reply) = reply {
                 callback(reply, began, clock.now());
             }
         };
-        self.submit(tenant, request, None, None, Box::new(answer));
+        self.submit(account, request, None, None, Box::new(answer));
     }
 }

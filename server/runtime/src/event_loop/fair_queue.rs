@@ -7,11 +7,11 @@
 //! 1. A tenant that is alone is never delayed.
 //! 2. A tenant's operations start in the order of their arrival, and tenants that wait take turns.
 //! 3. A tenant that shares the node starts operations only while it has less than half of the places in the core that the others
-//!    leave. The same rule bounds its queue, in count and in bytes.
+//!    leave. The same rule bounds its queue, whose bytes count to the calls' accounts.
 //! 4. Operations that are stuck, as in a partition without a quorum, stop counting towards the window after two periods.
 
 use super::window::Window;
-use crate::tenant::Tenant;
+use crate::budget::Tenant;
 use core::time::Duration;
 use messages::RequestId;
 use ring::Time;
@@ -22,14 +22,11 @@ use std::collections::VecDeque;
 const ACTIVE_TIME: Duration = Duration::from_secs(1);
 /// The unit in which the age of operations in flight is measured.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The size of all waiting requests. One request of each tenant may exceed it.
-const WAITING_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug)]
 struct Waiting<T> {
     id: RequestId,
     since: Time,
-    bytes: usize,
     operation: T,
 }
 
@@ -40,13 +37,12 @@ struct TenantState<T> {
     recent: [usize; 2],
     window: Window,
     waiting: VecDeque<Waiting<T>>,
-    waiting_bytes: usize,
 }
 
 impl<T> Default for TenantState<T> {
     fn default() -> TenantState<T> {
         let (window, waiting) = Default::default();
-        TenantState { in_flight: 0, recent: [0; 2], window, waiting, waiting_bytes: 0 }
+        TenantState { in_flight: 0, recent: [0; 2], window, waiting }
     }
 }
 
@@ -84,7 +80,6 @@ pub(super) struct FairQueue<T> {
     /// The tenants with waiting operations, in the order of their turns.
     turns: VecDeque<Tenant>,
     waiting_count: usize,
-    waiting_bytes: usize,
     /// The tenant of the latest operation, and its time.
     latest: Option<(Tenant, Time)>,
     /// Until then, more than one tenant is active.
@@ -95,7 +90,7 @@ pub(super) struct FairQueue<T> {
 
 impl<T> FairQueue<T> {
     /// A queue for a core that takes `operations_max` operations. An operation is refused after it has waited for `wait_max`.
-    pub(super) fn new((operations_max, wait_max): (usize, Duration)) -> FairQueue<T> {
+    pub(super) fn new(operations_max: usize, wait_max: Duration) -> FairQueue<T> {
         FairQueue {
             operations_max,
             wait_max,
@@ -103,7 +98,6 @@ impl<T> FairQueue<T> {
             in_flight: FxHashMap::default(),
             turns: VecDeque::new(),
             waiting_count: 0,
-            waiting_bytes: 0,
             latest: None,
             shared_until: Time(0),
             period: 0,
@@ -140,26 +134,15 @@ impl<T> FairQueue<T> {
         now < self.shared_until || self.turns.iter().any(is_another)
     }
 
-    /// Queues an operation. Returns false if the tenant's queue is full.
-    pub(super) fn push(
-        &mut self,
-        now: Time,
-        tenant: Tenant,
-        id: RequestId,
-        bytes: usize,
-        operation: T,
-    ) -> bool {
+    /// Queues an operation that arrived at `since`. Returns false if the tenant's queue is full.
+    pub(super) fn push(&mut self, since: Time, tenant: Tenant, id: RequestId, operation: T) -> bool {
         let state = self.tenants.entry(tenant).or_default();
         if state.waiting.is_empty() {
             self.turns.push_back(tenant);
-        } else if state.waiting.len() >= self.operations_max.saturating_sub(self.waiting_count)
-            || state.waiting_bytes + 2 * bytes > WAITING_BYTES_MAX.saturating_sub(self.waiting_bytes)
-        {
+        } else if state.waiting.len() >= self.operations_max.saturating_sub(self.waiting_count) {
             return false;
         }
-        state.waiting.push_back(Waiting { id, since: now, bytes, operation });
-        state.waiting_bytes += bytes;
-        self.waiting_bytes += bytes;
+        state.waiting.push_back(Waiting { id, since, operation });
         self.waiting_count += 1;
         true
     }
@@ -177,9 +160,7 @@ impl<T> FairQueue<T> {
             if !state.waiting.is_empty() {
                 self.turns.push_back(tenant);
             }
-            if let Some(Waiting { id, bytes, operation, .. }) = first {
-                state.waiting_bytes -= bytes;
-                self.waiting_bytes -= bytes;
+            if let Some(Waiting { id, operation, .. }) = first {
                 self.waiting_count -= 1;
                 return Some(if is_late { Turn::Refuse(id) } else { Turn::Start(id, tenant, operation) });
             }
@@ -237,8 +218,8 @@ mod tests {
     use super::super::window::WINDOW_MIN;
     use super::*;
 
-    const NOISY: Tenant = Tenant(1);
-    const QUIET: Tenant = Tenant(2);
+    const NOISY: Tenant = Tenant { user: 1, key_space: 1 };
+    const QUIET: Tenant = Tenant { user: 2, key_space: 1 };
     const WAIT_MAX: Duration = Duration::from_secs(5);
 
     struct Node {
@@ -251,7 +232,7 @@ mod tests {
 
     impl Node {
         fn new(operations_max: usize) -> Node {
-            let queue = FairQueue::new((operations_max, WAIT_MAX));
+            let queue = FairQueue::new(operations_max, WAIT_MAX);
             Node { queue, now: Time(0), id_last: 0, core: VecDeque::new(), refused: 0 }
         }
 
@@ -260,13 +241,13 @@ mod tests {
             self.core.push_back((id, tenant));
         }
 
-        fn submit(&mut self, tenant: Tenant, count: usize, bytes: usize) {
+        fn submit(&mut self, tenant: Tenant, count: usize) {
             for _ in 0..count {
                 self.id_last += 1;
                 let id = RequestId(self.id_last);
                 if self.queue.arrive(self.now, tenant) {
                     self.start(id, tenant);
-                } else if !self.queue.push(self.now, tenant, id, bytes, ()) {
+                } else if !self.queue.push(self.now, tenant, id, ()) {
                     self.refused += 1;
                 }
             }
@@ -294,12 +275,12 @@ mod tests {
     #[test]
     fn a_tenant_is_limited_only_while_another_is_active() {
         let mut node = Node::new(65_536);
-        node.submit(QUIET, 1, 0);
+        node.submit(QUIET, 1);
         node.answer();
-        node.submit(NOISY, 1000, 0);
+        node.submit(NOISY, 1000);
         assert_eq!(node.core.len(), WINDOW_MIN);
         node.pass(ACTIVE_TIME);
-        node.submit(NOISY, 1000, 0);
+        node.submit(NOISY, 1000);
         assert_eq!(node.core.len(), 2000);
         assert!(node.core.iter().map(|(id, _)| id.0).is_sorted());
     }
@@ -307,12 +288,12 @@ mod tests {
     #[test]
     fn one_client_waits_behind_a_few_of_another_tenants_thousand() {
         let mut node = Node::new(65_536);
-        node.submit(NOISY, 1000, 0);
+        node.submit(NOISY, 1000);
         for round in 0..1000 {
-            node.submit(QUIET, 1, 0);
+            node.submit(QUIET, 1);
             let mut ahead = 0;
             while node.answer().1 == NOISY {
-                node.submit(NOISY, 1, 0);
+                node.submit(NOISY, 1);
                 ahead += 1;
             }
             assert!(round == 0 || (WINDOW_MIN..=3 * WINDOW_MIN).contains(&ahead), "{round}: {ahead}");
@@ -323,20 +304,20 @@ mod tests {
     #[test]
     fn a_tenant_that_finds_the_core_full_gets_the_next_free_place() {
         let mut node = Node::new(16);
-        node.submit(NOISY, 16, 0);
-        node.submit(QUIET, 1, 0);
-        node.submit(NOISY, 100, 0);
+        node.submit(NOISY, 16);
+        node.submit(QUIET, 1);
+        node.submit(NOISY, 100);
         assert_eq!((node.core.len(), node.refused), (16, 92));
         node.answer();
         assert_eq!(node.core.back().map(|(_, tenant)| *tenant), Some(QUIET));
     }
 
     #[test]
-    fn a_queue_is_bounded_in_bytes_and_in_time_and_stuck_operations_do_not_block_it() {
+    fn a_queue_is_bounded_in_time_and_stuck_operations_do_not_block_it() {
         let mut node = Node::new(65_536);
-        node.submit(QUIET, 1, 0);
-        node.submit(NOISY, 1000, 1 << 20);
-        assert_eq!(node.queue.waiting_bytes, WAITING_BYTES_MAX / 2);
+        node.submit(QUIET, 1);
+        node.submit(NOISY, 1000);
+        node.queue.shared_until = Time(u64::MAX);
         node.pass(PERIOD);
         node.pass(PERIOD);
         assert_eq!(node.core.len(), 1 + 2 * WINDOW_MIN);
@@ -346,6 +327,6 @@ mod tests {
             node.answer();
         }
         node.pass(PERIOD);
-        assert!(node.queue.tenants.is_empty() && node.queue.waiting_bytes == 0);
+        assert!(node.queue.tenants.is_empty() && node.queue.waiting_count == 0);
     }
 }

@@ -198,7 +198,13 @@ mod tests {
                 let (mut ticket, key) = (AdmissionTicket::default(), Key::new(&vec![b'k'; key_bytes]));
                 for _ in 0..TOTAL {
                     core.wait_for_admission(&mut ticket).await;
-                    core.submit(None, Request::Get { key: key.clone() }, None, None, Box::new(drop));
+                    core.submit(
+                        &Default::default(),
+                        Request::Get { key: key.clone() },
+                        None,
+                        None,
+                        Box::new(drop),
+                    );
                 }
             });
             sleep(Duration::from_secs(1)).await;

@@ -162,14 +162,14 @@ async fn run_with(
 /// Forwards requests from other threads to the core until all senders are dropped.
 async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, core: CoreHandle) {
     let mut ticket = AdmissionTicket::with_priority();
-    while let Some(QueuedRequest { request, tenant, parent, reply }) = calls.recv().await {
+    while let Some(QueuedRequest { request, account, queued_at, parent, reply }) = calls.recv().await {
         core.wait_for_admission(&mut ticket).await;
         let answer = move |answered| {
             if let Ok(answered) = answered {
-                // The caller may have stopped waiting.
-                let _ = reply.send(answered);
+                reply.send(answered);
             }
         };
-        core.submit(tenant, request, parent, None, Box::new(answer));
+        account.add_wait(queued_at.elapsed());
+        core.submit(&account, request, parent, None, Box::new(answer));
     }
 }

@@ -1,6 +1,6 @@
 //! Callers that wait for a reply from the core.
 
-use crate::tenant::Tenant;
+use crate::budget::Tenant;
 use core::time::Duration;
 use messages::collections::Query;
 use messages::keys::KeyQuery;
@@ -29,6 +29,8 @@ pub(super) struct Submission {
     pub(super) tenant: Option<Tenant>,
     pub(super) parent: Option<TraceParent>,
     pub(super) began: Time,
+    /// How long it had waited in queues by then.
+    pub(super) waited: Duration,
     pub(super) timeout: Option<Duration>,
 }
 

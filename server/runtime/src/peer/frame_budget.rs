@@ -1,6 +1,6 @@
 //! Bounds the memory used by large peer frames, and counts it against the node's memory budget.
 
-use crate::memory_budget::{ConnectionQuota, MemoryBudget, Reservation};
+use crate::budget::{Account, Budget, Class, Grant};
 use crate::task;
 use core::time::Duration;
 use std::sync::Arc;
@@ -17,21 +17,21 @@ const HOLD_MAX: Duration = Duration::from_millis(400);
 pub(super) struct FrameBudget {
     free: Arc<Semaphore>,
     all: u32,
-    quota: ConnectionQuota,
+    pub(super) account: Account,
 }
 
 /// The memory held by one large frame, released on drop.
 #[derive(Debug)]
 pub(super) struct FramePermit {
     _held: Option<oneshot::Sender<()>>,
-    _reservation: Reservation,
+    _grant: Grant,
 }
 
 impl FrameBudget {
-    pub(super) fn new(bytes_max: usize, budget: &Arc<MemoryBudget>) -> FrameBudget {
+    pub(super) fn new(bytes_max: usize, budget: &Arc<Budget>) -> FrameBudget {
         let all = u32::try_from(bytes_max / PERMIT_BYTES).unwrap_or(u32::MAX).max(1);
         let free = Semaphore::new(usize::try_from(all).unwrap_or(1).min(Semaphore::MAX_PERMITS));
-        FrameBudget { free: Arc::new(free), all, quota: ConnectionQuota::new(budget) }
+        FrameBudget { free: Arc::new(free), all, account: Account::of_node(budget) }
     }
 
     /// Waits until `bytes` fit. A frame larger than the whole budget waits until it is the only one.
@@ -44,17 +44,17 @@ impl FrameBudget {
             let _ = timeout(HOLD_MAX, released).await;
             drop(permits);
         });
-        FramePermit { _held: Some(held), _reservation: self.charge(bytes) }
+        FramePermit { _held: Some(held), _grant: self.charge(bytes) }
     }
 
     /// Takes memory whether it fits or not. The caller must hold only a few frames at a time.
     pub(super) fn exceed(&self, bytes: usize) -> FramePermit {
-        FramePermit { _held: None, _reservation: self.charge(bytes) }
+        FramePermit { _held: None, _grant: self.charge(bytes) }
     }
 
     /// Counts bytes against the node's memory, without waiting.
-    pub(super) fn charge(&self, bytes: usize) -> Reservation {
-        self.quota.force_reserve(bytes)
+    pub(super) fn charge(&self, bytes: usize) -> Grant {
+        self.account.force(Class::Peers, bytes)
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_frames_wait_for_memory_and_an_oversized_one_runs_alone() {
-        let budget = Arc::new(MemoryBudget::default());
+        let budget = Arc::new(Budget::default());
         let frames = FrameBudget::new(10 << 20, &budget);
         let wait = HOLD_MAX / 4;
         let (a, b) = (frames.acquire(4 << 20).await, frames.acquire(4 << 20).await);
@@ -79,7 +79,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_frame_that_is_stuck_delays_other_links_only_briefly() {
-        let memory = Arc::<MemoryBudget>::default();
+        let memory = Arc::<Budget>::default();
         let budget = FrameBudget::new(1 << 20, &memory);
         let _stuck = budget.acquire(1 << 20).await;
         let other = timeout(2 * HOLD_MAX, budget.acquire(1 << 20)).await;

@@ -99,7 +99,7 @@ impl Link {
         {
             let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
             let attachment =
-                Attachment { trace, _reservation: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
+                Attachment { trace, _grant: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
             state.push(HeldMessage { to, size_bytes, message, attachment }, peers);
         }
         state.recount(peers);

@@ -4,7 +4,7 @@ use super::fragment::{CHANNELS, FragmentHeader};
 use super::frame_budget::FramePermit;
 use super::{PeerInput, PeerInputHandler, Peers, frame};
 use crate::buffer::rewind;
-use crate::offload::{is_large, run_blocking_if_large};
+use crate::offload::{convert_if_large, is_large};
 use bytes::{Buf, Bytes, BytesMut};
 use core::time::Duration;
 use messages::api::AddressReport;
@@ -148,7 +148,7 @@ impl Receiver<'_> {
             Some(header) => decode_frame_within(header.unpack(bytes)?, decoded_bytes_max),
             None => decode_frame_within(bytes, decoded_bytes_max),
         };
-        let frame = run_blocking_if_large(size_bytes, decode).await?;
+        let frame = convert_if_large(&self.peers.inbound.account, size_bytes, decode).await?;
         if frame.unknown > 0 && self.peers.may_log(self.sender.addr.ip(), "undecodable") {
             let (messages, fix) = (frame.unknown, "report this with the versions of both nodes");
             error!(peer = %self.sender, messages, fix, "dropped peer messages that cannot be decoded");

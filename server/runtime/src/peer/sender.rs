@@ -10,7 +10,7 @@ use super::frame::{FrameBuffer, HEAD_BYTES};
 use super::frame_budget::FramePermit;
 use super::unsent_limit::UnsentLimit;
 use super::writer::Writer;
-use crate::memory_budget::Reservation;
+use crate::budget::Grant;
 use crate::offload;
 use bytes::{Buf, Bytes};
 use core::time::Duration;
@@ -37,7 +37,7 @@ const WRITTEN_AT_ONCE_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Attachment {
     pub(super) trace: Option<Trace>,
     /// The memory of a message that is relayed for another node. This node's own share their values with its logs.
-    pub(super) _reservation: Option<Reservation>,
+    pub(super) _grant: Option<Grant>,
 }
 
 /// A batch that has to be encoded as a frame of its own.
@@ -65,7 +65,10 @@ impl EncodeJob {
     pub(super) async fn run(self, peers: Arc<Peers>) -> EncodedFrame {
         let size_bytes = self.batch.size_bytes;
         let permit = peers.outbound.acquire(size_bytes).await;
-        offload::run_blocking_if_large(size_bytes, move || self.encode(&peers, Some(permit))).await
+        offload::convert_if_large(&peers.outbound.account.clone(), size_bytes, move || {
+            self.encode(&peers, Some(permit))
+        })
+        .await
     }
 
     fn encode(self, peers: &Peers, _permit: Option<FramePermit>) -> EncodedFrame {

@@ -2,7 +2,7 @@
 
 use super::frame_budget::FrameBudget;
 use super::{PeerError, PeerOptions};
-use crate::memory_budget::MemoryBudget;
+use crate::budget::Budget;
 use crate::node_tls::NodeTls;
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -47,7 +47,7 @@ pub struct Peers {
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
     traffic: Arc<Traffic>,
-    memory_budget: Arc<MemoryBudget>,
+    budget: Arc<Budget>,
     /// Memory budgets for large inbound and outbound frames.
     pub(super) inbound: FrameBudget,
     pub(super) outbound: FrameBudget,
@@ -57,21 +57,21 @@ pub struct Peers {
 impl Peers {
     /// Creates the shared state for the node `me`.
     pub fn new(me: NodeRef, options: PeerOptions) -> Arc<Peers> {
-        let memory_budget = Arc::default();
+        let budget = Arc::default();
         let started = options.started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let started_unix_ms = u64::try_from(started.as_millis()).unwrap_or(u64::MAX);
         Arc::new(Peers {
             me,
             identity: Identity { ring_name: options.ring_name.clone(), started_unix_ms },
             duplicate: watch::Sender::new(None),
-            inbound: FrameBudget::new(options.inbound_bytes_max, &memory_budget),
-            outbound: FrameBudget::new(options.outbound_bytes_max, &memory_budget),
+            inbound: FrameBudget::new(options.inbound_bytes_max, &budget),
+            outbound: FrameBudget::new(options.outbound_bytes_max, &budget),
             options,
             ring: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             problems: Mutex::new(BTreeMap::new()),
             traffic: Arc::default(),
-            memory_budget,
+            budget,
             warned_at: Mutex::new(BTreeMap::new()),
         })
     }
@@ -87,8 +87,8 @@ impl Peers {
     }
 
     /// The node's memory budget, which peer frames share with client requests and data.
-    pub fn memory_budget(&self) -> &Arc<MemoryBudget> {
-        &self.memory_budget
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.budget
     }
 
     /// The traffic counters.

@@ -144,7 +144,8 @@ impl Api {
             step: load(Vec::new()),
         })?;
         let source = if r.source.is_empty() { collection.clone() } else { Key::new(r.source.as_bytes()) };
-        let mut entries = if r.block.is_empty() { Vec::new() } else { decode_block(r.block).await? };
+        let mut entries =
+            if r.block.is_empty() { Vec::new() } else { decode_block(self.account(), r.block).await? };
         entries.retain(|entry| backup::is_of_collection(entry, &source));
         self.administer(&collection, load(entries)).await.map(drop)
     }

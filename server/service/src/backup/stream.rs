@@ -157,8 +157,9 @@ impl Api {
             }
             pending = if is_last { None } else { Some(next().await.map_err(closed)?) };
             let bytes = entries.iter().map(BackupEntry::size_bytes).sum();
-            let written =
-                offload::run_blocking_if_large(bytes, move || writer.write(&entries).map(|()| writer));
+            let written = offload::convert_if_large(self.account(), bytes, move || {
+                writer.write(&entries).map(|()| writer)
+            });
             writer = written.await.map_err(|e| e.diagnose("the backup"))?;
         }
         let entries = writer.counts().total();

@@ -4,8 +4,10 @@
 //! leader omits them, and they are fetched here with paged reads at the revision before.
 
 use super::{CollectionError, Collections};
+use auth::Caller;
 use messages::Failure;
 use messages::collections::{Query, QueryData};
+use runtime::budget::Work;
 use std::collections::BTreeMap;
 use store::collection::{CollectionItem, KeyEvent, KeyRange, RangeEnd, RangeQuery, RevisionEvents};
 use store::{Key, StoreError};
@@ -78,14 +80,17 @@ impl Collections {
         Ok(())
     }
 
-    /// The first changes after a revision, or an empty batch if the ring is unavailable.
+    /// The first changes after a revision, or an empty batch if the ring is unavailable. It has the changes of all keys,
+    /// whatever the caller may read.
     pub async fn history(
         &self,
         collection: &Key,
         after: u64,
         include_previous: bool,
     ) -> Result<WatchBatch, CollectionError> {
-        match self.changes(collection, after, include_previous).await {
+        // A watch has no deadline.
+        let _slot = self.account().wait_for(Work::History, false).await;
+        match self.on_behalf_of(Caller::default()).changes(collection, after, include_previous).await {
             Err(CollectionError::Failure(f))
                 if !matches!(f, Failure::KeyTooLong { .. } | Failure::KeyReserved) =>
             {

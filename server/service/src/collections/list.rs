@@ -3,6 +3,8 @@
 use super::range::{LARGE_BYTES, count_fitting, size_bytes};
 use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX};
 use messages::collections::{Query, QueryData};
+use runtime::budget::{Class, Work};
+use runtime::handle::HandleError;
 use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery};
 use store::{Key, StoreError};
 
@@ -38,7 +40,8 @@ impl Collections {
             if next.limit == 0 || next.projection == Projection::Count { u64::MAX } else { next.limit };
         let page_bytes_max = (next.limit > 0).then(|| self.size_limits().page_bytes);
         next.limit = 0;
-        let (mut listed, mut bytes, mut permit) = (KeyListing::default(), 0, None);
+        let (mut listed, mut bytes, mut slot) = (KeyListing::default(), 0, None);
+        let mut grant = self.account().grant(Class::Responses);
         let (mut scan, first_revision) = (None, next.revision);
         loop {
             // One extra key shows whether more follow. Tombstones also count towards the page's budget.
@@ -68,15 +71,16 @@ impl Collections {
                 return Err(CollectionError::ResponseTooLarge);
             }
             let Some(from) = page.next else { return Ok(listed) };
-            scan = scan.or_else(|| self.try_scan_permit(collection));
+            scan = scan.or_else(|| self.try_enter(Work::Scan));
             if scan.is_none() {
                 // Any number of listings may wait, so they keep no page, and read the first one again.
                 (listed, bytes, next.revision) = (KeyListing::default(), 0, first_revision);
-                scan = Some(self.scan_permit(collection).await);
+                scan = Some(self.enter(Work::Scan, collection).await?);
                 continue;
             }
-            if permit.is_none() && bytes > LARGE_BYTES {
-                permit = Some(self.large_ranges.acquire(self.tenant(collection)).await);
+            grant.resize(bytes).map_err(HandleError::over_budget)?;
+            if slot.is_none() && bytes > LARGE_BYTES {
+                slot = Some(self.enter(Work::LargeRange, collection).await?);
             }
             next.span.from = from;
         }

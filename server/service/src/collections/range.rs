@@ -8,13 +8,15 @@
 
 use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page};
 use messages::collections::QueryData;
+use runtime::budget::{Class, Work};
+use runtime::handle::HandleError;
 use store::collection::{
     CollectionItem, KeyRange, Op, Projection, RangeOrder, RangePage, RangeQuery, RangeResult, Txn,
     TxnOpResult, TxnResult,
 };
 use store::{CollectionEdit, EditResult, Key, StoreError};
 
-/// A response larger than this waits for one of the node's permits before it grows further.
+/// A response larger than this waits for one of the node's slots before it grows further.
 pub(super) const LARGE_BYTES: usize = 2 << 20;
 /// The largest response to a range without a limit. gRPC clients accept messages below 2 GiB.
 pub(super) const UNLIMITED_BYTES_MAX: usize = 1792 << 20;
@@ -46,7 +48,7 @@ pub(super) fn count_fitting(items: &[CollectionItem], bytes_max: usize) -> usize
 
 impl Collections {
     pub(super) fn size_limits(&self) -> SizeLimits {
-        let share = self.memory.available() / MEMORY_DIVISOR;
+        let share = self.account().budget().available() / MEMORY_DIVISOR;
         SizeLimits {
             page_bytes: share.min(self.page_bytes_max),
             unlimited_bytes: share.min(self.unlimited_bytes_max).max(RANGE_BYTES_MAX),
@@ -103,19 +105,20 @@ impl Collections {
         };
         let _scan = if all.next.is_none() {
             None
-        } else if let Some(permit) = self.try_scan_permit(collection) {
-            Some(permit)
+        } else if let Some(slot) = self.try_enter(Work::Scan) {
+            Some(slot)
         } else {
             // Any number of ranges may wait, so they keep no page.
             drop(all);
-            let permit = self.scan_permit(collection).await;
+            let slot = self.enter(Work::Scan, collection).await?;
             all = self.page(collection, range).await?;
-            Some(permit)
+            Some(slot)
         };
         let revision = if range.revision == 0 { all.revision } else { range.revision };
         let mut next = RangeQuery { revision, ..range.clone() };
         let mut limit = usize::try_from(range.limit).unwrap_or(usize::MAX);
-        let (mut bytes, mut permit) = (size_bytes(&all.items), None);
+        let (mut bytes, mut slot) = (size_bytes(&all.items), None);
+        let mut grant = self.account().grant(Class::Responses);
         loop {
             if limit == 0 && bytes > limits.unlimited_bytes {
                 return Err(CollectionError::ResponseTooLarge);
@@ -128,8 +131,9 @@ impl Collections {
                 bytes = size_bytes(&all.items);
             }
             let Some(from) = all.next.take() else { return Ok(range.sort_and_limit(all)) };
-            if permit.is_none() && bytes > LARGE_BYTES {
-                permit = Some(self.large_ranges.acquire(self.tenant(collection)).await);
+            grant.resize(bytes).map_err(HandleError::over_budget)?;
+            if slot.is_none() && bytes > LARGE_BYTES {
+                slot = Some(self.enter(Work::LargeRange, collection).await?);
             }
             next.span.from = from;
             if limit > 0 && range.order == RangeOrder::default() {

@@ -7,12 +7,12 @@ use super::changes::WatchBatch;
 use super::cursor::WatchCursor;
 use super::hub::WatchListener;
 use super::{CollectionError, Collections};
-use auth::Caller;
+use bytes::Bytes;
 use core::time::Duration;
 use http::Extensions;
 use parking_lot::Mutex;
+use runtime::budget::{Account, Class, SharedGrant};
 use runtime::handle::HandleError;
-use runtime::memory_budget::Reservation;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use store::collection::{KeyEvent, KeyRange, RevisionEvents};
@@ -27,29 +27,34 @@ const BUFFERED_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Default)]
 struct WatchBuffer {
     revisions: VecDeque<Arc<RevisionEvents>>,
+    /// Empty buffers that carry the grants of the revisions.
+    grants: Vec<Bytes>,
     bytes: usize,
     /// Set when the watch has fallen behind: everything up to this revision was consumed or is irrelevant.
     behind: Option<u64>,
 }
 
 /// The listener through which the hub delivers to a watch.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Mailbox {
     buffer: Mutex<WatchBuffer>,
     wake: Notify,
+    account: Account,
 }
 
 impl WatchListener for Mailbox {
-    fn on_revision(&self, revision: &Arc<RevisionEvents>, _: &mut Extensions) -> bool {
+    fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
         let buffer = &mut *self.buffer.lock();
         let bytes = revision.size_bytes();
         let is_full = buffer.revisions.len() >= BUFFERED_REVISIONS_MAX
             || !buffer.revisions.is_empty() && buffer.bytes + bytes > BUFFERED_BYTES_MAX;
-        if !is_full {
-            buffer.revisions.push_back(Arc::clone(revision));
-            buffer.bytes += bytes;
-        }
-        !is_full
+        let attach =
+            || cache.get_or_insert_default::<SharedGrant>().attach(&self.account, &Bytes::new(), bytes);
+        let Some(grant) = (!is_full).then(attach).flatten() else { return false };
+        buffer.revisions.push_back(Arc::clone(revision));
+        buffer.grants.push(grant);
+        buffer.bytes += bytes;
+        true
     }
 
     fn fall_behind(&self, up_to: u64) {
@@ -74,8 +79,8 @@ pub struct Watch {
     span: KeyRange,
     include_previous: bool,
     mailbox: Arc<Mailbox>,
-    /// Counts the last batch of history until the next is asked for, since a slow client keeps it until then.
-    batch_memory: Option<Reservation>,
+    /// Counts the last batch until the next is asked for, since a slow client keeps it until then.
+    batch_grants: Vec<Bytes>,
 }
 
 impl Watch {
@@ -86,15 +91,12 @@ impl Watch {
         span: KeyRange,
         include_previous: bool,
     ) -> Watch {
-        Watch {
-            collections,
-            name,
-            cursor,
-            span,
-            include_previous,
-            mailbox: Arc::default(),
-            batch_memory: None,
-        }
+        let mailbox = Arc::new(Mailbox {
+            buffer: Mutex::default(),
+            wake: Notify::new(),
+            account: collections.account().clone(),
+        });
+        Watch { collections, name, cursor, span, include_previous, mailbox, batch_grants: Vec::new() }
     }
 
     /// The collection's revision when the watch was created.
@@ -127,7 +129,7 @@ impl Watch {
     ///
     /// Undelivered revisions were compacted or do not fit into memory, or this node is stopping. Each ends the watch.
     pub async fn next(&mut self) -> Result<WatchBatch, CollectionError> {
-        self.batch_memory = None;
+        self.batch_grants = Vec::new();
         loop {
             let batch = match self.drain_buffer() {
                 Some(WatchBatch { revisions, up_to }) if revisions.is_empty() => {
@@ -150,8 +152,10 @@ impl Watch {
     fn drain_buffer(&mut self) -> Option<WatchBatch> {
         while self.cursor.try_subscribe(&self.span, self.mailbox.clone()) {
             let take = |up_to| (core::mem::take(&mut *self.mailbox.buffer.lock()), up_to);
-            let (WatchBuffer { revisions, behind, .. }, up_to) = self.cursor.hub().with_delivery_paused(take);
+            let (WatchBuffer { revisions, grants, behind, .. }, up_to) =
+                self.cursor.hub().with_delivery_paused(take);
             let Some(behind) = behind else {
+                self.batch_grants = grants;
                 let revisions = revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
                 return Some(WatchBatch { revisions, up_to });
             };
@@ -162,13 +166,12 @@ impl Watch {
 
     async fn read_history(&mut self) -> Result<WatchBatch, CollectionError> {
         self.check_permission()?;
-        let _permit = self.collections.history_permit(&self.name).await;
-        // The history has the changes of all keys, and only those in the range are passed on.
-        let node = self.collections.on_behalf_of(Caller::default());
-        let read = node.history(&self.name, self.cursor.after(), self.include_previous).await?;
+        let read = self.collections.history(&self.name, self.cursor.after(), self.include_previous).await?;
         let revisions: Vec<_> = read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
         let bytes = revisions.iter().map(RevisionEvents::size_bytes).sum();
-        self.batch_memory = self.collections.reserve_unsent(&self.name, bytes)?;
+        let grant =
+            self.mailbox.account.reserve(Class::Responses, bytes).map_err(HandleError::over_budget)?;
+        self.batch_grants = vec![grant.attach_to(Bytes::new())];
         Ok(WatchBatch { revisions, ..read })
     }
 

@@ -166,6 +166,9 @@ pub const METRICS: &[Metric] = &[
     metric(Gauge, "kvnode_leases", &[], "Leases on this node, in all its replicas"),
     metric(Gauge, "kvnode_memory_bytes", &[], "Bytes of data in this node's memory"),
     metric(Gauge, "kvnode_memory_limit_bytes", &[], "The memory limit (--max-memory)"),
+    metric(Gauge, "kvnode_memory_data_limit_bytes", &[], "The part of the memory limit that data may use"),
+    metric(Gauge, "kvnode_memory_data_free_bytes", &[], "What is left of that; larger writes are refused"),
+    metric(Gauge, "kvnode_memory_class_bytes", &["class"], "The memory in use, by class"),
     metric(
         Gauge,
         "kvnode_process_resident_bytes",
@@ -301,7 +304,7 @@ pub const METRICS: &[Metric] = &[
         Histogram,
         "kvnode_operation_duration_seconds",
         &["operation"],
-        "Operation latency from acceptance to response, by type: get, change or transaction",
+        "Operation latency, including the wait in the node's queues, by type: get, change or transaction",
     ),
     metric(
         Counter,

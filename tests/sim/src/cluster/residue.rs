@@ -53,7 +53,9 @@ impl<M: Machine> Cluster<M> {
             }
             let (ProcessKind::Durable(id), Some(node)) = (p.kind, p.machine.core()) else { continue };
             let used = self.volumes.get(&id)?.wal.as_ref()?.used_bytes();
-            let live = u64::try_from(node.data_bytes() + (replicas + 1) * REPLICA_OVERHEAD_BYTES).ok()?;
+            let live =
+                u64::try_from(node.memory_usage().total_bytes() + (replicas + 1) * REPLICA_OVERHEAD_BYTES)
+                    .ok()?;
             let slack = u64::try_from(self.settings.config.wal_slack_bytes).ok()?;
             // A small segment is up to two thirds header and seal.
             let segment = self.settings.disk.segment_bytes;

@@ -9,6 +9,7 @@ use messages::api::TxRequest;
 use messages::tx::Step;
 use messages::{Reply, Request as CoreRequest};
 use proto::error::ApiError;
+use runtime::budget::Class;
 use runtime::offload;
 use service::error::{closed, unexpected};
 use service::limits::VALUES_BYTES_MAX;
@@ -64,6 +65,7 @@ impl Executor<'_> {
             let core_request = CoreRequest::Get { key: Key::new(key.as_bytes()) };
             waiting.push((key, self.handle.submit(core_request).await.map_err(closed)?));
         }
+        let mut grant = self.handle.account().grant(Class::Responses);
         let (mut reads, mut absent) = (BTreeMap::new(), Vec::new());
         for (key, pending) in waiting {
             let reply = pending.answer().await.map_err(closed)?;
@@ -81,6 +83,7 @@ impl Executor<'_> {
                     if bytes > VALUES_BYTES_MAX {
                         return Err(response_too_large());
                     }
+                    grant.resize(bytes)?;
                     Read::State { value, version }
                 }
                 Err(_) => Read::Timeout,

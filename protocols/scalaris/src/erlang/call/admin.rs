@@ -8,6 +8,7 @@ use crate::erlang::value::Decoder;
 use auth::Permission;
 use proto::error::ApiError;
 use ring::Position;
+use runtime::budget::Account;
 use store::Value;
 
 /// A call that names no keys.
@@ -74,6 +75,7 @@ impl AdminCall {
 
 /// `None` if the function is not served. A list argument has at most `length_max` elements.
 pub(super) fn parse(
+    account: &Account,
     module: &str,
     function: &str,
     arguments: &[Term<'_>],
@@ -110,7 +112,7 @@ pub(super) fn parse(
         }
         ("scalaris", "process", [words]) if is_stop(*words) => AdminCall::ShutDown { needs_partner: false },
         ("lists", "sum", [numbers]) => {
-            let mut decoder = Decoder::new(0);
+            let mut decoder = Decoder::new(account.clone(), 0);
             AdminCall::Sum(each(*numbers, length_max, |number| decoder.value(number))?)
         }
         _ => return Ok(None),

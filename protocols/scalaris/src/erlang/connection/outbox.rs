@@ -1,7 +1,8 @@
 //! Sends responses. One that the socket takes at once needs no task.
 
 use bytes::{Buf, Bytes};
-use core::cell::{Cell, RefCell};
+use core::cell::RefCell;
+use runtime::budget::{Account, Class, Connection};
 use runtime::task;
 use service::drain::DrainGuard;
 use std::collections::VecDeque;
@@ -17,33 +18,37 @@ const PENDING_MAX: usize = 256;
 pub(super) struct Outbox {
     socket: OwnedWriteHalf,
     unsent: RefCell<VecDeque<Bytes>>,
-    calls: Cell<usize>,
+    accounts: Connection,
     progressed: Notify,
     _held: (OwnedSemaphorePermit, DrainGuard),
 }
 
 /// A call in flight. It keeps the connection open.
-pub(super) struct PendingCall(Rc<Outbox>);
+pub(super) struct PendingCall {
+    outbox: Rc<Outbox>,
+    pub(super) account: Account,
+}
 
 impl Outbox {
-    pub(super) fn new(socket: OwnedWriteHalf, slot: OwnedSemaphorePermit, guard: DrainGuard) -> Rc<Outbox> {
-        let (unsent, calls, progressed) = Default::default();
-        Rc::new(Outbox { socket, unsent, calls, progressed, _held: (slot, guard) })
+    pub(super) fn new(
+        socket: OwnedWriteHalf,
+        accounts: Connection,
+        slot: OwnedSemaphorePermit,
+        guard: DrainGuard,
+    ) -> Rc<Outbox> {
+        let (unsent, progressed) = Default::default();
+        Rc::new(Outbox { socket, unsent, accounts, progressed, _held: (slot, guard) })
     }
 
-    /// Waits until another call may start.
-    pub(super) async fn wait_for_capacity(&self) {
-        while self.calls.get() + self.unsent.borrow().len() >= PENDING_MAX {
+    /// Waits until another call may start. A call is open until its response is sent.
+    pub(super) async fn begin_call(self: &Rc<Self>) -> PendingCall {
+        while self.accounts.open_calls() >= PENDING_MAX || self.accounts.admit_calls().is_err() {
             self.progressed.notified().await;
         }
+        PendingCall { outbox: Rc::clone(self), account: self.accounts.begin_call() }
     }
 
-    pub(super) fn begin_call(self: &Rc<Self>) -> PendingCall {
-        self.calls.set(self.calls.get() + 1);
-        PendingCall(Rc::clone(self))
-    }
-
-    pub(super) fn send(self: &Rc<Self>, mut frame: Bytes) {
+    fn send(self: &Rc<Self>, mut frame: Bytes) {
         let mut unsent = self.unsent.borrow_mut();
         if unsent.is_empty() {
             // An error recurs in `flush`.
@@ -74,13 +79,15 @@ impl Outbox {
 }
 
 impl PendingCall {
+    /// Sends a frame that is small, or for which the call holds the memory.
+    pub(super) fn send(&self, frame: Vec<u8>) {
+        self.outbox.send(self.account.force(Class::Responses, frame.len()).attach_to(frame.into()));
+    }
+
     /// Sends the call's response, if it has one.
-    pub(super) fn finish(self, response: Option<Bytes>) {
-        let outbox = &self.0;
-        if let Some(frame) = response {
-            outbox.send(frame);
-        }
-        outbox.calls.set(outbox.calls.get() - 1);
-        outbox.progressed.notify_one();
+    pub(super) fn finish(self, response: Option<Vec<u8>>) {
+        self.account.settle();
+        response.into_iter().for_each(|frame| self.send(frame));
+        self.outbox.progressed.notify_one();
     }
 }

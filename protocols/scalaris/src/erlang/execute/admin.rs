@@ -9,6 +9,7 @@ use crate::erlang::error::malformed;
 use crate::erlang::nodes::{node_status, virtual_nodes};
 use crate::erlang::term::Writer;
 use crate::erlang::value::write_value;
+use crate::server::Server;
 use messages::Request;
 use messages::api::{MemberView, NodeStatus, Phase};
 use proto::error::ApiError;
@@ -23,7 +24,6 @@ impl Execution<'_> {
         if let Some(permission) = call.permission() {
             self.api.handle().caller().authorize(permission)?;
         }
-        offload::leave_event_loop().await;
         let (api, nodes) = (&self.api, &self.server.nodes);
         match call {
             AdminCall::ReplicationFactor => _ = out.integer(node_status(api).await?.replication_factor),
@@ -122,9 +122,9 @@ impl Execution<'_> {
     }
 
     async fn range_read(&self, from: Position, to: Position, out: &mut Writer) -> Result<(), ApiError> {
-        let listing = crate::endpoint::range_read(&self.api, from, to).await?;
+        let listing = Server::new(&self.api).list_replicas(from, to).await?;
         offload::charge(listing.entries.iter().map(|entry| entry.value.as_bytes().len()).sum()).await;
-        listing.entries.iter().try_for_each(|entry| reserve_value(&entry.value))?;
+        listing.entries.iter().try_for_each(|entry| reserve_value(self.api.account(), &entry.value))?;
         let format = ResultFormat { encoding: Encoding::Packed, non_finite: self.non_finite };
         out.tagged(if listing.is_complete { "ok" } else { "timeout" });
         out.list(listing.entries.len(), &listing.entries, |out, entry| {

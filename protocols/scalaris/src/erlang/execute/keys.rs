@@ -1,7 +1,7 @@
 //! Operations on keys, and transactions.
 
 use super::Execution;
-use super::results::{ResultFormat, reserve_value};
+use super::results::{ResultFormat, reserve_outcome};
 use crate::api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome, Executor};
 use crate::api::lists::Equality;
 use crate::api::log::Log;
@@ -12,7 +12,8 @@ use auth::Permission;
 use core::time::Duration;
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use proto::error::ApiError;
-use runtime::{offload, request_budget};
+use runtime::budget::{Account, Class};
+use runtime::offload;
 use service::limits::VALUES_BYTES_MAX;
 use tokio::time::Instant;
 
@@ -29,14 +30,14 @@ impl Execution<'_> {
             KeyCall::Single { key, operation, encoding, shape } => {
                 let outcome = self.executor().operation(&key, &operation).await;
                 offload::charge(outcome.as_ref().map_or(0, Outcome::value_bytes)).await;
-                format(encoding).single(outcome, shape)?(out);
+                format(encoding).single(self.api.account(), outcome, shape)?(out);
             }
             KeyCall::CommitEach { operations, encoding } => {
                 Box::pin(self.commit_each(&operations, format(encoding), out)).await?;
             }
             KeyCall::Step { mut log, requests, encoding, shape } => {
                 let outcomes = Box::pin(self.step(&mut log, &requests)).await?;
-                write_log(out.tuple(2), &log)?;
+                write_log(self.api.account(), out.tuple(2), &log)?;
                 let write = |out: &mut Writer, outcome| format(encoding).write(out, outcome);
                 match shape {
                     Shape::One => outcomes.iter().for_each(|outcome| write(out, outcome)),
@@ -57,8 +58,7 @@ impl Execution<'_> {
     }
 
     async fn step(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
-        let reserve =
-            |outcome: &Outcome| outcome.value().map_or(Ok(()), reserve_value).map(|()| outcome.clone());
+        let reserve = |outcome: &Outcome| reserve_outcome(self.api.account(), outcome.clone());
         self.executor().req_list(log, requests, reserve).await
     }
 
@@ -85,7 +85,7 @@ impl Execution<'_> {
                 // The other operations were applied, so only this result reports that it cannot be returned.
                 let outcome = outcome.and_then(|outcome| match outcome.value() {
                     Some(_) if total_bytes > VALUES_BYTES_MAX => Err(value_omitted()),
-                    value => value.map_or(Ok(()), reserve_value).map(|()| outcome.clone()),
+                    Some(_) | None => reserve_outcome(self.api.account(), outcome),
                 });
                 format.write_or_error(out, &outcome);
             }
@@ -114,10 +114,10 @@ impl Execution<'_> {
 }
 
 /// Java keeps the newest entry of each key, and finds the key in the second field.
-fn write_log(out: &mut Writer, log: &Log) -> Result<(), ApiError> {
+fn write_log(account: &Account, out: &mut Writer, log: &Log) -> Result<(), ApiError> {
     let written_bytes =
         log.entries.values().flat_map(|entry| &entry.write).map(|value| value.as_bytes().len());
-    request_budget::reserve_response(written_bytes.sum())?;
+    account.hold(Class::Responses, written_bytes.sum())?;
     out.list(log.entries.len(), &log.entries, |out, (key, entry)| {
         _ = out.tuple(3).integer(0).string(key).binary(&entry.to_bytes())
     });

@@ -6,7 +6,7 @@ use crate::erlang::error::write_reason;
 use crate::erlang::term::Writer;
 use crate::erlang::value::{NonFinite, encoded_bytes_max, write_value};
 use proto::error::ApiError;
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
 use store::Value;
 
 /// How a caller expects values.
@@ -17,18 +17,23 @@ pub(crate) struct ResultFormat {
 }
 
 /// Counts the term for `value` towards the call's memory budget.
-pub(super) fn reserve_value(value: &Value) -> Result<(), ApiError> {
-    Ok(request_budget::reserve_response(encoded_bytes_max(value))?)
+pub(super) fn reserve_value(account: &Account, value: &Value) -> Result<(), ApiError> {
+    Ok(account.hold(Class::Responses, encoded_bytes_max(value))?)
+}
+
+pub(super) fn reserve_outcome(account: &Account, outcome: Outcome) -> Result<Outcome, ApiError> {
+    outcome.value().map_or(Ok(()), |value| reserve_value(account, value)).map(|()| outcome)
 }
 
 impl ResultFormat {
     /// Appends the result of a call that is one auto-commit operation. An error that the result cannot hold is returned.
     pub(crate) fn single(
         self,
+        account: &Account,
         outcome: Result<Outcome, ApiError>,
         shape: Shape,
     ) -> Result<impl FnOnce(&mut Writer), ApiError> {
-        let outcome = outcome.and_then(|o| o.value().map_or(Ok(()), reserve_value).map(|()| o));
+        let outcome = outcome.and_then(|outcome| reserve_outcome(account, outcome));
         let outcome = if shape == Shape::One { Ok(outcome?) } else { outcome };
         Ok(move |out: &mut Writer| match shape {
             Shape::One => self.write_or_error(out, &outcome),

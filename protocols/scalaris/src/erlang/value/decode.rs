@@ -5,7 +5,7 @@ use crate::erlang::error::{malformed, too_large};
 use crate::erlang::term::{COMPRESSED, DEPTH_MAX, Reader, Term, TermView, Terms, VERSION, canonical};
 use errors::{Diagnostic, VALUE_MALFORMED};
 use proto::error::ApiError;
-use runtime::request_budget;
+use runtime::budget::{Account, Class};
 use std::collections::BTreeMap;
 use store::value::ValueError;
 use store::{Data, Value};
@@ -24,6 +24,7 @@ const RESERVATION_STEP_BYTES: usize = 4 << 10;
 /// Converts the values of one call. What it builds counts towards the call's memory budget.
 #[derive(Debug)]
 pub struct Decoder {
+    account: Account,
     inflated_bytes_max: usize,
     inflated_bytes: usize,
     unreserved_bytes: usize,
@@ -51,8 +52,8 @@ fn too_deep() -> ApiError {
 
 impl Decoder {
     /// A decoder that decompresses at most `inflated_bytes_max` in all.
-    pub fn new(inflated_bytes_max: usize) -> Decoder {
-        Decoder { inflated_bytes_max, inflated_bytes: 0, unreserved_bytes: 0 }
+    pub fn new(account: Account, inflated_bytes_max: usize) -> Decoder {
+        Decoder { account, inflated_bytes_max, inflated_bytes: 0, unreserved_bytes: 0 }
     }
 
     /// Converts a term.
@@ -99,7 +100,7 @@ impl Decoder {
     pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
         if self.unreserved_bytes >= RESERVATION_STEP_BYTES {
-            request_budget::reserve(core::mem::take(&mut self.unreserved_bytes))?;
+            self.account.hold(Class::Requests, core::mem::take(&mut self.unreserved_bytes))?;
         }
         Ok(())
     }

@@ -70,7 +70,13 @@ fn fill(h: &mut Hosts, request: impl Fn(usize) -> Request) -> usize {
 }
 
 fn used(h: &Hosts, host: u16) -> usize {
-    h.cluster.processes().find(|p| p.me.addr == address(host)).expect("it runs").machine.data_bytes()
+    h.cluster
+        .processes()
+        .find(|p| p.me.addr == address(host))
+        .expect("it runs")
+        .machine
+        .memory_usage()
+        .total_bytes()
 }
 
 fn is_readable(h: &mut Hosts, collection: &str, revision: u64) -> bool {

@@ -1,0 +1,210 @@
+//! The one budget for the memory and the work that clients cause, in every protocol.
+//!
+//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. Bytes never wait, and slots wait in
+//! order. `classes` has the table of both.
+//!
+//! Invariants:
+//! 1. Grants and stored data together stay within `--max-memory`, apart from the overdraft for small holders and from what is forced.
+//! 2. Reads are still served when data fills the memory, because data may not use the reserve.
+//! 3. No connection, tenant or user can take all that the others leave, except with a single message.
+//! 4. The node's own work is counted, but never refused or delayed.
+
+mod account;
+mod classes;
+mod slots;
+mod tenant;
+#[cfg(test)]
+mod tests;
+
+pub use account::{Account, Connection, Grant, SharedGrant};
+pub use classes::{Class, Work};
+pub use slots::Slot;
+pub use tenant::Tenant;
+
+use core::sync::atomic::{AtomicUsize, Ordering};
+use core::time::Duration;
+use dht::MemoryUsage;
+use errors::{Diagnostic, rounded_size_text};
+use parking_lot::Mutex;
+use ring::to_u64;
+use rustc_hash::FxHashMap;
+use slots::SlotPools;
+use std::sync::OnceLock;
+
+/// A holder of at most this much may overdraw the budget, so that a quiet user is served beside any number of noisy ones.
+const SMALL_HOLDER_BYTES: usize = 256 << 10;
+/// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
+const OVERDRAFT_DIVISOR: usize = 64;
+const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
+
+/// What the limits of all classes derive from.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The limit for stored data and grants together.
+    pub memory_bytes: usize,
+    /// The largest request.
+    pub message_bytes_max: usize,
+    /// The time that an operation may take, including its wait for slots.
+    pub operation_deadline: Duration,
+}
+
+impl Limits {
+    const NONE: Limits =
+        Limits { memory_bytes: usize::MAX, message_bytes_max: 0, operation_deadline: Duration::from_secs(5) };
+
+    /// Bytes that data may not use: a quarter of the limit, but no more than three of the largest requests. On a small node up to a
+    /// third, so that any value that it could accept can be read.
+    pub fn reserve_bytes(&self) -> usize {
+        let Limits { memory_bytes, message_bytes_max, .. } = *self;
+        message_bytes_max.min(memory_bytes / 3).max((memory_bytes / 4).min(3 * message_bytes_max))
+    }
+
+    /// Bytes that data may use.
+    pub fn data_bytes_max(&self) -> usize {
+        self.memory_bytes - self.reserve_bytes()
+    }
+}
+
+/// How much of its deadline an operation may spend in this node's queues. With less left, a healthy ring would seem to have no quorum.
+pub(crate) fn wait_max(operation_deadline: Duration) -> Duration {
+    operation_deadline / 2
+}
+
+/// Something that has a share of the memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Holder {
+    Connection(usize, Class),
+    /// A tenant's watchers, which share their events across connections.
+    Watchers(Tenant),
+    Tenant(Tenant),
+    User(u64),
+}
+
+/// The holders of one grant, from the narrowest to the widest.
+type Holders = [Option<Holder>; 3];
+
+impl Holder {
+    /// The most that it may hold, if it has `own` bytes and the others leave `left`.
+    fn share(self, own: usize, left: usize) -> usize {
+        match self {
+            Holder::Connection(..) | Holder::Watchers(_) if own > 0 => left / 2,
+            Holder::Tenant(_) if own > left / 8 => left - left / 4,
+            Holder::User(_) if own > left / 8 => left - left / 8,
+            Holder::Connection(..) | Holder::Watchers(_) | Holder::Tenant(_) | Holder::User(_) => left,
+        }
+    }
+
+    fn refusal_cause(self, own: usize, bytes: usize, share: usize) -> String {
+        let holder = match self {
+            Holder::Connection(..) => "the connection holds",
+            Holder::Watchers(_) => "the user's watchers of this collection hold",
+            Holder::Tenant(_) => "the user's calls for these keys hold",
+            Holder::User(_) => "the user's calls hold",
+        };
+        let [own, bytes, share] = [own, bytes, share].map(|n| rounded_size_text(to_u64(n)));
+        format!(
+            "{holder} {own}, and {bytes} more would exceed the {share} that data and other clients leave for that"
+        )
+    }
+}
+
+/// A node's limits, and what is in use.
+#[derive(Debug, Default)]
+pub struct Budget {
+    limits: OnceLock<Limits>,
+    core: Mutex<MemoryUsage>,
+    /// They change only under the lock of `holders`.
+    classes: [AtomicUsize; Class::ALL.len()],
+    holders: Mutex<FxHashMap<Holder, usize>>,
+    slots: SlotPools,
+}
+
+impl Budget {
+    /// Sets the limits, before the first client is served. Without them nothing is refused.
+    pub fn set_limits(&self, limits: Limits) {
+        self.limits.get_or_init(|| limits);
+    }
+
+    /// The limits.
+    #[inline]
+    pub fn limits(&self) -> &Limits {
+        self.limits.get().unwrap_or(&Limits::NONE)
+    }
+
+    /// Takes the core's usage. Returns the granted bytes that its writes have to leave room for.
+    pub(crate) fn exchange_usage(&self, core: MemoryUsage) -> usize {
+        *self.core.lock() = core;
+        // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
+        self.held().saturating_sub(self.held_by(Class::Requests) / 3)
+    }
+
+    fn held_by(&self, class: Class) -> usize {
+        self.classes[class.index()].load(Ordering::Relaxed)
+    }
+
+    /// The bytes of all grants.
+    pub fn held(&self) -> usize {
+        self.classes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Bytes that further grants may use.
+    pub fn available(&self) -> usize {
+        self.capacity().saturating_sub(self.held())
+    }
+
+    /// Bytes of live data that may still be written.
+    pub fn data_bytes_free(&self) -> usize {
+        self.limits().data_bytes_max().saturating_sub(self.core.lock().live_bytes)
+    }
+
+    /// Where the memory goes: the name and the bytes of each class, after those of the core.
+    pub fn usage(&self) -> Vec<(&'static str, u64)> {
+        let core = *self.core.lock();
+        let core = [
+            ("data", core.live_bytes),
+            ("history", core.reclaimable_bytes),
+            ("pending", core.in_flight_bytes),
+        ];
+        let granted = Class::ALL.map(|class| (class.row().name, self.held_by(class)));
+        core.into_iter().chain(granted).map(|(name, bytes)| (name, to_u64(bytes))).collect()
+    }
+
+    fn capacity(&self) -> usize {
+        let limits = self.limits();
+        limits.memory_bytes.saturating_sub(self.core.lock().total_bytes()).max(limits.reserve_bytes())
+    }
+
+    /// Adds bytes if every holder's share allows it, or if they are forced.
+    fn take(&self, holders: Holders, class: Class, bytes: usize, is_forced: bool) -> Result<(), Diagnostic> {
+        let (capacity, all) = (self.capacity(), &mut *self.holders.lock());
+        let (held, holders) = (self.held(), holders.into_iter().flatten());
+        let own = |holder| all.get(&holder).copied().unwrap_or(0);
+        let overdraft = (self.limits().memory_bytes / OVERDRAFT_DIVISOR).min(OVERDRAFT_BYTES_MAX);
+        let may_overdraw = held.saturating_add(bytes) <= capacity.saturating_add(overdraft)
+            && holders
+                .clone()
+                .all(|holder| own(holder).saturating_add(bytes) <= SMALL_HOLDER_BYTES.min(overdraft));
+        for holder in holders.clone().filter(|_| !is_forced && !may_overdraw) {
+            let own = own(holder);
+            let share = holder.share(own, capacity.saturating_sub(held - own));
+            if own.saturating_add(bytes) > share {
+                return Err(class.refusal(holder.refusal_cause(own, bytes, share)));
+            }
+        }
+        holders.for_each(|holder| *all.entry(holder).or_default() += bytes);
+        self.classes[class.index()].fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn release(&self, holders: Holders, class: Class, bytes: usize) {
+        let all = &mut *self.holders.lock();
+        for holder in holders.into_iter().flatten() {
+            let own = all.get_mut(&holder).expect("a holder releases only what it has taken");
+            *own -= bytes;
+            if *own == 0 {
+                all.remove(&holder);
+            }
+        }
+        self.classes[class.index()].fetch_sub(bytes, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,420 @@
+//! What one call, and one connection, have taken from the budget.
+
+use super::tenant::{PLAIN_KEYS, identity, key_space_of};
+use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use crate::{json_scan, value_trees};
+use auth::Caller;
+use bytes::Bytes;
+use core::pin::pin;
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
+use errors::{Diagnostic, duration_text};
+use messages::{Reply, Request};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use std::sync::Arc;
+use store::Key;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout};
+
+/// The state of an open call, and a small request and response.
+pub(super) const CALL_BYTES: usize = 2 << 10;
+/// Calls that every connection may have open, however little memory is left.
+pub(super) const FREE_CALLS: usize = 32;
+/// The futures, buffers and subscriptions of a call that waits for changes.
+const WAITER_BYTES: usize = 12 << 10;
+/// A text request is copied this often after it was received: into parsed strings, into a message, and into a value.
+const TEXT_COPIES: usize = 3;
+
+/// What the accounts of one connection share. Each open call has one reference to it.
+#[derive(Debug, Default)]
+struct Origin {
+    budget: Arc<Budget>,
+    is_client: bool,
+    /// The tenant of the latest call.
+    tenant: Mutex<Tenant>,
+}
+
+/// A client's connection, which opens an account for each call.
+#[derive(Debug)]
+pub struct Connection {
+    origin: Arc<Origin>,
+    /// The tables of a connection never shrink, so it pays for the most calls that it has had open at once.
+    calls: Mutex<Grant>,
+    is_used: AtomicBool,
+}
+
+impl Connection {
+    /// A connection without calls.
+    pub fn new(budget: &Arc<Budget>) -> Connection {
+        let origin = || Arc::new(Origin { budget: Arc::clone(budget), is_client: true, ..Origin::default() });
+        let calls = Mutex::new(Account::new(origin()).grant(Class::Waiters));
+        Connection { origin: origin(), calls, is_used: AtomicBool::new(false) }
+    }
+
+    /// The number of open calls.
+    #[inline]
+    pub fn open_calls(&self) -> usize {
+        Arc::strong_count(&self.origin) - 1
+    }
+
+    /// Opens the account of a call. The call counts as open while the account or one of its grants exists.
+    #[inline]
+    pub fn begin_call(&self) -> Account {
+        self.is_used.store(true, Ordering::Relaxed);
+        Account::new(Arc::clone(&self.origin))
+    }
+
+    /// Pays for the open calls. A protocol that has many at once refuses the latest if this fails.
+    #[inline]
+    pub fn admit_calls(&self) -> Result<(), Diagnostic> {
+        let Some(count) = self.open_calls().checked_sub(FREE_CALLS) else { return Ok(()) };
+        let (calls, tenant) = (&mut *self.calls.lock(), *self.origin.tenant.lock());
+        calls.account.update_tenant(|own| *own = tenant);
+        calls.resize(calls.bytes.max(count * CALL_BYTES))
+    }
+
+    /// Whether a call is open, or has begun since the last check.
+    pub fn was_used(&self) -> bool {
+        self.is_used.swap(false, Ordering::Relaxed) | (self.open_calls() > 0)
+    }
+
+    /// Whether it should make way for a new connection: after a burst, it holds memory that it does not use and others lack.
+    pub fn is_wasteful(&self) -> bool {
+        self.open_calls() <= FREE_CALLS
+            && self.calls.lock().bytes > 3 * FREE_CALLS * CALL_BYTES
+            && self.origin.budget.available() < self.origin.budget.held()
+    }
+}
+
+/// The account of one call. Clones share it. The default belongs to no node, and refuses nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Account(Arc<Call>);
+
+#[derive(Debug, Default)]
+struct Call {
+    origin: Arc<Origin>,
+    state: Mutex<CallState>,
+}
+
+#[derive(Debug, Default)]
+struct CallState {
+    tenant: Tenant,
+    /// What the budget counts for this account, by class.
+    counted: [usize; Class::ALL.len()],
+    /// What it holds without a grant, until the call is answered.
+    held: [usize; Class::ALL.len()],
+    /// The time spent in queues since the call's last operation.
+    waited: Duration,
+    builds_value_trees: bool,
+}
+
+impl Call {
+    fn holders(&self, tenant: Tenant, class: Class) -> Holders {
+        let connection = Holder::Connection(Arc::as_ptr(&self.origin).addr(), class);
+        [
+            self.origin.is_client.then_some(if class == Class::Events {
+                Holder::Watchers(tenant)
+            } else {
+                connection
+            }),
+            (tenant.key_space != 0).then_some(Holder::Tenant(tenant)),
+            (tenant.user != 0).then_some(Holder::User(tenant.user)),
+        ]
+    }
+
+    /// Changes the size of one thing that the call holds.
+    fn resize(
+        &self,
+        state: &mut CallState,
+        class: Class,
+        sizes: [usize; 2],
+        is_forced: bool,
+    ) -> Result<(), Diagnostic> {
+        let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
+        if new > old {
+            self.origin.budget.take(self.holders(state.tenant, class), class, new - old, is_forced)?;
+        } else if new < old {
+            self.origin.budget.release(self.holders(state.tenant, class), class, old - new);
+        }
+        state.counted[class.index()] = state.counted[class.index()] - old + new;
+        Ok(())
+    }
+
+    fn settle(&self) {
+        let state = &mut *self.state.lock();
+        state.builds_value_trees = false;
+        let held = core::mem::take(&mut state.held);
+        if state.counted == [0; _] {
+            return;
+        }
+        for (class, bytes) in Class::ALL.into_iter().zip(held) {
+            _ = self.resize(state, class, [bytes, 0], true);
+        }
+    }
+}
+
+impl Drop for Call {
+    #[inline]
+    fn drop(&mut self) {
+        if self.state.get_mut().counted != [0; _] {
+            self.settle();
+        }
+    }
+}
+
+impl Account {
+    #[inline]
+    fn new(origin: Arc<Origin>) -> Account {
+        Account(Arc::new(Call { origin, state: Mutex::default() }))
+    }
+
+    /// An account for the node's own work, which belongs to no tenant.
+    pub fn of_node(budget: &Arc<Budget>) -> Account {
+        Account::new(Arc::new(Origin { budget: Arc::clone(budget), ..Origin::default() }))
+    }
+
+    /// A client's account with a budget of its own, for running a decoder outside of any node.
+    pub fn with_limit(memory_bytes: usize) -> Account {
+        let budget = Arc::<Budget>::default();
+        budget.set_limits(Limits { memory_bytes, ..Limits::NONE });
+        Connection::new(&budget).begin_call()
+    }
+
+    /// The budget that it draws on.
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.0.origin.budget
+    }
+
+    /// Moves all that the account holds, and will hold, to another tenant. Returns `None` for the node's account.
+    fn update_tenant(&self, update: impl FnOnce(&mut Tenant)) -> Option<Tenant> {
+        let (call, state) = (&*self.0, &mut *self.0.origin.is_client.then(|| self.0.state.lock())?);
+        let before = state.tenant;
+        update(&mut state.tenant);
+        if state.tenant != before {
+            *call.origin.tenant.lock() = state.tenant;
+            for class in Class::ALL.iter().filter(|class| state.counted[class.index()] > 0) {
+                let bytes = state.counted[class.index()];
+                self.budget().release(call.holders(before, *class), *class, bytes);
+                _ = self.budget().take(call.holders(state.tenant, *class), *class, bytes, true);
+            }
+        }
+        Some(state.tenant)
+    }
+
+    /// Charges the call to a user. Any other caller changes nothing, so work with the node's permissions stays the user's.
+    #[inline]
+    pub fn charge_to_user(&self, caller: &Caller) {
+        if caller.is_user() {
+            self.update_tenant(|tenant| tenant.user = identity(caller.name().as_bytes()));
+        }
+    }
+
+    /// Charges the call to its user's share in a collection.
+    pub fn charge_to_collection(&self, name: &Key) {
+        self.update_tenant(|tenant| tenant.key_space = identity(name.as_bytes()));
+    }
+
+    /// Charges the call to its user's plain keys, unless its collection is known.
+    pub fn charge_to_plain_keys(&self) {
+        self.update_tenant(|tenant| tenant.key_space = tenant.key_space.max(PLAIN_KEYS));
+    }
+
+    /// Charges the call to the keys of a request. Returns its tenant, and how much of its deadline has passed in queues.
+    #[inline]
+    pub(crate) fn begin_operation(&self, request: &Request) -> (Option<Tenant>, Duration) {
+        let tenant =
+            self.update_tenant(|tenant| tenant.key_space = key_space_of(request).unwrap_or(tenant.key_space));
+        (tenant, core::mem::take(&mut self.0.state.lock().waited))
+    }
+
+    pub(crate) fn add_wait(&self, time: Duration) {
+        self.0.state.lock().waited += time;
+    }
+
+    /// An empty grant that can grow.
+    #[inline]
+    pub fn grant(&self, class: Class) -> Grant {
+        Grant { account: self.clone(), class, bytes: 0 }
+    }
+
+    /// Takes memory before it is allocated.
+    #[inline]
+    pub fn reserve(&self, class: Class, bytes: usize) -> Result<Grant, Diagnostic> {
+        let mut grant = self.grant(class);
+        grant.resize(bytes).map(|()| grant)
+    }
+
+    /// Counts memory that is used regardless. The caller must bound it.
+    pub fn force(&self, class: Class, bytes: usize) -> Grant {
+        let mut grant = self.grant(class);
+        grant.force(bytes);
+        grant
+    }
+
+    /// Takes the memory for a stream, or for a call that waits without a deadline, whose keys have `key_bytes`.
+    pub fn reserve_waiter(&self, key_bytes: usize) -> Result<Grant, Diagnostic> {
+        // The request, the watcher and the hub each have the keys.
+        self.reserve(Class::Waiters, WAITER_BYTES + 3 * key_bytes)
+    }
+
+    /// Counts a part of the response until it has been sent or its connection has closed.
+    #[inline]
+    pub fn attach(&self, bytes: Bytes) -> Result<Bytes, Diagnostic> {
+        Ok(self.reserve(Class::Responses, bytes.len())?.attach_to(bytes))
+    }
+
+    /// Takes memory until the call is answered.
+    pub fn hold(&self, class: Class, bytes: usize) -> Result<(), Diagnostic> {
+        self.add_held(class, bytes, false)
+    }
+
+    fn add_held(&self, class: Class, bytes: usize, is_forced: bool) -> Result<(), Diagnostic> {
+        let state = &mut *self.0.state.lock();
+        let held = state.held[class.index()];
+        self.0.resize(state, class, [held, held.saturating_add(bytes)], is_forced)?;
+        state.held[class.index()] += bytes;
+        Ok(())
+    }
+
+    /// Holds the memory for the copies of a request in a text encoding, and for the trees that it is parsed into.
+    pub fn hold_text(&self, text_bytes: usize, tree_bytes: usize) -> Result<(), Diagnostic> {
+        let copies = if text_bytes < json_scan::SCANNED_BYTES_MIN { 0 } else { TEXT_COPIES };
+        self.hold(Class::Requests, tree_bytes.saturating_add(copies * text_bytes))
+    }
+
+    /// Declares that the values in the core's replies become trees of `kvnode.v1.Value`, which are held as the replies arrive.
+    pub fn expect_value_trees(&self) {
+        self.0.state.lock().builds_value_trees = true;
+    }
+
+    pub(crate) fn hold_reply(&self, reply: &Reply) -> Result<(), Diagnostic> {
+        let builds_trees = self.0.state.lock().builds_value_trees;
+        if builds_trees { self.hold(Class::Responses, value_trees::reply_bytes(reply)) } else { Ok(()) }
+    }
+
+    /// Releases what was held for the call, which has been answered. Its grants stay.
+    pub fn settle(&self) {
+        self.0.settle();
+    }
+
+    /// Waits for a slot however long that takes, for work that must not be refused.
+    pub async fn wait_for(&self, work: Work, is_stale: bool) -> Slot {
+        let Some(tenant) = self.update_tenant(|_| {}) else { return Slot::default() };
+        let (budget, began) = (self.budget(), Instant::now());
+        // Boxed, because most calls never wait, and would all have its size.
+        let slot = Box::pin(budget.slots.acquire(work, is_stale, tenant, budget.limits().memory_bytes)).await;
+        self.add_wait(began.elapsed());
+        slot
+    }
+
+    /// A slot, if one is free.
+    pub fn try_enter(&self, work: Work, is_stale: bool) -> Option<Slot> {
+        let polled =
+            pin!(unconstrained(self.wait_for(work, is_stale))).poll(&mut Context::from_waker(Waker::noop()));
+        if let Poll::Ready(slot) = polled { Some(slot) } else { None }
+    }
+
+    /// Waits for a slot. The time counts towards the deadline and the latency of the call's next operation.
+    pub async fn enter(&self, work: Work, is_stale: bool) -> Result<Slot, Diagnostic> {
+        let limits = self.budget().limits();
+        let wait_max = wait_max(limits.operation_deadline);
+        let left = wait_max.saturating_sub(self.0.state.lock().waited);
+        timeout(left, self.wait_for(work, is_stale)).await.map_err(|_| {
+            self.add_wait(left);
+            Diagnostic::new(
+                errors::NODE_BUSY,
+                format!("the node is busy with other {}", work.row(limits.memory_bytes).name),
+                format!(
+                    "this call has waited for {}, which is half of --operation-deadline",
+                    duration_text(wait_max)
+                ),
+                "retry with backoff and less concurrency, or at another node",
+            )
+        })
+    }
+}
+
+/// Bytes of one class, which return to the budget when this is dropped.
+#[derive(Debug)]
+pub struct Grant {
+    account: Account,
+    class: Class,
+    bytes: usize,
+}
+
+impl Grant {
+    /// Its size.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    fn set(&mut self, bytes: usize, is_forced: bool) -> Result<(), Diagnostic> {
+        if bytes != self.bytes && bytes.max(self.bytes) > self.class.free_bytes() {
+            let call = &*self.account.0;
+            call.resize(&mut call.state.lock(), self.class, [self.bytes, bytes], is_forced)?;
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Changes its size. Only growing can fail, and then changes nothing.
+    #[inline]
+    pub fn resize(&mut self, bytes: usize) -> Result<(), Diagnostic> {
+        self.set(bytes, false)
+    }
+
+    /// Changes its size, whether that fits or not.
+    #[inline]
+    pub fn force(&mut self, bytes: usize) {
+        _ = self.set(bytes, true);
+    }
+
+    /// Leaves its bytes with the account until the call is answered.
+    pub fn hand_over(&mut self) {
+        let bytes = self.bytes;
+        self.force(0);
+        _ = self.account.add_held(self.class, bytes, true);
+    }
+
+    /// Ties the grant to the lifetime of `bytes`.
+    #[inline]
+    pub fn attach_to(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(GrantedBytes { bytes, _grant: self })
+    }
+}
+
+impl Drop for Grant {
+    #[inline]
+    fn drop(&mut self) {
+        self.force(0);
+    }
+}
+
+struct GrantedBytes {
+    bytes: Bytes,
+    _grant: Grant,
+}
+
+impl AsRef<[u8]> for GrantedBytes {
+    #[inline]
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Charges events that many watchers share once to each of their tenants, so that no tenant pays for another's slow watchers.
+#[derive(Clone, Debug, Default)]
+pub struct SharedGrant(FxHashMap<Tenant, Option<Bytes>>);
+
+impl SharedGrant {
+    /// Returns `events`, which count as `size_bytes` until their last clone is dropped. `None` if the tenant has no room for them.
+    pub fn attach(&mut self, account: &Account, events: &Bytes, size_bytes: usize) -> Option<Bytes> {
+        let tenant = account.0.state.lock().tenant;
+        let reserve = || Some(account.reserve(Class::Events, size_bytes).ok()?.attach_to(events.clone()));
+        self.0.entry(tenant).or_insert_with(reserve).clone()
+    }
+}

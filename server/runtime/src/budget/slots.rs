@@ -1,0 +1,69 @@
+//! The queues in which calls wait for a slot.
+//!
+//! Invariants:
+//! 1. Half of a node's slots go only to tenants that have none of that half. So tenants that are noisy, or whose collections lack a
+//!    quorum, leave a slot for the others.
+//! 2. Stale reads have slots of their own, because linearizable ones keep theirs until their deadline if a quorum is missing.
+
+use super::classes::WorkRow;
+use super::{Tenant, Work};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use std::sync::{Arc, Weak};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Permission for one piece of work, until it is dropped.
+#[derive(Debug, Default)]
+pub struct Slot {
+    _permits: [Option<OwnedSemaphorePermit>; 3],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Queue {
+    /// All slots of a tenant.
+    Own(Tenant),
+    /// Its right to one of the reserved slots.
+    First(Tenant),
+    Reserved,
+    Shared,
+}
+
+/// The queues of a node, by kind of work and by whether it is stale. A queue exists only while it is in use.
+#[derive(Debug, Default)]
+pub(super) struct SlotPools {
+    queues: Mutex<FxHashMap<(Work, bool, Queue), Weak<Semaphore>>>,
+}
+
+impl SlotPools {
+    fn semaphore(&self, key: (Work, bool, Queue), slots: usize) -> Arc<Semaphore> {
+        let queues = &mut *self.queues.lock();
+        queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            if queues.len() == queues.capacity() {
+                queues.retain(|_, queue| queue.strong_count() > 0);
+            }
+            let semaphore = Arc::new(Semaphore::new(slots));
+            queues.insert(key, Arc::downgrade(&semaphore));
+            semaphore
+        })
+    }
+
+    pub(super) async fn acquire(
+        &self,
+        work: Work,
+        is_stale: bool,
+        tenant: Tenant,
+        memory_bytes: usize,
+    ) -> Slot {
+        let WorkRow { tenant_slots, node_slots, .. } = work.row(memory_bytes);
+        let take =
+            async |queue, slots| self.semaphore((work, is_stale, queue), slots).acquire_owned().await.ok();
+        let own = take(Queue::Own(tenant), tenant_slots).await;
+        let reserved =
+            async { (take(Queue::First(tenant), 1).await, take(Queue::Reserved, node_slots / 2).await) };
+        tokio::select! {
+            biased;
+            shared = take(Queue::Shared, node_slots / 2) => Slot { _permits: [shared, own, None] },
+            (first, reserved) = reserved => Slot { _permits: [reserved, first, own] },
+        }
+    }
+}

@@ -1,0 +1,176 @@
+use super::account::{CALL_BYTES, FREE_CALLS};
+use super::*;
+use bytes::Bytes;
+use core::fmt::Write;
+use core::iter::from_fn;
+use messages::Request;
+use std::sync::Arc;
+use store::Key;
+
+const MIB: usize = 1 << 20;
+
+fn budget_of(memory_bytes: usize) -> Arc<Budget> {
+    let budget = Arc::<Budget>::default();
+    budget.set_limits(Limits { memory_bytes, message_bytes_max: MIB, ..Limits::NONE });
+    budget
+}
+
+/// A call on a connection of its own.
+fn call(budget: &Arc<Budget>, collection: &str) -> Account {
+    let account = Connection::new(budget).begin_call();
+    account.charge_to_collection(&Key::new(collection.as_bytes()));
+    account
+}
+
+fn fill(account: Account) -> Vec<Grant> {
+    from_fn(|| account.reserve(Class::Responses, MIB / 2).ok()).collect()
+}
+
+#[test]
+fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
+    let budget = budget_of(64 * MIB);
+    let mut grants = fill(call(&budget, "noisy"));
+    assert_eq!(budget.held(), 32 * MIB);
+    grants.extend((0..100).flat_map(|_| fill(call(&budget, "noisy"))));
+    assert_eq!(budget.held(), 48 * MIB);
+    assert!(
+        call(&budget, "other").reserve(Class::Responses, 16 * MIB).is_ok(),
+        "one message may take the rest"
+    );
+    drop(grants);
+    assert!(budget.held() == 0 && budget.holders.lock().is_empty());
+}
+
+#[test]
+fn a_user_gains_little_from_many_collections_or_from_the_permissions_of_the_node() {
+    let budget = budget_of(64 * MIB);
+    let of_user = |number: u32| {
+        let account = call(&budget, &number.to_string());
+        account.charge_to_user(&auth::Caller::nobody());
+        account.charge_to_user(&auth::Caller::default());
+        fill(account)
+    };
+    let _grants: Vec<_> = (0..100).flat_map(of_user).collect();
+    assert_eq!(budget.held(), 56 * MIB);
+}
+
+#[test]
+fn what_a_call_took_before_it_was_identified_moves_to_its_tenant() {
+    let budget = budget_of(64 * MIB);
+    let early = Connection::new(&budget).begin_call();
+    early.hold(Class::Requests, 48 * MIB).expect("it fits");
+    early.charge_to_collection(&Key::new(b"noisy"));
+    assert!(fill(call(&budget, "noisy")).is_empty());
+    early.settle();
+    assert!(budget.holders.lock().is_empty());
+}
+
+#[test]
+fn a_full_node_serves_reads_and_an_exhausted_one_serves_small_calls_and_itself() {
+    let budget = budget_of(64 * MIB);
+    budget.exchange_usage(MemoryUsage { live_bytes: 64 * MIB, ..MemoryUsage::default() });
+    let noisy = call(&budget, "noisy");
+    let _all = noisy.reserve(Class::Responses, 3 * MIB).expect("the reserve");
+    let refusal = noisy.reserve(Class::Responses, 2048).expect_err("nothing is left");
+    assert_eq!(refusal.code.outcome, errors::Outcome::Unknown);
+    assert!(noisy.attach(Bytes::from_static(b"renewed")).is_ok());
+    assert!(call(&budget, "quiet").reserve(Class::Responses, SMALL_HOLDER_BYTES).is_ok());
+    assert!(Account::of_node(&budget).reserve(Class::Peers, 64 * MIB).is_ok());
+}
+
+#[test]
+fn a_connection_pays_for_its_most_calls_and_makes_way_when_memory_is_short() {
+    let budget = budget_of(10_000 * CALL_BYTES);
+    let (first, second) = (Connection::new(&budget), Connection::new(&budget));
+    let burst =
+        |c: &Connection| Vec::from_iter(from_fn(|| Some(c.begin_call()).filter(|_| c.admit_calls().is_ok())));
+    assert_eq!(burst(&first).len(), FREE_CALLS + 5000);
+    assert!(budget.held() == 5000 * CALL_BYTES && !first.is_wasteful());
+    let calls = burst(&second);
+    assert!(first.is_wasteful() && !second.is_wasteful());
+    drop((first, second, calls));
+    assert_eq!(budget.held(), 0);
+}
+
+#[test]
+fn shared_events_count_once_for_each_tenant() {
+    let (budget, mut shared) = (budget_of(64 * MIB), SharedGrant::default());
+    let queued = ["a", "a", "a", "b"].map(|name| shared.attach(&call(&budget, name), &Bytes::new(), MIB));
+    drop(shared);
+    assert_eq!(budget.held(), 2 * MIB);
+    drop(queued);
+    assert_eq!(budget.held(), 0);
+}
+
+#[test]
+fn slots_are_bounded_over_all_tenants_and_remain_for_new_tenants_and_stale_reads() {
+    let budget = budget_of(512 * MIB);
+    let take_all =
+        |name: String| Vec::from_iter(from_fn(|| call(&budget, &name).try_enter(Work::Page, false)));
+    let slots: Vec<_> = (0..100).map(|number| take_all(number.to_string())).collect();
+    let counts: Vec<usize> = slots.iter().map(Vec::len).collect();
+    assert_eq!((counts[0], counts[1], counts[32], counts.iter().sum()), (32, 1, 1, 64));
+    assert!(call(&budget, "0").try_enter(Work::Page, true).is_some());
+    assert!(Account::of_node(&budget).try_enter(Work::Page, false).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_waits_before_an_operation_share_its_deadline() {
+    let budget = budget_of(512 * MIB);
+    let take_all = |work| Vec::from_iter(from_fn(|| call(&budget, "c").try_enter(work, false)));
+    let (scans, _pages, account) = (take_all(Work::Scan), take_all(Work::Page), call(&budget, "c"));
+    let began = tokio::time::Instant::now();
+    tokio::spawn(async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        drop(scans);
+    });
+    let _scan = account.enter(Work::Scan, false).await.expect("it becomes free");
+    assert_eq!(account.enter(Work::Page, false).await.expect_err("it stays taken").code, errors::NODE_BUSY);
+    let waited = || account.begin_operation(&Request::Status).1;
+    assert_eq!([began.elapsed(), waited(), waited()].map(|time| time.as_millis()), [2500, 2500, 0]);
+}
+
+fn tables() -> Result<String, core::fmt::Error> {
+    let mut text = "| class | holds | not counted up to | refused with |\n|---|---|---|---|\n".to_owned();
+    for class in Class::ALL {
+        let holds = match class {
+            Class::Requests => "requests and what they are decoded into, until they are answered",
+            Class::Responses => "responses, from before they are built until the client has read them",
+            Class::Waiters => "open calls, streams, watchers, blocking queries and waits for locks",
+            Class::Events => "events that are queued for watchers, once for each tenant",
+            Class::Peers => "large frames to and from other nodes",
+            Class::Wal => "the batch that is being written to disk",
+        };
+        let row = class.row();
+        let free =
+            if row.free_bytes > 0 { errors::size_text(to_u64(row.free_bytes)) } else { "–".to_owned() };
+        let code = row.refusal.map_or("never".to_owned(), |(code, _)| format!("`{}`", code.code));
+        writeln!(text, "| `{}` | {holds} | {free} | {code} |", row.name)?;
+    }
+    text += "\n| work that runs at once | one tenant | a node of 64 MiB | 1 GiB | 16 GiB |\n|---|---|---|---|---|\n";
+    for work in
+        [Work::Page, Work::Scan, Work::LargeRange, Work::History, Work::Listing, Work::Lookup, Work::Viewer]
+    {
+        let ([small, medium, large], row) =
+            ([64, 1 << 10, 16 << 10].map(|mib| work.row(mib * MIB).node_slots), work.row(0));
+        writeln!(text, "| {} | {} | {small} | {medium} | {large} |", row.name, row.tenant_slots)?;
+    }
+    Ok(text)
+}
+
+#[test]
+fn the_limits_page_has_the_table_of_classes() {
+    const MARK: &str = "<!-- generated from runtime::budget::classes -->\n";
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md");
+    let page = std::fs::read_to_string(path).expect("the page exists");
+    let (tables, mut parts) =
+        (format!("\n{}\n", tables().expect("a string")), Vec::from_iter(page.split(MARK)));
+    parts[1] = &tables;
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        return std::fs::write(path, parts.join(MARK)).expect("the page is writable");
+    }
+    assert!(
+        page == parts.join(MARK),
+        "docs/reference/limits.md is outdated: run this test with UPDATE_EXPECT=1"
+    );
+}

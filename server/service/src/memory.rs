@@ -1,0 +1,116 @@
+//! What `status` reports about memory: where it goes, and which nodes and collections are full.
+
+use crate::availability::can_take_data;
+use crate::info::ServerInfo;
+use core::time::Duration;
+use errors::{key_text, rounded_size_text};
+use formats::health::Line;
+use messages::api::{MemberView, NodeStatus};
+use messages::{Reply, Request};
+use proto::v1;
+use ring::to_u64;
+use runtime::budget::Budget;
+use runtime::handle::NodeHandle;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
+const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
+/// A node counts as full when less than this fraction of its memory for data is left, and the largest value does not fit.
+const FULL_DIVISOR: u64 = 20;
+const NAMES_MAX: usize = 8;
+const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
+/// A listing is reused for this long for each collection and each member, so that frequent calls cost the ring little.
+const REUSE_TIME: Duration = Duration::from_millis(2);
+
+pub(crate) fn to_proto(budget: &Budget) -> v1::Memory {
+    let class = |(name, bytes): (&str, u64)| v1::MemoryClass { name: name.to_owned(), bytes };
+    v1::Memory {
+        data_bytes_max: to_u64(budget.limits().data_bytes_max()),
+        data_bytes_free: to_u64(budget.data_bytes_free()),
+        classes: budget.usage().into_iter().map(class).collect(),
+    }
+}
+
+fn list_text(names: &[String]) -> String {
+    let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    shown.join(", ") + &more
+}
+
+/// The members that are full, whose partitions refuse writes at every node, and the writes that were refused.
+pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo) -> Vec<Line> {
+    let is_full =
+        |free: u64, max: u64| free < (max / FULL_DIVISOR).min(to_u64(info.settings.core.value_bytes_max));
+    let (own, mut out) = (to_proto(&info.budget), Vec::new());
+    if is_full(own.data_bytes_free, own.data_bytes_max) {
+        let [free, max] = [own.data_bytes_free, own.data_bytes_max].map(rounded_size_text);
+        let addr = s.node.addr;
+        out.push(Line::critical(format!("memory is full at {addr}: {free} of {max} is left for data, and larger writes are refused: {MEMORY_FIX}")));
+    }
+    // An impaired member has a finding of its own.
+    let others =
+        members.iter().filter(|m| m.info.node != s.node && can_take_data(m) && m.info.impairment().is_none());
+    let full = others.map(|m| &m.info).filter(|m| {
+        m.is_full || is_full(m.load.data_bytes_max.saturating_sub(m.load.data_bytes), m.load.data_bytes_max)
+    });
+    // Older releases do not say which of the two a durable member lacks.
+    let (what, fix) = match full.clone().any(|m| m.is_full && m.node.id.is_durable()) {
+        true => ("memory or disk", MEMORY_OR_DISK_FIX),
+        false => ("memory", MEMORY_FIX),
+    };
+    let addresses: Vec<String> = full.map(|m| m.node.addr.to_string()).collect();
+    if !addresses.is_empty() {
+        out.push(Line::critical(format!(
+            "{what} is full at {}, so writes are refused: {fix}",
+            list_text(&addresses)
+        )));
+    }
+    if s.writes_refused > 0 {
+        let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
+        let (lack, fix) = match s.durability.members_durable {
+            0 => ("memory", MEMORY_FIX),
+            _ => ("memory or disk space", MEMORY_OR_DISK_FIX),
+        };
+        out.push(Line::warning(format!(
+            "{} {writes} refused for lack of {lack} in the last minute: {fix}",
+            s.writes_refused
+        )));
+    }
+    out
+}
+
+/// The names of the collections that have reached their quotas, and until when they count as current.
+#[derive(Debug, Default)]
+pub(crate) struct FullQuotas(Mutex<(Vec<String>, Option<Instant>)>);
+
+impl FullQuotas {
+    pub(crate) async fn finding(&self, handle: &NodeHandle, s: &NodeStatus) -> Option<Line> {
+        let asked_at = Instant::now();
+        let (names, current_until) = &mut *self.0.lock().await;
+        // In an outage, `status` must not wait for other members.
+        if s.members_suspected == 0
+            && s.partitions_without_quorum == 0
+            && current_until.is_none_or(|until| until < asked_at)
+        {
+            let mut size = s.members_alive;
+            if let Ok(Ok(Reply::Collections(listed))) =
+                timeout(LISTING_TIMEOUT, handle.for_node().request(Request::ListCollections)).await
+            {
+                let full = listed.collections.iter().filter(|collection| collection.is_at_quota());
+                *names = full
+                    .map(|c| format!("\"{}\"", key_text(&String::from_utf8_lossy(c.name.as_bytes()))))
+                    .collect();
+                size += listed.collections.len();
+            }
+            *current_until = Some(Instant::now() + REUSE_TIME * u32::try_from(size).unwrap_or(0));
+        }
+        let fix = "delete keys, or raise it with 'kvnode collection quota'";
+        (!names.is_empty()).then(|| {
+            Line::warning(format!(
+                "the quota is reached in {}, so writes that add data are refused: {fix}",
+                list_text(names)
+            ))
+        })
+    }
+}
