@@ -290,9 +290,9 @@ tests:
   - name: KvnodeMemoryNearlyFull fires
     interval: 1m
     input_series:
-      - series: 'kvnode_memory_bytes{instance="a",job="kvnode"}'
-        values: '90x15'
-      - series: 'kvnode_memory_limit_bytes{instance="a",job="kvnode"}'
+      - series: 'kvnode_memory_data_free_bytes{instance="a",job="kvnode"}'
+        values: '10x15'
+      - series: 'kvnode_memory_data_limit_bytes{instance="a",job="kvnode"}'
         values: '100x15'
     alert_rule_test:
       - alertname: KvnodeMemoryNearlyFull

@@ -45,6 +45,13 @@ fn plain(s: &v1::StatusResponse) -> String {
         ),
         format!("{} using {used} of {limit} of memory on this node", health::contents(s.keys, s.leases)),
     ]);
+    // Scripts may count the lines.
+    lines.extend(s.memory.as_ref().filter(|_| !is_piped()).map(|memory| {
+        let used = memory.classes.iter().filter(|class| class.bytes > 0);
+        let used: Vec<_> =
+            used.map(|class| format!("; {} {}", class.name, size_phrase(class.bytes))).collect();
+        format!("{} left for data{}", size_phrase(memory.data_bytes_free), used.concat())
+    }));
     // Older nodes do not report this.
     lines.extend(Some(s.access.clone()).filter(|access| !access.is_empty()));
     lines.extend(health::durability_summary(s).filter(|_| outage.is_none()));
@@ -137,6 +144,12 @@ impl Status {
         table.extend(s.durability.iter().flat_map(durability_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.zones.iter().flat_map(zone_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.availability.iter().flat_map(availability_fields).map(|(n, v)| vec![n.to_owned(), v]));
+        if let Some(memory) = &s.memory {
+            table.push(vec!["data_bytes_free".to_owned(), memory.data_bytes_free.to_string()]);
+            table.extend(
+                memory.classes.iter().map(|c| vec![format!("memory_{}", c.name), c.bytes.to_string()]),
+            );
+        }
         table.push(vec!["severity".to_owned(), health::severity(&s).name().to_owned()]);
         table.extend(health::outage(&s).map(|outage| vec!["outage".to_owned(), outage.summary]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));

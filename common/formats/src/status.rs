@@ -150,9 +150,14 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "fully_replicated": s.fully_replicated, "keys": s.keys, "bytes": s.bytes, "bytes_max": s.bytes_max,
         "pieces": s.pieces, "operations_open": s.operations_open, "foreign_ring": s.foreign_ring,
         "leases": s.leases, "lineage": s.lineage, "access": s.access,
-        "findings": s.findings, "notes": notes(s), "durability": durability(s),
+        "memory": s.memory.as_ref().map(memory), "findings": s.findings, "notes": notes(s), "durability": durability(s),
         "zones": s.zones.as_ref().map(zones), "availability": s.availability.as_ref().map(availability),
     })
+}
+
+fn memory(m: &v1::Memory) -> Json {
+    let classes: Json = m.classes.iter().map(|class| (class.name.as_str(), class.bytes)).collect();
+    json!({ "data_bytes_max": m.data_bytes_max, "data_bytes_free": m.data_bytes_free, "classes": classes })
 }
 
 fn link(l: &v1::Link) -> Json {
