@@ -7,6 +7,7 @@ use crate::test_hooks;
 use config::Settings;
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
+use runtime::allocator;
 use runtime::offload::THREAD_KEEP_ALIVE;
 use rustix::process::{Resource, getrlimit};
 use telemetry::logging::{self, LogFormat};
@@ -81,13 +82,14 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
             "set --log to a level, such as info",
         )
     })?;
+    allocator::set_limit(settings.core.memory_bytes_max);
     let mut setup = Setup { log, ..Setup::new(settings)? };
     if let Some(partitions) = test_hooks::partitions() {
         setup.settings.core.partitions = partitions;
     }
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        runtime.max_blocking_threads(BLOCKING_THREADS_MAX);
+        runtime.max_blocking_threads(BLOCKING_THREADS_MAX).on_thread_park(allocator::trim);
         let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)

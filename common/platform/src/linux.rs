@@ -71,6 +71,9 @@ pub fn host_name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
+/// Whether [`resident_bytes`] takes only microseconds.
+pub const IS_RESIDENT_SIZE_CHEAP: bool = true;
+
 /// The resident memory of this process.
 pub fn resident_bytes() -> Option<u64> {
     Some(own_status("VmRSS:")?.strip_suffix("kB")?.trim().parse::<u64>().ok()? << 10)

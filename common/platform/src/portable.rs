@@ -63,6 +63,9 @@ pub fn host_name() -> String {
     output_of("/usr/bin/uname", &["-n"]).unwrap_or_default()
 }
 
+/// Whether [`resident_bytes`] takes only microseconds.
+pub const IS_RESIDENT_SIZE_CHEAP: bool = false;
+
 /// The resident memory of this process.
 pub fn resident_bytes() -> Option<u64> {
     Some(number_from("/bin/ps", &["-o", "rss=", "-p", &std::process::id().to_string()])? << 10)

@@ -31,6 +31,9 @@ use rustc_hash::FxHashMap;
 use slots::SlotPools;
 use std::sync::OnceLock;
 
+/// The buffers and the task of a connection. The first few are not counted, so that the reserve holds the largest request.
+const CONNECTION_BYTES: usize = 40 << 10;
+const FREE_CONNECTIONS: usize = 64;
 /// A holder of at most this much may overdraw the budget, so that a quiet user is served beside any number of noisy ones.
 const SMALL_HOLDER_BYTES: usize = 256 << 10;
 /// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
@@ -84,14 +87,15 @@ enum Holder {
 type Holders = [Option<Holder>; 3];
 
 impl Holder {
-    /// The most that it may hold, if it has `own` bytes and the others leave `left`.
-    fn share(self, own: usize, left: usize) -> usize {
-        match self {
-            Holder::Connection(..) | Holder::Watchers(_) if own > 0 => left / 2,
-            Holder::Tenant(_) if own > left / 8 => left - left / 4,
-            Holder::User(_) if own > left / 8 => left - left / 8,
-            Holder::Connection(..) | Holder::Watchers(_) | Holder::Tenant(_) | Holder::User(_) => left,
-        }
+    /// The most that it may hold, if it has `own` bytes and the others leave `left`. One that holds little gets the largest message.
+    fn share(self, own: usize, left: usize, reserve_bytes: usize) -> usize {
+        let share = match self {
+            Holder::Connection(..) if own == 0 => left,
+            Holder::Connection(..) | Holder::Watchers(_) => left / 2,
+            Holder::Tenant(_) => left - left / 4,
+            Holder::User(_) => left - left / 8,
+        };
+        if own <= left / 8 { share.max(left.min(own + reserve_bytes)) } else { share }
     }
 
     fn refusal_cause(self, own: usize, bytes: usize, share: usize) -> String {
@@ -113,9 +117,11 @@ impl Holder {
 pub struct Budget {
     limits: OnceLock<Limits>,
     core: Mutex<MemoryUsage>,
-    /// They change only under the lock of `holders`.
+    /// These two change only under the lock of `holders`.
     classes: [AtomicUsize; Class::ALL.len()],
+    overdrawn_bytes: AtomicUsize,
     holders: Mutex<FxHashMap<Holder, usize>>,
+    connections: AtomicUsize,
     slots: SlotPools,
 }
 
@@ -164,40 +170,69 @@ impl Budget {
             ("data", core.live_bytes),
             ("history", core.reclaimable_bytes),
             ("pending", core.in_flight_bytes),
+            ("connections", self.connection_bytes()),
         ];
         let granted = Class::ALL.map(|class| (class.row().name, self.held_by(class)));
         core.into_iter().chain(granted).map(|(name, bytes)| (name, to_u64(bytes))).collect()
     }
 
-    fn capacity(&self) -> usize {
-        let limits = self.limits();
-        limits.memory_bytes.saturating_sub(self.core.lock().total_bytes()).max(limits.reserve_bytes())
+    fn connection_bytes(&self) -> usize {
+        self.connections.load(Ordering::Relaxed) * CONNECTION_BYTES
     }
 
-    /// Adds bytes if every holder's share allows it, or if they are forced.
-    fn take(&self, holders: Holders, class: Class, bytes: usize, is_forced: bool) -> Result<(), Diagnostic> {
+    /// What is left for grants. Connections are not refused for memory, so they take at most half.
+    fn capacity(&self) -> usize {
+        let limits = self.limits();
+        let bytes =
+            limits.memory_bytes.saturating_sub(self.core.lock().total_bytes()).max(limits.reserve_bytes());
+        bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
+    }
+
+    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
+    fn take(
+        &self,
+        holders: Holders,
+        class: Class,
+        bytes: usize,
+        is_forced: bool,
+    ) -> Result<usize, Diagnostic> {
         let (capacity, all) = (self.capacity(), &mut *self.holders.lock());
         let (held, holders) = (self.held(), holders.into_iter().flatten());
         let own = |holder| all.get(&holder).copied().unwrap_or(0);
-        let overdraft = (self.limits().memory_bytes / OVERDRAFT_DIVISOR).min(OVERDRAFT_BYTES_MAX);
-        let may_overdraw = held.saturating_add(bytes) <= capacity.saturating_add(overdraft)
-            && holders
+        let share = |holder: Holder| {
+            holder.share(
+                own(holder),
+                capacity.saturating_sub(held - own(holder)),
+                self.limits().reserve_bytes(),
+            )
+        };
+        let mut overdrawn = 0;
+        if let Some(holder) =
+            holders.clone().find(|holder| own(*holder).saturating_add(bytes) > share(*holder))
+        {
+            let overdraft = (self.limits().memory_bytes / OVERDRAFT_DIVISOR).min(OVERDRAFT_BYTES_MAX);
+            if holders
                 .clone()
-                .all(|holder| own(holder).saturating_add(bytes) <= SMALL_HOLDER_BYTES.min(overdraft));
-        for holder in holders.clone().filter(|_| !is_forced && !may_overdraw) {
-            let own = own(holder);
-            let share = holder.share(own, capacity.saturating_sub(held - own));
-            if own.saturating_add(bytes) > share {
-                return Err(class.refusal(holder.refusal_cause(own, bytes, share)));
+                .all(|holder| own(holder).saturating_add(bytes) <= SMALL_HOLDER_BYTES.min(overdraft))
+                && self.overdrawn_bytes.load(Ordering::Relaxed) + bytes <= overdraft
+            {
+                self.overdrawn_bytes.fetch_add(bytes, Ordering::Relaxed);
+                overdrawn = bytes;
+            } else if !is_forced {
+                return Err(class.refusal(holder.refusal_cause(own(holder), bytes, share(holder))));
             }
         }
         holders.for_each(|holder| *all.entry(holder).or_default() += bytes);
         self.classes[class.index()].fetch_add(bytes, Ordering::Relaxed);
-        Ok(())
+        Ok(overdrawn)
     }
 
-    fn release(&self, holders: Holders, class: Class, bytes: usize) {
+    fn release(&self, holders: Holders, class: Class, bytes: usize, overdrawn: &mut usize) {
         let all = &mut *self.holders.lock();
+        if *overdrawn > 0 {
+            self.overdrawn_bytes.fetch_sub(bytes.min(*overdrawn), Ordering::Relaxed);
+            *overdrawn = overdrawn.saturating_sub(bytes);
+        }
         for holder in holders.into_iter().flatten() {
             let own = all.get_mut(&holder).expect("a holder releases only what it has taken");
             *own -= bytes;

@@ -7,7 +7,7 @@
 //! 1. A small call pays for an addition, not for a thread switch.
 //! 2. A call has a thread only while it has a slot of [`Work::Conversion`], and never while it waits for something else.
 
-use crate::allocator::reclaim_freed_blocks;
+use crate::allocator::{reclaim_freed_blocks, trim};
 use crate::budget::{Account, Work};
 use core::cell::Cell;
 use core::future::poll_fn;
@@ -129,8 +129,10 @@ pub async fn convert<T: Send + 'static>(
     let slot = account.wait_for(Work::Conversion, false).await;
     let task = runtime.spawn_blocking(move || {
         reclaim_freed_blocks();
+        let output = work();
+        trim();
         // The slot outlasts the task, so that the next one finds this thread idle.
-        (work(), slot)
+        (output, slot)
     });
     join(task).await.0
 }

@@ -215,6 +215,7 @@ impl Writer {
                 Err(RecvTimeoutError::Timeout) => self.check_files()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
+            crate::allocator::trim();
             if let Ok(error) = self.maintenance_failures.try_recv() {
                 return Err(error.into());
             }

@@ -22,7 +22,7 @@ const FILLER_MIB: usize = 156;
 const MEDIUM_BYTES: usize = 100_000;
 /// A response of this size is no refusal.
 const SERVED_BYTES_MIN: usize = 2000;
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 struct User {
@@ -61,11 +61,12 @@ async fn is_served(response: &mut Response, bytes_min: usize) -> Outcome<bool> {
             "too many requests",
             "space exceeded",
             "abort",
+            "timeout",
         ];
         if refusals.iter().any(|refusal| text.contains(refusal)) {
             return Ok(false);
         }
-        ensure(!has_ended && !text.starts_with("HTTP/1.1 4"), || {
+        ensure(!has_ended && (text.starts_with("HTTP/1.1 200") || !text.starts_with("HTTP/")), || {
             format!("an unexpected error: {text:.400}")
         })?;
         if text.len() >= bytes_min {
@@ -95,10 +96,10 @@ async fn largest_requests(user: &User, row: &Row) -> Outcome<usize> {
 }
 
 async fn waiters(ring: &Ring, user: &User, waker: &User, row: &Row) -> Outcome<usize> {
-    let (mut sockets, mut all) = (Vec::new(), JoinSet::new());
-    for _ in 0..1000 {
-        sockets.push(row.waiter.connect(user.ip).await?);
-    }
+    let connect = |(call, ip): (Call, _)| async move { call.connect(ip).await };
+    let sockets = JoinSet::from_iter(vec![(row.waiter.clone(), user.ip); 1000].into_iter().map(connect));
+    let (sockets, mut all) =
+        (sockets.join_all().await.into_iter().collect::<Outcome<Vec<_>>>()?, JoinSet::new());
     if !row.is_watch {
         ring.node(0)?.signal("STOP")?;
     }
@@ -181,10 +182,10 @@ async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<
         // The text of the largest value may need more than a nearly full node has left.
         let is_reached = served.is_ok_and(|count| count > 0 || kind == "largest requests");
         if !is_reached || peaks.iter().any(|peak| *peak > LIMIT_MIB + EXCESS_MIB_MAX) {
-            faults.push(line);
+            faults.push(format!("{}, {kind}", row.name));
         }
     }
-    Ok(ensure(faults.is_empty(), || faults.join("\n"))?)
+    Ok(ensure(faults.is_empty(), || format!("failed: {}", faults.join("; ")))?)
 }
 
 fn run() -> Outcome<()> {

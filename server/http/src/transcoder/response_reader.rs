@@ -27,6 +27,10 @@ impl ResponseReader {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = take_message(&mut self.buffer) {
+                if self.buffer.is_empty() {
+                    // An idle stream would otherwise keep the whole allocation.
+                    self.buffer = BytesMut::new();
+                }
                 return Ok(Some(message));
             }
             if let Some(status) = self.status.take() {

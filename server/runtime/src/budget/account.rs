@@ -49,6 +49,7 @@ impl Connection {
     /// A connection without calls.
     pub fn new(budget: &Arc<Budget>) -> Connection {
         let origin = || Arc::new(Origin { budget: Arc::clone(budget), is_client: true, ..Origin::default() });
+        budget.connections.fetch_add(1, Ordering::Relaxed);
         let calls = Mutex::new(Account::new(origin()).grant(Class::Waiters));
         Connection { origin: origin(), calls, is_used: AtomicBool::new(false) }
     }
@@ -88,6 +89,12 @@ impl Connection {
     }
 }
 
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.origin.budget.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// The account of one call. Clones share it. The default belongs to no node, and refuses nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Account(Arc<Call>);
@@ -103,6 +110,8 @@ struct CallState {
     tenant: Tenant,
     /// What the budget counts for this account, by class.
     counted: [usize; Class::ALL.len()],
+    /// The part of that which came from the overdraft. It is released first.
+    overdrawn: usize,
     /// What it holds without a grant, until the call is answered.
     held: [usize; Class::ALL.len()],
     /// The time spent in queues since the call's last operation.
@@ -134,9 +143,15 @@ impl Call {
     ) -> Result<(), Diagnostic> {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
         if new > old {
-            self.origin.budget.take(self.holders(state.tenant, class), class, new - old, is_forced)?;
+            state.overdrawn +=
+                self.origin.budget.take(self.holders(state.tenant, class), class, new - old, is_forced)?;
         } else if new < old {
-            self.origin.budget.release(self.holders(state.tenant, class), class, old - new);
+            self.origin.budget.release(
+                self.holders(state.tenant, class),
+                class,
+                old - new,
+                &mut state.overdrawn,
+            );
         }
         state.counted[class.index()] = state.counted[class.index()] - old + new;
         Ok(())
@@ -196,8 +211,9 @@ impl Account {
             *call.origin.tenant.lock() = state.tenant;
             for class in Class::ALL.iter().filter(|class| state.counted[class.index()] > 0) {
                 let bytes = state.counted[class.index()];
-                self.budget().release(call.holders(before, *class), *class, bytes);
-                _ = self.budget().take(call.holders(state.tenant, *class), *class, bytes, true);
+                self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
+                state.overdrawn +=
+                    self.budget().take(call.holders(state.tenant, *class), *class, bytes, true).unwrap_or(0);
             }
         }
         Some(state.tenant)

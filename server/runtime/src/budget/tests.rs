@@ -33,9 +33,10 @@ fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
     assert_eq!(budget.held(), 32 * MIB);
     grants.extend((0..100).flat_map(|_| fill(call(&budget, "noisy"))));
     assert_eq!(budget.held(), 48 * MIB);
+    let other = call(&budget, "other");
     assert!(
-        call(&budget, "other").reserve(Class::Responses, 16 * MIB).is_ok(),
-        "one message may take the rest"
+        other.reserve(Class::Responses, 13 * MIB).is_err()
+            && other.reserve(Class::Responses, 12 * MIB).is_ok()
     );
     drop(grants);
     assert!(budget.held() == 0 && budget.holders.lock().is_empty());
@@ -74,8 +75,12 @@ fn a_full_node_serves_reads_and_an_exhausted_one_serves_small_calls_and_itself()
     let refusal = noisy.reserve(Class::Responses, 2048).expect_err("nothing is left");
     assert_eq!(refusal.code.outcome, errors::Outcome::Unknown);
     assert!(noisy.attach(Bytes::from_static(b"renewed")).is_ok());
-    assert!(call(&budget, "quiet").reserve(Class::Responses, SMALL_HOLDER_BYTES).is_ok());
-    assert!(Account::of_node(&budget).reserve(Class::Peers, 64 * MIB).is_ok());
+    let _frames = Account::of_node(&budget).reserve(Class::Peers, 64 * MIB).expect("it is never refused");
+    let small =
+        |number: u32| call(&budget, &number.to_string()).reserve(Class::Responses, SMALL_HOLDER_BYTES);
+    for _ in 0..2 {
+        assert_eq!(Vec::from_iter((0..100).flat_map(small)).len(), MIB / SMALL_HOLDER_BYTES);
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use super::io_loop::{IoLoop, ReplyBacklog, ReplyBatch, ReplySender, RequestBatch};
 use super::waiter::ReplyHandler;
 use super::{AdmissionTicket, Clock, CoreHandle, EventLoop};
-use crate::{offload, task};
+use crate::{allocator, offload, task};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -153,6 +153,7 @@ pub(super) fn local_runtime() -> io::Result<LocalRuntime> {
     let mut runtime = Builder::new_current_thread();
     runtime
         .max_blocking_threads(PEER_CONVERSIONS_MAX)
+        .on_thread_park(allocator::trim)
         .enable_all()
         .thread_keep_alive(offload::THREAD_KEEP_ALIVE)
         .build_local(LocalOptions::default())
