@@ -2,14 +2,11 @@
 
 use crate::Error;
 use crate::certificate::Certificate;
-use crate::diagnosis::{Diagnosing, diagnose};
+use crate::diagnosis::{ClientPolicy, Diagnosing, ServerPolicy, diagnose};
 use crate::node::NodeVerifier;
-use crate::unverified::Unverified;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -96,8 +93,7 @@ impl Credentials {
 
     /// A client configuration that presents no certificate and accepts any.
     pub fn danger_to_any_server(protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
-        let verifier = Unverified(provider().signature_verification_algorithms.supported_schemes());
-        Credentials::new(Vec::new(), None)?.client_config(Arc::new(verifier), CLIENT_VERSIONS, protocols)
+        Credentials::new(Vec::new(), None)?.client_config(ServerPolicy::Unverified, protocols)
     }
 
     /// When this process's certificate and its CA expire.
@@ -125,15 +121,16 @@ impl Credentials {
         own.ok_or(Error::Incomplete { given: "a CA certificate", missing: "a certificate and its key" })
     }
 
-    fn client_config(
-        &self,
-        verifier: Arc<dyn ServerCertVerifier>,
-        versions: Versions,
-        protocols: &[&str],
-    ) -> Result<Arc<ClientConfig>, Error> {
-        let verifier = Arc::new(Diagnosing { verifier, trusted: Arc::clone(&self.trusted) });
+    fn verifier<P>(&self, policy: P) -> Arc<Diagnosing<P>> {
+        let algorithms = provider().signature_verification_algorithms;
+        Arc::new(Diagnosing { policy, algorithms, trusted: Arc::clone(&self.trusted) })
+    }
+
+    fn client_config(&self, policy: ServerPolicy, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
+        let versions = if let ServerPolicy::Node(_) = policy { NODE_VERSIONS } else { CLIENT_VERSIONS };
         let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(versions);
-        let builder = builder.map_err(other)?.dangerous().with_custom_certificate_verifier(verifier);
+        let builder =
+            builder.map_err(other)?.dangerous().with_custom_certificate_verifier(self.verifier(policy));
         let mut config = match &self.own {
             Some(_) => builder.with_client_cert_resolver(self.cert_resolver()?),
             None => builder.with_no_client_auth(),
@@ -143,15 +140,10 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    fn server_config(
-        &self,
-        verifier: Arc<dyn ClientCertVerifier>,
-        versions: Versions,
-        protocols: &[&str],
-    ) -> Result<Arc<ServerConfig>, Error> {
-        let verifier = Arc::new(Diagnosing { verifier, trusted: Arc::clone(&self.trusted) });
+    fn server_config(&self, policy: ClientPolicy, protocols: &[&str]) -> Result<Arc<ServerConfig>, Error> {
+        let versions = if let ClientPolicy::Node(_) = policy { NODE_VERSIONS } else { CLIENT_VERSIONS };
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
-        let builder = builder.map_err(other)?.with_client_cert_verifier(verifier);
+        let builder = builder.map_err(other)?.with_client_cert_verifier(self.verifier(policy));
         let mut config = builder.with_cert_resolver(self.cert_resolver()?);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -163,23 +155,24 @@ impl Credentials {
     pub fn to_server(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let verifier = verifier.build().map_err(other)?;
-        self.client_config(verifier, CLIENT_VERSIONS, protocols)
+        self.client_config(ServerPolicy::Host(verifier), protocols)
     }
 
     /// A client configuration that accepts any node's certificate, without verifying the host name.
     pub fn to_node(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
-        self.client_config(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, protocols)
+        self.client_config(ServerPolicy::Node(NodeVerifier::new(&self.roots, provider())), protocols)
     }
 
     /// The server configuration for clients, whose certificates are optional or required.
     pub fn for_clients(&self, is_certificate_required: bool) -> Result<Arc<ServerConfig>, Error> {
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let verifier = if is_certificate_required { verifier } else { verifier.allow_unauthenticated() };
-        self.server_config(verifier.build().map_err(other)?, CLIENT_VERSIONS, &["h2", "http/1.1", "http/1.0"])
+        let policy = ClientPolicy::Client(verifier.build().map_err(other)?);
+        self.server_config(policy, &["h2", "http/1.1", "http/1.0"])
     }
 
     /// The server configuration for peers, which must present a node's certificate.
     pub fn for_nodes(&self) -> Result<Arc<ServerConfig>, Error> {
-        self.server_config(Arc::new(NodeVerifier::new(&self.roots, provider())), NODE_VERSIONS, &[])
+        self.server_config(ClientPolicy::Node(NodeVerifier::new(&self.roots, provider())), &[])
     }
 }

@@ -1,12 +1,15 @@
-//! Names the cause when a certificate chain is rejected.
+//! Verifies the other side's certificate chain, and names the cause when it is rejected.
 //!
 //! rustls derives the alert for the other side from the verifier's error, and that error has no room for names. So the verifier
 //! returns its error unchanged, and leaves the diagnosis with the task that runs the handshake.
 
 use crate::explain::from_rustls;
+use crate::node::NodeVerifier;
 use crate::{Certificate, Error};
 use core::cell::Cell;
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
@@ -72,15 +75,33 @@ pub(crate) fn diagnose(
     error
 }
 
+/// The servers that a client accepts.
+#[derive(Debug)]
+pub(crate) enum ServerPolicy {
+    Host(Arc<WebPkiServerVerifier>),
+    Node(NodeVerifier),
+    /// Any server, for health checks whose owner has asked for that. A signature by an unverified key proves nothing, so that is
+    /// not checked either.
+    Unverified,
+}
+
+/// The clients that a server accepts.
+#[derive(Debug)]
+pub(crate) enum ClientPolicy {
+    Client(Arc<dyn ClientCertVerifier>),
+    Node(NodeVerifier),
+}
+
 /// A verifier whose rejections are diagnosed.
 #[derive(Debug)]
-pub(crate) struct Diagnosing<V: ?Sized> {
-    pub(crate) verifier: Arc<V>,
+pub(crate) struct Diagnosing<P> {
+    pub(crate) policy: P,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
     /// The subjects of the trusted CAs.
     pub(crate) trusted: Arc<[String]>,
 }
 
-impl<V: ?Sized> Diagnosing<V> {
+impl<P> Diagnosing<P> {
     fn record(
         &self,
         e: &rustls::Error,
@@ -93,7 +114,7 @@ impl<V: ?Sized> Diagnosing<V> {
     }
 }
 
-impl ServerCertVerifier for Diagnosing<dyn ServerCertVerifier> {
+impl ServerCertVerifier for Diagnosing<ServerPolicy> {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -102,8 +123,15 @@ impl ServerCertVerifier for Diagnosing<dyn ServerCertVerifier> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let checked =
-            self.verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let checked = match &self.policy {
+            ServerPolicy::Host(host) => {
+                host.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+            }
+            ServerPolicy::Node(node) => {
+                node.check(end_entity, intermediates, now).map(|()| ServerCertVerified::assertion())
+            }
+            ServerPolicy::Unverified => Ok(ServerCertVerified::assertion()),
+        };
         checked.inspect_err(|e| self.record(e, end_entity, intermediates))
     }
 
@@ -113,7 +141,10 @@ impl ServerCertVerifier for Diagnosing<dyn ServerCertVerifier> {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
+        if let ServerPolicy::Unverified = self.policy {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -122,21 +153,30 @@ impl ServerCertVerifier for Diagnosing<dyn ServerCertVerifier> {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
+        if let ServerPolicy::Unverified = self.policy {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
-impl ClientCertVerifier for Diagnosing<dyn ClientCertVerifier> {
+impl ClientCertVerifier for Diagnosing<ClientPolicy> {
     fn client_auth_mandatory(&self) -> bool {
-        self.verifier.client_auth_mandatory()
+        match &self.policy {
+            ClientPolicy::Client(client) => client.client_auth_mandatory(),
+            ClientPolicy::Node(_) => true,
+        }
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.root_hint_subjects()
+        match &self.policy {
+            ClientPolicy::Client(client) => client.root_hint_subjects(),
+            ClientPolicy::Node(node) => &node.subjects,
+        }
     }
 
     fn verify_client_cert(
@@ -145,7 +185,12 @@ impl ClientCertVerifier for Diagnosing<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let checked = self.verifier.verify_client_cert(end_entity, intermediates, now);
+        let checked = match &self.policy {
+            ClientPolicy::Client(client) => client.verify_client_cert(end_entity, intermediates, now),
+            ClientPolicy::Node(node) => {
+                node.check(end_entity, intermediates, now).map(|()| ClientCertVerified::assertion())
+            }
+        };
         checked.inspect_err(|e| self.record(e, end_entity, intermediates))
     }
 
@@ -155,7 +200,7 @@ impl ClientCertVerifier for Diagnosing<dyn ClientCertVerifier> {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -164,10 +209,10 @@ impl ClientCertVerifier for Diagnosing<dyn ClientCertVerifier> {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }

@@ -14,7 +14,6 @@ mod files;
 mod node;
 mod pem;
 mod stream;
-mod unverified;
 
 pub use certificate::{Certificate, now};
 pub use credentials::{Credentials, Expiry};
