@@ -2,13 +2,12 @@
 
 use crate::diagnostics::malformed;
 use crate::params::{Consistency, Params};
-use bytes::Bytes;
 use core::time::Duration;
 use errors::{Code, Diagnostic, abbreviate};
 use formats::discovery::records::Id;
-use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
-use http_body_util::Full;
+use http_server::pages;
 use proto::error::ApiError;
 use runtime::budget::Class;
 use serde::Serialize;
@@ -271,8 +270,7 @@ pub(crate) fn add_catalog_headers(response: &mut Response<Body>, age: Duration, 
 }
 
 fn with_body(content_type: &'static str, bytes: Vec<u8>) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(Bytes::from(bytes))));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    let mut response = pages::with_body(StatusCode::OK, content_type, bytes);
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

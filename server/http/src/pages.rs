@@ -76,11 +76,17 @@ pub fn options() -> Response<Body> {
     response
 }
 
-pub(super) fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(Bytes::from(text.into()))));
+/// A response with a complete body, and no header other than its content type.
+pub fn with_body(code: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::new(body.into())));
     *response.status_mut() = code;
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
+    response
+}
+
+pub(super) fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Response<Body> {
+    let mut response = with_body(code, kind, text.into());
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
     headers.insert(header::CACHE_CONTROL, header::HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, header::HeaderValue::from_static("nosniff"));
     headers.insert(header::CONTENT_SECURITY_POLICY, header::HeaderValue::from_static("default-src 'none'"));
