@@ -80,9 +80,7 @@ pub(crate) fn agent_service(members: Members<'_>, agent: &Agent) -> Decoded<Addi
     let (id, record) = service(members, "Name")?;
     refuse_unknown(members, SERVICE_MEMBERS)?;
     if record.address.is_empty() && agent.address.is_none() {
-        return Err(malformed(
-            "the service has no Address, and the proxy has not sent that of its client".to_owned(),
-        ));
+        return Err(malformed("the service has no Address, and the proxy has not sent that of its client"));
     }
     let checks = embedded_checks(members, |check, position, count| {
         let check_id = first_text(check, &["CheckID"])?
@@ -144,7 +142,7 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
 }
 
 pub(crate) fn status(members: Members<'_>) -> Decoded<Option<Status>> {
-    let invalid = || malformed("Status is not passing, warning or critical".to_owned());
+    let invalid = || malformed("Status is not passing, warning or critical");
     first_text(members, &["Status"])?.map(|text| Status::parse(text).ok_or_else(invalid)).transpose()
 }
 
@@ -186,7 +184,7 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
         tag_override: members.flag("EnableTagOverride")?,
     };
     if matches!(record.weights, Some((0, _))) {
-        return Err(malformed("the weight for Passing is 0, but must be at least 1".to_owned()));
+        return Err(malformed("the weight for Passing is 0, but must be at least 1"));
     }
     Ok((required(members, &["ID", name_member])?, record))
 }
@@ -225,9 +223,7 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
     refuse_unknown(members, CHECK_MEMBERS)?;
     let (ttl, probe) = (duration(members, "TTL")?, probe(members, agent)?);
     if ttl.is_some() == probe.is_some() {
-        return Err(malformed(
-            "a check needs either a TTL, or an Interval and one of HTTP, TCP and GRPC".to_owned(),
-        ));
+        return Err(malformed("a check needs either a TTL, or an Interval and one of HTTP, TCP and GRPC"));
     }
     let seconds = |time: Duration| time.as_secs() + u64::from(time.subsec_nanos() > 0);
     let record = CheckRecord {
@@ -250,16 +246,14 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
     let url = match [members.text("HTTP")?, members.text("TCP")?, members.text("GRPC")?] {
         ["", "", ""] => return Ok(None),
         [url, "", ""] if check_type(url) == "http" => url.to_owned(),
-        [_, "", ""] => return Err(malformed("HTTP does not begin with http:// or https://".to_owned())),
+        [_, "", ""] => return Err(malformed("HTTP does not begin with http:// or https://")),
         ["", address, ""] => url_of("tcp", address),
         ["", "", address] => url_of(if members.flag("GRPCUseTLS")? { "grpcs" } else { "grpc" }, address),
-        _ => return Err(malformed("a check can have only one of HTTP, TCP and GRPC".to_owned())),
+        _ => return Err(malformed("a check can have only one of HTTP, TCP and GRPC")),
     };
     let mut headers = Vec::new();
     for (name, values) in entries(members, "Header")? {
-        for value in
-            values.as_array().ok_or_else(|| malformed("a member of Header is not a list".to_owned()))?
-        {
+        for value in values.as_array().ok_or_else(|| malformed("a member of Header is not a list"))? {
             if name.len() > ID_BYTES_MAX || headers.len() == HEADERS_MAX {
                 return Err(malformed(format!(
                     "Header has more than {HEADERS_MAX} values, or a name of more than {ID_BYTES_MAX} bytes"
@@ -272,8 +266,7 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
     let warning =
         Some(members.number("FailuresBeforeWarning")?).filter(|count| *count > 0).unwrap_or(critical);
     let thresholds = ProbeThresholds { passing: members.number("SuccessBeforePassing")?, warning, critical };
-    let interval =
-        duration(members, "Interval")?.ok_or_else(|| malformed("the check has no Interval".to_owned()))?;
+    let interval = duration(members, "Interval")?.ok_or_else(|| malformed("the check has no Interval"))?;
     let milliseconds = |time: Duration| time.as_secs() * 1000 + u64::from(time.subsec_millis());
     let definition = ProbeDefinition {
         url,

@@ -2,7 +2,7 @@
 
 use errors::Diagnostic;
 
-pub(crate) fn malformed(cause: String) -> Diagnostic {
+pub(crate) fn malformed(cause: impl Into<String>) -> Diagnostic {
     Diagnostic::new(
         errors::REQUEST_MALFORMED,
         "the request is malformed",

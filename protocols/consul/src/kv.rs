@@ -96,7 +96,7 @@ pub(crate) async fn put(
         (Some(index), None, None) => Verb::Cas(content, *index),
         (None, Some(session), None) => Verb::Lock(content, session.clone()),
         (None, None, Some(session)) => Verb::Unlock(content, session.clone()),
-        _ => return Err(malformed("cas, acquire and release exclude each other".to_owned()).into()),
+        _ => return Err(malformed("cas, acquire and release exclude each other").into()),
     };
     write(keyspace, key, verb, params).await
 }
@@ -110,7 +110,7 @@ pub(crate) async fn delete(
         (false, None) => (named(key)?, Verb::Delete),
         (false, Some(index)) => (named(key)?, Verb::DeleteCas(index)),
         (true, None) => (key, Verb::DeleteTree),
-        (true, Some(_)) => return Err(malformed("cas and recurse exclude each other".to_owned()).into()),
+        (true, Some(_)) => return Err(malformed("cas and recurse exclude each other").into()),
     };
     write(keyspace, key, verb, params).await
 }
@@ -135,9 +135,5 @@ async fn write(
 }
 
 fn named(key: &Key) -> Result<&Key, Diagnostic> {
-    if key.as_bytes().is_empty() {
-        Err(malformed("the path lacks a key at its end".to_owned()))
-    } else {
-        Ok(key)
-    }
+    if key.as_bytes().is_empty() { Err(malformed("the path lacks a key at its end")) } else { Ok(key) }
 }

@@ -130,9 +130,9 @@ impl Params {
             params.wait = WAIT_DEFAULT;
         }
         params.consistency = match (is_stale || !age_max.is_zero(), is_consistent) {
-            (true, true) => return Err(malformed("stale and consistent exclude each other".to_owned())),
+            (true, true) => return Err(malformed("stale and consistent exclude each other")),
             (false, true) if params.is_cached => {
-                return Err(malformed("cached and consistent exclude each other".to_owned()));
+                return Err(malformed("cached and consistent exclude each other"));
             }
             (true, false) if age_max.is_zero() => Consistency::Stale(Duration::MAX),
             (true, false) => Consistency::Stale(age_max),

@@ -60,8 +60,7 @@ fn decode(
             RegistryChange::Heartbeat(id.clone(), *status, params.note.clone())
         }
         Route::Heartbeat(id, None) => {
-            let status =
-                definition::status(members()?)?.ok_or_else(|| malformed("Status is missing".to_owned()))?;
+            let status = definition::status(members()?)?.ok_or_else(|| malformed("Status is missing"))?;
             RegistryChange::Heartbeat(id.clone(), status, members()?.text("Output")?.to_owned())
         }
         Route::Maintenance(service_id) => maintenance(service_id.as_deref(), params)?,
@@ -106,7 +105,7 @@ fn maintenance(service_id: Option<&str>, params: &Params) -> Result<RegistryChan
         Some(id) => (maintenance_id(id), "Service Maintenance Mode"),
         None => (maintenance_id(""), "Node Maintenance Mode"),
     };
-    if !params.enable.ok_or_else(|| malformed("the parameter enable is missing".to_owned()))? {
+    if !params.enable.ok_or_else(|| malformed("the parameter enable is missing"))? {
         return Ok(match service_id {
             Some(service_id) => RegistryChange::RemoveServiceCheck(service_id.to_owned(), id),
             None => RegistryChange::RemoveCheck(id),

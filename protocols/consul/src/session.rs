@@ -154,7 +154,7 @@ fn lock_delay(members: Members<'_>) -> Result<Duration, Diagnostic> {
     let Some(json) = members.get("LockDelay") else { return Ok(LOCK_DELAY_DEFAULT) };
     let of_number = |n| if n < LOCK_DELAY_NS_MIN { Duration::from_secs(n) } else { Duration::from_nanos(n) };
     let delay = json.as_str().map_or_else(|| json.as_u64().map(of_number), parse_duration);
-    delay.ok_or_else(|| malformed("LockDelay is not a duration such as \"15s\"".to_owned()))
+    delay.ok_or_else(|| malformed("LockDelay is not a duration such as \"15s\""))
 }
 
 /// A session that would outlive a failing check must not be created.

@@ -86,7 +86,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Vec<Operation>, Diagnostic> {
         Json::Array(operations) => operations.as_slice(),
         Json::Null => &[],
         Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Object(_) => {
-            return Err(malformed("the body is not a list of operations".to_owned()));
+            return Err(malformed("the body is not a list of operations"));
         }
     };
     if operations.len() > OPERATIONS_MAX {
