@@ -13,6 +13,7 @@ use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use http_server::body::{BodyError, ClientBody};
+use http_server::pages::with_body;
 use http_server::transcoder::{Options, StreamFormat, Transcoder};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use proto::error::ApiError;
@@ -32,91 +33,35 @@ const STREAM_FORMAT: StreamFormat = StreamFormat {
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The paths after `/v3/` and the methods behind them.
-const PATHS: &[(&str, &str, &[&str])] = &[
-    (
-        "kv",
-        "etcdserverpb.KV",
-        &["range Range", "put Put", "deleterange DeleteRange", "txn Txn", "compaction Compact"],
-    ),
-    (
-        "kv/lease",
-        "etcdserverpb.Lease",
-        &["revoke LeaseRevoke", "timetolive LeaseTimeToLive", "leases LeaseLeases"],
-    ),
-    (
-        "lease",
-        "etcdserverpb.Lease",
-        &[
-            "grant LeaseGrant",
-            "revoke LeaseRevoke",
-            "keepalive LeaseKeepAlive",
-            "timetolive LeaseTimeToLive",
-            "leases LeaseLeases",
-        ],
-    ),
-    (
-        "cluster/member",
-        "etcdserverpb.Cluster",
-        &[
-            "add MemberAdd",
-            "remove MemberRemove",
-            "update MemberUpdate",
-            "list MemberList",
-            "promote MemberPromote",
-        ],
-    ),
-    (
-        "maintenance",
-        "etcdserverpb.Maintenance",
-        &[
-            "alarm Alarm",
-            "status Status",
-            "defragment Defragment",
-            "hash Hash",
-            "hashkv HashKV",
-            "snapshot Snapshot",
-            "transfer-leadership MoveLeader",
-            "downgrade Downgrade",
-        ],
-    ),
-    (
-        "auth",
-        "etcdserverpb.Auth",
-        &["enable AuthEnable", "disable AuthDisable", "status AuthStatus", "authenticate Authenticate"],
-    ),
-    (
-        "auth/user",
-        "etcdserverpb.Auth",
-        &[
-            "add UserAdd",
-            "get UserGet",
-            "list UserList",
-            "delete UserDelete",
-            "changepw UserChangePassword",
-            "grant UserGrantRole",
-            "revoke UserRevokeRole",
-        ],
-    ),
-    (
-        "auth/role",
-        "etcdserverpb.Auth",
-        &[
-            "add RoleAdd",
-            "get RoleGet",
-            "list RoleList",
-            "delete RoleDelete",
-            "grant RoleGrantPermission",
-            "revoke RoleRevokePermission",
-        ],
-    ),
-    ("lock", "v3lockpb.Lock", &["lock Lock", "unlock Unlock"]),
-    (
-        "election",
-        "v3electionpb.Election",
-        &["campaign Campaign", "proclaim Proclaim", "leader Leader", "observe Observe", "resign Resign"],
-    ),
+/// The folders of the methods whose names begin with these words. Other methods are in the folder of their service.
+const FOLDERS: [(&str, &str); 5] = [
+    ("Lease", "lease"),
+    ("Member", "cluster/member"),
+    ("Auth", "auth"),
+    ("User", "auth/user"),
+    ("Role", "auth/role"),
 ];
+
+/// The path of a method after `/v3/`.
+fn path_of(method: &MethodDescriptor) -> String {
+    let irregular = match method.name() {
+        "Watch" => "watch",
+        "Compact" => "kv/compaction",
+        "MoveLeader" => "maintenance/transfer-leadership",
+        "Authenticate" => "auth/authenticate",
+        "UserChangePassword" => "auth/user/changepw",
+        "UserGrantRole" => "auth/user/grant",
+        "UserRevokeRole" => "auth/user/revoke",
+        "RoleGrantPermission" => "auth/role/grant",
+        "RoleRevokePermission" => "auth/role/revoke",
+        name => {
+            let found = FOLDERS.iter().find_map(|(word, folder)| Some((*folder, name.strip_prefix(word)?)));
+            let (folder, verb) = found.unwrap_or((method.parent_service().name(), name));
+            return format!("{folder}/{verb}").to_ascii_lowercase();
+        }
+    };
+    irregular.to_owned()
+}
 
 /// The transcoder for etcd's messages.
 pub fn transcoder() -> io::Result<Transcoder> {
@@ -137,16 +82,14 @@ impl JsonGateway {
     pub(super) fn new(readiness: Readiness) -> io::Result<JsonGateway> {
         let transcoder = transcoder()?;
         let mut methods = BTreeMap::new();
-        let mut add = |path: String, service: &str, name: &str| {
-            let service = transcoder.descriptors().get_service_by_name(service);
-            let method = service.and_then(|s| s.methods().find(|m| m.name() == name));
-            methods.insert(path, method.ok_or_else(|| io::Error::other(format!("no method {name}")))?);
-            io::Result::Ok(())
-        };
-        add("watch".to_owned(), "etcdserverpb.Watch", "Watch")?;
-        for (folder, service, names) in PATHS {
-            for (path, name) in names.iter().filter_map(|n| n.split_once(' ')) {
-                add(format!("{folder}/{path}"), service, name)?;
+        for service in transcoder.descriptors().services() {
+            for method in service.methods() {
+                let path = path_of(&method);
+                // etcd still serves the older paths of these.
+                if matches!(method.name(), "LeaseRevoke" | "LeaseTimeToLive" | "LeaseLeases") {
+                    methods.insert(format!("kv/{path}"), method.clone());
+                }
+                methods.insert(path, method);
             }
         }
         Ok(JsonGateway { transcoder, methods, readiness })
@@ -170,21 +113,21 @@ impl JsonGateway {
             }
             let name = path.rsplit('/').next().unwrap_or_default();
             return match etcd.check_page(&self.readiness, check, name, query).await {
-                Ok(text) => respond(StatusCode::OK, TEXT, text),
-                Err(text) => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
+                Ok(text) => with_body(StatusCode::OK, TEXT, text),
+                Err(text) => with_body(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
             };
         }
         match path {
             "/version" if is_read => {
                 let version = json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" });
-                return respond(StatusCode::OK, JSON, version.to_string());
+                return with_body(StatusCode::OK, JSON, version.to_string());
             }
             "/health" if is_read => return self.health(etcd, query).await,
             _ => {}
         }
         let named = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
         let Some(method) = named.and_then(|n| self.methods.get(n)) else {
-            return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
+            return with_body(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
         };
         if request.method() != Method::POST {
             return method_not_allowed("POST");
@@ -202,7 +145,7 @@ impl JsonGateway {
         };
         let is_stream = method.is_server_streaming();
         answered.await.unwrap_or_else(|status| {
-            respond(http_code(status.code()), JSON, error_json(&status, is_stream).to_string())
+            with_body(http_code(status.code()), JSON, error_json(&status, is_stream).to_string())
         })
     }
 
@@ -219,21 +162,21 @@ impl JsonGateway {
         let request = request.extension(request_check(account.clone())).body(Body::new(Full::new(messages)));
         let answer = etcd.call(request.map_err(|e| Status::internal(e.to_string()))?).await;
         if !method.is_server_streaming() {
-            return Ok(respond(
+            return Ok(with_body(
                 StatusCode::OK,
                 JSON,
                 self.transcoder.unary(&method.output(), answer, "", &account).await?,
             ));
         }
         let lines = self.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
-        Ok(respond(StatusCode::OK, JSON, "").map(|_| lines))
+        Ok(with_body(StatusCode::OK, JSON, "").map(|_| lines))
     }
 
     async fn health(&self, etcd: &Etcd, query: &str) -> Response<Body> {
         let reason = etcd.unhealthy(&self.readiness, query).await;
         let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let health = json!({ "health": reason.is_none().to_string(), "reason": reason.unwrap_or_default() });
-        respond(code, JSON, health.to_string())
+        with_body(code, JSON, health.to_string())
     }
 }
 
@@ -266,20 +209,13 @@ pub fn encode(
 }
 
 fn method_not_allowed(allowed: &'static str) -> Response<Body> {
-    let mut response = respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
+    let mut response = with_body(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     response
 }
 
-fn respond(code: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(text.into())));
-    *response.status_mut() = code;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
-}
-
 pub(super) fn error_response(status: &Status) -> Response<Body> {
-    respond(http_code(status.code()), JSON, error_json(status, false).to_string())
+    with_body(http_code(status.code()), JSON, error_json(status, false).to_string())
 }
 
 fn error_json(status: &Status, is_stream: bool) -> Json {
