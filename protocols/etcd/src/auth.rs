@@ -3,8 +3,8 @@
 //! Without that file, `Authenticate` reports that authentication is not enabled, and clients continue without
 //! it. Users cannot be managed through this API, and there are no roles.
 
-use super::Etcd;
 use super::errors::not_implemented;
+use super::{Etcd, RpcResult};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
@@ -28,24 +28,15 @@ const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 #[async_trait]
 impl Auth for Etcd {
-    async fn auth_enable(
-        &self,
-        _: Request<AuthEnableRequest>,
-    ) -> Result<Response<AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, _: Request<AuthEnableRequest>) -> RpcResult<AuthEnableResponse> {
         not_implemented("AuthEnable")
     }
 
-    async fn auth_disable(
-        &self,
-        _: Request<AuthDisableRequest>,
-    ) -> Result<Response<AuthDisableResponse>, Status> {
+    async fn auth_disable(&self, _: Request<AuthDisableRequest>) -> RpcResult<AuthDisableResponse> {
         not_implemented("AuthDisable")
     }
 
-    async fn auth_status(
-        &self,
-        _: Request<AuthStatusRequest>,
-    ) -> Result<Response<AuthStatusResponse>, Status> {
+    async fn auth_status(&self, _: Request<AuthStatusRequest>) -> RpcResult<AuthStatusResponse> {
         let header = self.header(0).await?;
         Ok(Response::new(AuthStatusResponse {
             header,
@@ -54,10 +45,7 @@ impl Auth for Etcd {
         }))
     }
 
-    async fn authenticate(
-        &self,
-        r: Request<AuthenticateRequest>,
-    ) -> Result<Response<AuthenticateResponse>, Status> {
+    async fn authenticate(&self, r: Request<AuthenticateRequest>) -> RpcResult<AuthenticateResponse> {
         let AuthenticateRequest { name, password } = r.into_inner();
         let access = &self.api.info().access;
         if !access.has_users() {
@@ -69,94 +57,70 @@ impl Auth for Etcd {
         Ok(Response::new(AuthenticateResponse { header: self.header(0).await?, token: password }))
     }
 
-    async fn user_add(
-        &self,
-        _: Request<AuthUserAddRequest>,
-    ) -> Result<Response<AuthUserAddResponse>, Status> {
+    async fn user_add(&self, _: Request<AuthUserAddRequest>) -> RpcResult<AuthUserAddResponse> {
         not_implemented("UserAdd")
     }
 
-    async fn user_get(
-        &self,
-        _: Request<AuthUserGetRequest>,
-    ) -> Result<Response<AuthUserGetResponse>, Status> {
+    async fn user_get(&self, _: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
         not_implemented("UserGet")
     }
 
-    async fn user_list(
-        &self,
-        _: Request<AuthUserListRequest>,
-    ) -> Result<Response<AuthUserListResponse>, Status> {
+    async fn user_list(&self, _: Request<AuthUserListRequest>) -> RpcResult<AuthUserListResponse> {
         not_implemented("UserList")
     }
 
-    async fn user_delete(
-        &self,
-        _: Request<AuthUserDeleteRequest>,
-    ) -> Result<Response<AuthUserDeleteResponse>, Status> {
+    async fn user_delete(&self, _: Request<AuthUserDeleteRequest>) -> RpcResult<AuthUserDeleteResponse> {
         not_implemented("UserDelete")
     }
 
     async fn user_change_password(
         &self,
         _: Request<AuthUserChangePasswordRequest>,
-    ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
+    ) -> RpcResult<AuthUserChangePasswordResponse> {
         not_implemented("UserChangePassword")
     }
 
     async fn user_grant_role(
         &self,
         _: Request<AuthUserGrantRoleRequest>,
-    ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
+    ) -> RpcResult<AuthUserGrantRoleResponse> {
         not_implemented("UserGrantRole")
     }
 
     async fn user_revoke_role(
         &self,
         _: Request<AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
+    ) -> RpcResult<AuthUserRevokeRoleResponse> {
         not_implemented("UserRevokeRole")
     }
 
-    async fn role_add(
-        &self,
-        _: Request<AuthRoleAddRequest>,
-    ) -> Result<Response<AuthRoleAddResponse>, Status> {
+    async fn role_add(&self, _: Request<AuthRoleAddRequest>) -> RpcResult<AuthRoleAddResponse> {
         not_implemented("RoleAdd")
     }
 
-    async fn role_get(
-        &self,
-        _: Request<AuthRoleGetRequest>,
-    ) -> Result<Response<AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, _: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
         not_implemented("RoleGet")
     }
 
-    async fn role_list(
-        &self,
-        _: Request<AuthRoleListRequest>,
-    ) -> Result<Response<AuthRoleListResponse>, Status> {
+    async fn role_list(&self, _: Request<AuthRoleListRequest>) -> RpcResult<AuthRoleListResponse> {
         not_implemented("RoleList")
     }
 
-    async fn role_delete(
-        &self,
-        _: Request<AuthRoleDeleteRequest>,
-    ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
+    async fn role_delete(&self, _: Request<AuthRoleDeleteRequest>) -> RpcResult<AuthRoleDeleteResponse> {
         not_implemented("RoleDelete")
     }
 
     async fn role_grant_permission(
         &self,
         _: Request<AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
+    ) -> RpcResult<AuthRoleGrantPermissionResponse> {
         not_implemented("RoleGrantPermission")
     }
 
     async fn role_revoke_permission(
         &self,
         _: Request<AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
+    ) -> RpcResult<AuthRoleRevokePermissionResponse> {
         not_implemented("RoleRevokePermission")
     }
 }

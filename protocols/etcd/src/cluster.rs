@@ -1,8 +1,8 @@
 //! `etcdserverpb.Cluster`. It is read-only, since nodes join and leave the ring on their own.
 
-use super::Etcd;
 use super::errors::{NOT_SERVING, TIMED_OUT, not_implemented};
 use super::key_space::Binding;
+use super::{Etcd, RpcResult};
 use messages::api::{KeyLocation, MemberView};
 use messages::{Reply, Request as CoreRequest};
 use proto::etcd::etcdserverpb::cluster_server::Cluster;
@@ -65,10 +65,7 @@ impl Etcd {
 
 #[async_trait]
 impl Cluster for Etcd {
-    async fn member_list(
-        &self,
-        _: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, _: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         let known = self.members().await?;
         // After a long isolation the node has forgotten its peers. An error makes clients keep their endpoints.
         let mut replicas = self.location().await?.replicas.into_iter().filter_map(|(_, owner)| owner);
@@ -93,28 +90,19 @@ impl Cluster for Etcd {
         Ok(Response::new(MemberListResponse { header: self.header(0).await?, members }))
     }
 
-    async fn member_add(&self, _: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, _: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
         not_implemented("MemberAdd")
     }
 
-    async fn member_remove(
-        &self,
-        _: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
+    async fn member_remove(&self, _: Request<MemberRemoveRequest>) -> RpcResult<MemberRemoveResponse> {
         not_implemented("MemberRemove")
     }
 
-    async fn member_update(
-        &self,
-        _: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
+    async fn member_update(&self, _: Request<MemberUpdateRequest>) -> RpcResult<MemberUpdateResponse> {
         not_implemented("MemberUpdate")
     }
 
-    async fn member_promote(
-        &self,
-        _: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
+    async fn member_promote(&self, _: Request<MemberPromoteRequest>) -> RpcResult<MemberPromoteResponse> {
         not_implemented("MemberPromote")
     }
 }

@@ -3,7 +3,7 @@
 use super::errors::{over_budget, to_status};
 use super::queue::{bytes, with_unknown_code};
 use super::responses::{key_value, to_i64};
-use super::{Etcd, request};
+use super::{Etcd, RpcResult, request};
 use bytes::Bytes;
 use proto::etcd::v3electionpb::election_server::Election;
 use proto::etcd::v3electionpb::{
@@ -71,7 +71,7 @@ impl Etcd {
 impl Election for Etcd {
     type ObserveStream = ReceiverStream<Result<LeaderResponse, Status>>;
 
-    async fn campaign(&self, r: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, r: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let CampaignRequest { name, lease, value } = r.into_inner();
         let elected = async {
             let entry = self.enqueue(&name, lease, &request::value(&value)).await?;
@@ -83,7 +83,7 @@ impl Election for Etcd {
         elected.await.map(Response::new).map_err(with_unknown_code)
     }
 
-    async fn proclaim(&self, r: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, r: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let ProclaimRequest { leader, value } = r.into_inner();
         let txn = queue_entry(leader)?.put(request::value(&value));
         let (revision, done) = self.transact(txn).await.map_err(with_unknown_code)?;
@@ -93,7 +93,7 @@ impl Election for Etcd {
         Ok(Response::new(ProclaimResponse { header: self.header(revision).await? }))
     }
 
-    async fn leader(&self, r: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, r: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let owner = self.queue(&r.get_ref().name).owner(0).await;
         let (owner, revision) = owner.map_err(to_status).map_err(with_unknown_code)?;
         let owner = owner.ok_or_else(|| Status::unknown(NO_LEADER))?;
@@ -103,7 +103,7 @@ impl Election for Etcd {
         }))
     }
 
-    async fn observe(&self, r: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, r: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
         let (responses, stream) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let (etcd, name) = (self.clone(), r.into_inner().name);
         task::spawn(async move {
@@ -120,7 +120,7 @@ impl Election for Etcd {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
-    async fn resign(&self, r: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, r: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let txn = queue_entry(r.into_inner().leader)?.delete();
         let (revision, _) = self.transact(txn).await.map_err(with_unknown_code)?;
         Ok(Response::new(ResignResponse { header: self.header(revision).await? }))

@@ -12,6 +12,13 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
+use proto::etcd::etcdserverpb::auth_server::AuthServer;
+use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
+use proto::etcd::etcdserverpb::kv_server::KvServer;
+use proto::etcd::etcdserverpb::lease_server::LeaseServer;
+use proto::etcd::etcdserverpb::maintenance_server::MaintenanceServer;
+use proto::etcd::v3electionpb::election_server::ElectionServer;
+use proto::etcd::v3lockpb::lock_server::LockServer;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
@@ -118,20 +125,18 @@ impl Etcd {
         if path == WATCH_PATH {
             return self.watch(request);
         }
-        let answered = match path.split('/').nth(1).unwrap_or_default() {
-            "etcdserverpb.KV" => self.kv().call(request).await,
-            "etcdserverpb.Lease" => self.lease().call(request).await,
-            "etcdserverpb.Cluster" => self.cluster().call(request).await,
-            "etcdserverpb.Maintenance" => self.maintenance().call(request).await,
-            "etcdserverpb.Auth" => self.auth().call(request).await,
-            "v3lockpb.Lock" => self.lock().call(request).await,
-            "v3electionpb.Election" => self.election().call(request).await,
+        let (etcd, bytes_max) = (self.clone(), self.message_bytes_max());
+        let Ok(response) = match path.split('/').nth(1).unwrap_or_default() {
+            "etcdserverpb.KV" => KvServer::new(etcd).max_decoding_message_size(bytes_max).call(request).await,
+            "etcdserverpb.Lease" => LeaseServer::new(etcd).call(request).await,
+            "etcdserverpb.Cluster" => ClusterServer::new(etcd).call(request).await,
+            "etcdserverpb.Maintenance" => MaintenanceServer::new(etcd).call(request).await,
+            "etcdserverpb.Auth" => AuthServer::new(etcd).call(request).await,
+            "v3lockpb.Lock" => LockServer::new(etcd).call(request).await,
+            "v3electionpb.Election" => ElectionServer::new(etcd).call(request).await,
             _ => Ok(Status::unimplemented(format!("unknown service {path}")).into_http()),
         };
-        match answered {
-            Ok(response) => translate_size_error(response, self.message_bytes_max()),
-            Err(never) => match never {},
-        }
+        translate_size_error(response, bytes_max)
     }
 }
 

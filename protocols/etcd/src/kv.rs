@@ -1,7 +1,7 @@
 //! Keys: `etcdserverpb.KV`.
 
 use super::errors::to_status;
-use super::{Etcd, request, responses};
+use super::{Etcd, RpcResult, request, responses};
 use messages::stale::Staleness;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
@@ -90,7 +90,7 @@ impl Etcd {
         Ok((edited.revision, txn_result(edited)?))
     }
 
-    async fn change<T>(&self, change: Result<PreparedEdit<T>, Status>) -> Result<Response<T>, Status> {
+    async fn change<T>(&self, change: Result<PreparedEdit<T>, Status>) -> RpcResult<T> {
         let PreparedEdit { edit, respond: answer } = change?;
         let edited = self.edit(edit).await?;
         let header = self.header(edited.revision).await?;
@@ -100,7 +100,7 @@ impl Etcd {
 
 #[async_trait]
 impl Kv for Etcd {
-    async fn range(&self, r: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn range(&self, r: Request<RangeRequest>) -> RpcResult<RangeResponse> {
         let range = request::range(r.get_ref())?;
         let collections = self.collections().clone().with_staleness(staleness(r.get_ref()));
         let ranged = collections.range(&self.collection, &range).await.map_err(to_status)?;
@@ -110,22 +110,19 @@ impl Kv for Etcd {
         Ok(Response::new(responses::range(self.header(ranged.revision).await?, &ranged)))
     }
 
-    async fn put(&self, r: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+    async fn put(&self, r: Request<PutRequest>) -> RpcResult<PutResponse> {
         self.change(put(r.get_ref(), self.request_bytes_max())).await
     }
 
-    async fn delete_range(
-        &self,
-        r: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
+    async fn delete_range(&self, r: Request<DeleteRangeRequest>) -> RpcResult<DeleteRangeResponse> {
         self.change(delete(r.get_ref())).await
     }
 
-    async fn txn(&self, r: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+    async fn txn(&self, r: Request<TxnRequest>) -> RpcResult<TxnResponse> {
         self.change(txn(r.get_ref(), self.request_bytes_max())).await
     }
 
-    async fn compact(&self, r: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(&self, r: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
         let revision = u64::try_from(r.get_ref().revision).unwrap_or(0);
         let revision = self.edit(CollectionEdit::Compact { revision }).await?.revision;
         Ok(Response::new(CompactionResponse { header: self.header(revision).await? }))

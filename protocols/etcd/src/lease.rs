@@ -1,8 +1,8 @@
 //! Leases: `etcdserverpb.Lease`.
 
-use super::Etcd;
 use super::errors::{TTL_TOO_LARGE, to_status};
 use super::responses::to_i64;
+use super::{Etcd, RpcResult};
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::lease_server::Lease;
 use proto::etcd::etcdserverpb::{
@@ -49,10 +49,7 @@ impl Etcd {
 impl Lease for Etcd {
     type LeaseKeepAliveStream = ReceiverStream<Result<LeaseKeepAliveResponse, Status>>;
 
-    async fn lease_grant(
-        &self,
-        r: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, r: Request<LeaseGrantRequest>) -> RpcResult<LeaseGrantResponse> {
         let LeaseGrantRequest { ttl, id } = r.into_inner();
         if ttl > TTL_MAX {
             return Err(Status::out_of_range(TTL_TOO_LARGE));
@@ -65,10 +62,7 @@ impl Lease for Etcd {
         Ok(Response::new(LeaseGrantResponse { header, id, ttl: to_i64(ttl_s), error: String::new() }))
     }
 
-    async fn lease_revoke(
-        &self,
-        r: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, r: Request<LeaseRevokeRequest>) -> RpcResult<LeaseRevokeResponse> {
         let revision = self.edit(CollectionEdit::Revoke { lease: LeaseId(r.get_ref().id) }).await?.revision;
         Ok(Response::new(LeaseRevokeResponse { header: self.header(revision).await? }))
     }
@@ -76,7 +70,7 @@ impl Lease for Etcd {
     async fn lease_keep_alive(
         &self,
         r: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         let (sender, responses) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let etcd = self.clone();
         task::spawn(async move {
@@ -96,7 +90,7 @@ impl Lease for Etcd {
     async fn lease_time_to_live(
         &self,
         r: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> RpcResult<LeaseTimeToLiveResponse> {
         let LeaseTimeToLiveRequest { id, keys } = r.into_inner();
         let queried = self.collections().lease(&self.collection, LeaseId(id), keys).await;
         let (revision, view) = queried.map_err(to_status)?;
@@ -112,10 +106,7 @@ impl Lease for Etcd {
         Ok(Response::new(answer))
     }
 
-    async fn lease_leases(
-        &self,
-        _: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> RpcResult<LeaseLeasesResponse> {
         let (revision, leases) = self.serializable().leases(&self.collection).await.map_err(to_status)?;
         let leases = leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: self.header(revision).await?, leases }))

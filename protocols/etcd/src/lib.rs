@@ -41,15 +41,7 @@ use errors::NOT_SERVING;
 use key_space::{Binding, KeySpace};
 use leadership::{Leadership, Monitors};
 use messages::api::Phase;
-use messages::{Reply, Request};
 use proto::etcd::etcdserverpb::ResponseHeader;
-use proto::etcd::etcdserverpb::auth_server::AuthServer;
-use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
-use proto::etcd::etcdserverpb::kv_server::KvServer;
-use proto::etcd::etcdserverpb::lease_server::LeaseServer;
-use proto::etcd::etcdserverpb::maintenance_server::MaintenanceServer;
-use proto::etcd::v3electionpb::election_server::ElectionServer;
-use proto::etcd::v3lockpb::lock_server::LockServer;
 use runtime::budget::Account;
 use runtime::handle::NodeHandle;
 use service::Api;
@@ -59,6 +51,9 @@ use store::Key;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+
+/// What a method of a gRPC service returns.
+type RpcResult<T> = tonic::Result<tonic::Response<T>>;
 
 /// The reported Raft term. Clients expect one that is above 0 and never decreases.
 const TERM: u64 = 1;
@@ -156,48 +151,16 @@ impl Etcd {
     /// The IDs of this node and its ring.
     async fn identity(&self) -> Result<MemberIdentity, Status> {
         let fetch = || async {
-            match self.node.request(Request::Status).await {
-                // A ring on probation may still be abandoned for the one that this node belonged to.
-                Ok(Reply::Status(s)) if s.ring.is_some() && s.phase != Phase::Probation => {
-                    Ok(MemberIdentity { ring: s.ring.map_or(0, |r| r.0), node: s.node.id.0 })
-                }
-                _ => Err(Status::unavailable(NOT_SERVING)),
-            }
+            let status = self.node_status().await?;
+            // A ring on probation may still be abandoned for the one that this node belonged to.
+            let ring = status.ring.filter(|_| status.phase != Phase::Probation);
+            let ring = ring.ok_or_else(|| Status::unavailable(NOT_SERVING))?;
+            Ok(MemberIdentity { ring: ring.0, node: status.node.id.0 })
         };
         self.identity.get_or_try_init(fetch).await.copied()
     }
 
     async fn header(&self, revision: u64) -> Result<Option<ResponseHeader>, Status> {
         Ok(Some(self.identity().await?.header(revision)))
-    }
-
-    fn kv(&self) -> KvServer<Etcd> {
-        KvServer::new(self.clone())
-            .max_decoding_message_size(self.message_bytes_max())
-            .max_encoding_message_size(usize::MAX)
-    }
-
-    fn lease(&self) -> LeaseServer<Etcd> {
-        LeaseServer::new(self.clone()).max_encoding_message_size(usize::MAX)
-    }
-
-    fn cluster(&self) -> ClusterServer<Etcd> {
-        ClusterServer::new(self.clone())
-    }
-
-    fn maintenance(&self) -> MaintenanceServer<Etcd> {
-        MaintenanceServer::new(self.clone()).max_encoding_message_size(usize::MAX)
-    }
-
-    fn auth(&self) -> AuthServer<Etcd> {
-        AuthServer::new(self.clone())
-    }
-
-    fn lock(&self) -> LockServer<Etcd> {
-        LockServer::new(self.clone())
-    }
-
-    fn election(&self) -> ElectionServer<Etcd> {
-        ElectionServer::new(self.clone())
     }
 }

@@ -1,16 +1,16 @@
 //! Server-side locks: `v3lockpb.Lock`.
 
 use super::queue::{bytes, with_unknown_code};
-use super::{Etcd, request};
+use super::{Etcd, RpcResult, request};
 use proto::etcd::v3lockpb::lock_server::Lock;
 use proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use store::Value;
 use store::collection::{KeyRange, Op, Txn};
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Request, Response, async_trait};
 
 #[async_trait]
 impl Lock for Etcd {
-    async fn lock(&self, r: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+    async fn lock(&self, r: Request<LockRequest>) -> RpcResult<LockResponse> {
         let LockRequest { name, lease } = r.into_inner();
         let locked = async {
             let entry = self.enqueue(&name, lease, &Value::string("")).await?;
@@ -20,7 +20,7 @@ impl Lock for Etcd {
         locked.await.map(Response::new).map_err(with_unknown_code)
     }
 
-    async fn unlock(&self, r: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, r: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
         let unlocked = async {
             let key = request::key(&r.get_ref().key)?;
             let op = Op::Delete { span: KeyRange::one(key), include_previous: false };

@@ -3,7 +3,7 @@
 use super::dump::Dump;
 use super::errors::{NO_LEADER, NOT_SERVING, not_implemented, over_budget, to_status};
 use super::responses::{key_value, to_i64};
-use super::{Etcd, TERM};
+use super::{Etcd, RpcResult, TERM};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -57,7 +57,7 @@ fn line(item: &CollectionItem) -> String {
 }
 
 impl Etcd {
-    async fn node_status(&self) -> Result<NodeStatus, Status> {
+    pub(super) async fn node_status(&self) -> Result<NodeStatus, Status> {
         match self.node.request(CoreRequest::Status).await {
             Ok(Reply::Status(s)) => Ok(*s),
             _ => Err(Status::unavailable(NOT_SERVING)),
@@ -189,7 +189,7 @@ impl Maintenance for Etcd {
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
 
     /// The only alarm is NOSPACE, for a quota, full memory or a full disk, and it clears itself.
-    async fn alarm(&self, r: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
+    async fn alarm(&self, r: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
         if r.get_ref().action == i32::from(AlarmAction::Activate) {
             return not_implemented("Alarm with ACTIVATE");
         }
@@ -199,7 +199,7 @@ impl Maintenance for Etcd {
         Ok(Response::new(AlarmResponse { header: self.header(0).await?, alarms }))
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         self.check_status_permission()?;
         let summary = self.summary().await;
         let (revision, leader) = self.revision_and_leader(summary.as_ref()).await?;
@@ -221,25 +221,22 @@ impl Maintenance for Etcd {
         }))
     }
 
-    async fn defragment(
-        &self,
-        _: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+    async fn hash(&self, _: Request<HashRequest>) -> RpcResult<HashResponse> {
         let (revision, hash) = self.hash_keys(0).await?;
         Ok(Response::new(HashResponse { header: self.header(revision).await?, hash }))
     }
 
-    async fn hash_kv(&self, r: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
+    async fn hash_kv(&self, r: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
         let (revision, hash) = self.hash_keys(u64::try_from(r.get_ref().revision).unwrap_or(0)).await?;
         let compact_revision = self.compacted().await?.map_or(-1, to_i64);
         Ok(Response::new(HashKvResponse { header: self.header(revision).await?, hash, compact_revision }))
     }
 
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let (chunks, stream) = mpsc::channel(1);
         let etcd = self.clone();
         task::spawn(async move {
@@ -252,10 +249,7 @@ impl Maintenance for Etcd {
     }
 
     /// Partitions choose their leaders automatically, so only a move to the current leader succeeds.
-    async fn move_leader(
-        &self,
-        r: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, r: Request<MoveLeaderRequest>) -> RpcResult<MoveLeaderResponse> {
         self.check_status_permission()?;
         if r.get_ref().target_id == self.leader(self.summary().await.as_ref()).await? {
             return Ok(Response::new(MoveLeaderResponse { header: None }));
@@ -263,7 +257,7 @@ impl Maintenance for Etcd {
         not_implemented("MoveLeader")
     }
 
-    async fn downgrade(&self, _: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, _: Request<DowngradeRequest>) -> RpcResult<DowngradeResponse> {
         not_implemented("Downgrade")
     }
 }
