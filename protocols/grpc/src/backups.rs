@@ -1,7 +1,7 @@
 //! `kvnode.v1.Backups`.
 
-use crate::GrpcApi;
 use crate::collections::collection_key;
+use crate::{GrpcApi, RpcResult};
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use proto::v1;
@@ -25,14 +25,14 @@ impl Stream for Chunks {
 impl Backups for GrpcApi {
     type TakeStream = Chunks;
 
-    async fn take(&self, _: Request<v1::TakeBackupRequest>) -> Result<Response<Chunks>, Status> {
+    async fn take(&self, _: Request<v1::TakeBackupRequest>) -> RpcResult<Chunks> {
         Ok(Response::new(Chunks(self.0.take_backup().await?)))
     }
 
     async fn acknowledge(
         &self,
         _: Request<v1::AcknowledgeBackupRequest>,
-    ) -> Result<Response<v1::AcknowledgeBackupResponse>, Status> {
+    ) -> RpcResult<v1::AcknowledgeBackupResponse> {
         self.0.acknowledge_backup()?;
         Ok(Response::new(v1::AcknowledgeBackupResponse {}))
     }
@@ -40,14 +40,11 @@ impl Backups for GrpcApi {
     async fn begin_restore(
         &self,
         r: Request<v1::BeginRestoreRequest>,
-    ) -> Result<Response<v1::BeginRestoreResponse>, Status> {
+    ) -> RpcResult<v1::BeginRestoreResponse> {
         Ok(Response::new(self.0.begin_restore(r.into_inner()).await?))
     }
 
-    async fn load_block(
-        &self,
-        r: Request<v1::LoadBlockRequest>,
-    ) -> Result<Response<v1::LoadBlockResponse>, Status> {
+    async fn load_block(&self, r: Request<v1::LoadBlockRequest>) -> RpcResult<v1::LoadBlockResponse> {
         self.0.load_block(r.into_inner()).await?;
         Ok(Response::new(v1::LoadBlockResponse {}))
     }
@@ -55,7 +52,7 @@ impl Backups for GrpcApi {
     async fn finish_restore(
         &self,
         r: Request<v1::FinishRestoreRequest>,
-    ) -> Result<Response<v1::FinishRestoreResponse>, Status> {
+    ) -> RpcResult<v1::FinishRestoreResponse> {
         self.0.finish_restore(r.into_inner()).await?;
         Ok(Response::new(v1::FinishRestoreResponse {}))
     }
@@ -63,7 +60,7 @@ impl Backups for GrpcApi {
     async fn raise_revision(
         &self,
         r: Request<v1::RaiseRevisionRequest>,
-    ) -> Result<Response<v1::RaiseRevisionResponse>, Status> {
+    ) -> RpcResult<v1::RaiseRevisionResponse> {
         let r = r.into_inner();
         let revision = self.0.raise_revision(collection_key(&r.collection)?, r.above).await?;
         Ok(Response::new(v1::RaiseRevisionResponse { revision }))
@@ -71,10 +68,7 @@ impl Backups for GrpcApi {
 
     type TakeCollectionStream = Chunks;
 
-    async fn take_collection(
-        &self,
-        r: Request<v1::TakeCollectionRequest>,
-    ) -> Result<Response<Chunks>, Status> {
+    async fn take_collection(&self, r: Request<v1::TakeCollectionRequest>) -> RpcResult<Chunks> {
         let collection = collection_key(&r.get_ref().collection)?;
         Ok(Response::new(Chunks(self.0.take_collection_backup(collection).await?)))
     }
@@ -82,7 +76,7 @@ impl Backups for GrpcApi {
     async fn begin_collection_restore(
         &self,
         r: Request<v1::BeginCollectionRestoreRequest>,
-    ) -> Result<Response<v1::BeginCollectionRestoreResponse>, Status> {
+    ) -> RpcResult<v1::BeginCollectionRestoreResponse> {
         let r = r.into_inner();
         let restore = self.0.begin_collection_restore(collection_key(&r.collection)?, &r).await?;
         Ok(Response::new(v1::BeginCollectionRestoreResponse { restore }))
@@ -91,7 +85,7 @@ impl Backups for GrpcApi {
     async fn load_collection_block(
         &self,
         r: Request<v1::LoadCollectionBlockRequest>,
-    ) -> Result<Response<v1::LoadCollectionBlockResponse>, Status> {
+    ) -> RpcResult<v1::LoadCollectionBlockResponse> {
         let r = r.into_inner();
         self.0.load_collection_block(collection_key(&r.collection)?, r).await?;
         Ok(Response::new(v1::LoadCollectionBlockResponse {}))
@@ -100,7 +94,7 @@ impl Backups for GrpcApi {
     async fn finish_collection_restore(
         &self,
         r: Request<v1::FinishCollectionRestoreRequest>,
-    ) -> Result<Response<v1::FinishCollectionRestoreResponse>, Status> {
+    ) -> RpcResult<v1::FinishCollectionRestoreResponse> {
         let r = r.into_inner();
         let revision =
             self.0.finish_collection_restore(collection_key(&r.collection)?, r.restore, r.overwrite).await?;
@@ -110,7 +104,7 @@ impl Backups for GrpcApi {
     async fn cancel_collection_restore(
         &self,
         r: Request<v1::CancelCollectionRestoreRequest>,
-    ) -> Result<Response<v1::CancelCollectionRestoreResponse>, Status> {
+    ) -> RpcResult<v1::CancelCollectionRestoreResponse> {
         let r = r.into_inner();
         self.0.cancel_collection_restore(collection_key(&r.collection)?, r.restore).await?;
         Ok(Response::new(v1::CancelCollectionRestoreResponse {}))

@@ -4,7 +4,7 @@
 //! another node, or not at all, because undelivered revisions were compacted.
 
 use super::kv::malformed;
-use crate::GrpcApi;
+use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::collections::{LeaseView, Query, QueryData};
@@ -64,13 +64,13 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
 
 #[async_trait]
 impl Service for GrpcApi {
-    async fn list(&self, _: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
+    async fn list(&self, _: Request<v1::ListRequest>) -> RpcResult<v1::ListResponse> {
         let listed = self.collections().summaries().await.map_err(|e| collection_error(&Key::new(b""), e))?;
         let collections = listed.collections.iter().map(summary_to_wire).collect();
         Ok(Response::new(v1::ListResponse { collections, is_whole: listed.is_complete }))
     }
 
-    async fn range(&self, r: Request<v1::RangeRequest>) -> Result<Response<v1::RangeResponse>, Status> {
+    async fn range(&self, r: Request<v1::RangeRequest>) -> RpcResult<v1::RangeResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let (stale, range) = (r.stale, range_from_wire(r).map_err(malformed)?);
@@ -91,7 +91,7 @@ impl Service for GrpcApi {
         }))
     }
 
-    async fn edit(&self, r: Request<v1::EditRequest>) -> Result<Response<v1::EditResponse>, Status> {
+    async fn edit(&self, r: Request<v1::EditRequest>) -> RpcResult<v1::EditResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         self.check_length(operations(&r), "send it as several changes")?;
@@ -101,7 +101,7 @@ impl Service for GrpcApi {
         Ok(Response::new(edited_to_wire(&done, revision)))
     }
 
-    async fn grant(&self, r: Request<v1::GrantRequest>) -> Result<Response<v1::GrantResponse>, Status> {
+    async fn grant(&self, r: Request<v1::GrantRequest>) -> RpcResult<v1::GrantResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         if r.ttl_seconds == 0 {
@@ -116,7 +116,7 @@ impl Service for GrpcApi {
         Ok(Response::new(v1::GrantResponse { lease: lease.0 }))
     }
 
-    async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
+    async fn renew(&self, r: Request<v1::RenewRequest>) -> RpcResult<v1::RenewResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let renewed = self.collections().renew(&name, LeaseId(r.lease)).await;
@@ -125,7 +125,7 @@ impl Service for GrpcApi {
         Ok(Response::new(v1::RenewResponse { ttl_seconds: u32::try_from(ttl_s).unwrap_or(u32::MAX) }))
     }
 
-    async fn revoke(&self, r: Request<v1::RevokeRequest>) -> Result<Response<v1::RevokeResponse>, Status> {
+    async fn revoke(&self, r: Request<v1::RevokeRequest>) -> RpcResult<v1::RevokeResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let revoked =
@@ -134,7 +134,7 @@ impl Service for GrpcApi {
         Ok(Response::new(v1::RevokeResponse { revision }))
     }
 
-    async fn leases(&self, r: Request<v1::LeasesRequest>) -> Result<Response<v1::LeasesResponse>, Status> {
+    async fn leases(&self, r: Request<v1::LeasesRequest>) -> RpcResult<v1::LeasesResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let id = LeaseId(r.lease);
@@ -156,17 +156,17 @@ impl Service for GrpcApi {
         Ok(Response::new(v1::LeasesResponse { leases }))
     }
 
-    async fn lock(&self, r: Request<v1::LockRequest>) -> Result<Response<v1::LockResponse>, Status> {
+    async fn lock(&self, r: Request<v1::LockRequest>) -> RpcResult<v1::LockResponse> {
         Ok(Response::new(self.acquire_lock(r.into_inner()).await?))
     }
 
-    async fn unlock(&self, r: Request<v1::UnlockRequest>) -> Result<Response<v1::UnlockResponse>, Status> {
+    async fn unlock(&self, r: Request<v1::UnlockRequest>) -> RpcResult<v1::UnlockResponse> {
         Ok(Response::new(self.release_lock(r.into_inner()).await?))
     }
 
     type WatchStream = ReceiverStream<Result<v1::WatchResponse, Status>>;
 
-    async fn watch(&self, r: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, r: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
@@ -192,7 +192,7 @@ impl Service for GrpcApi {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
-    async fn compact(&self, r: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
+    async fn compact(&self, r: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
         let compacted =
@@ -201,22 +201,19 @@ impl Service for GrpcApi {
         Ok(Response::new(v1::CompactResponse {}))
     }
 
-    async fn put_for(&self, r: Request<v1::PutForRequest>) -> Result<Response<v1::PutResponse>, Status> {
+    async fn put_for(&self, r: Request<v1::PutForRequest>) -> RpcResult<v1::PutResponse> {
         self.put_with_ttl(r).await
     }
 
     async fn describe_collection(
         &self,
         r: Request<v1::DescribeCollectionRequest>,
-    ) -> Result<Response<v1::DescribeCollectionResponse>, Status> {
+    ) -> RpcResult<v1::DescribeCollectionResponse> {
         let summary = self.0.describe_collection(&collection_key(&r.get_ref().collection)?).await?;
         Ok(Response::new(v1::DescribeCollectionResponse { collection: Some(summary_to_wire(&summary)) }))
     }
 
-    async fn set_quota(
-        &self,
-        r: Request<v1::SetQuotaRequest>,
-    ) -> Result<Response<v1::SetQuotaResponse>, Status> {
+    async fn set_quota(&self, r: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
         let r = r.into_inner();
         let quota_bytes = match r.quota {
             Some(Quota::QuotaBytes(bytes)) => Some(bytes),
@@ -235,7 +232,7 @@ impl Service for GrpcApi {
     async fn delete_collection(
         &self,
         r: Request<v1::DeleteCollectionRequest>,
-    ) -> Result<Response<v1::DeleteCollectionResponse>, Status> {
+    ) -> RpcResult<v1::DeleteCollectionResponse> {
         let revision = self.0.delete_collection(collection_key(&r.get_ref().collection)?).await?;
         Ok(Response::new(v1::DeleteCollectionResponse { revision }))
     }

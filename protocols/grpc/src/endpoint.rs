@@ -102,16 +102,14 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let max = setup.api.info().message_bytes_max();
     let services = vec![
         GrpcService::new("/kvnode.v1.Kv/", data, max, move |api| {
-            KvServer::new(api).max_decoding_message_size(max).max_encoding_message_size(usize::MAX)
+            KvServer::new(api).max_decoding_message_size(max)
         }),
         GrpcService::new("/kvnode.v1.Cluster/", cluster, max, ClusterServer::new),
         GrpcService::new("/kvnode.v1.Transactions/", transactions, TRANSACTION_BYTES_MAX, |api| {
-            TransactionsServer::new(api)
-                .max_decoding_message_size(TRANSACTION_BYTES_MAX)
-                .max_encoding_message_size(usize::MAX)
+            TransactionsServer::new(api).max_decoding_message_size(TRANSACTION_BYTES_MAX)
         }),
         GrpcService::new("/kvnode.v1.Collections/", data, max, move |api| {
-            CollectionsServer::new(api).max_decoding_message_size(max).max_encoding_message_size(usize::MAX)
+            CollectionsServer::new(api).max_decoding_message_size(max)
         }),
         GrpcService::new("/kvnode.v1.Backups/", data, TRANSACTION_BYTES_MAX, |api| {
             BackupsServer::new(api).max_decoding_message_size(TRANSACTION_BYTES_MAX)

@@ -111,17 +111,11 @@ impl KvCall<'_> {
         message: Bytes,
         prepare: fn(&GrpcApi, R) -> Result<Prepared<T>, ApiError>,
     ) {
-        match R::decode(message) {
-            Ok(request) => {
-                let prepared = prepare(self.api, request);
-                self.submit(prepared);
-            }
-            Err(e) => self.responder.send_status(codec::malformed(&e)),
-        }
-    }
-
-    fn submit<T: Message + 'static>(self, prepared: Result<Prepared<T>, ApiError>) {
-        let KvCall { core, context, responder, .. } = self;
+        let KvCall { api, core, context, responder } = self;
+        let prepared = match R::decode(message) {
+            Ok(request) => prepare(api, request),
+            Err(e) => return responder.send_status(codec::malformed(&e)),
+        };
         let allowed =
             |p: Prepared<T>| context.caller.authorize_request(&p.request).map(|()| p).map_err(ApiError::from);
         let Prepared { request, finish } = match prepared.and_then(allowed) {

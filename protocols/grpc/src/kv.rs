@@ -3,8 +3,8 @@
 //! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
 //! response. The unary methods and `Batch` share both.
 
-use crate::GrpcApi;
 use crate::plain_keys::missing_key;
+use crate::{GrpcApi, RpcResult};
 use errors::{Diagnostic, size_text};
 use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
@@ -22,7 +22,7 @@ use service::limits::VALUES_BYTES_MAX;
 use store::patch::Patch;
 use store::{Change, ChangeRefusal, Condition, Key, Value};
 use telemetry::traces::TraceParent;
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Request, Response, async_trait};
 
 /// A request to the core, and the means to convert its reply.
 pub(super) struct Prepared<T> {
@@ -68,12 +68,9 @@ impl GrpcApi {
     }
 
     fn check_key(&self, key: &str) -> Result<Key, ApiError> {
-        if key.len() > self.info().settings.core.key_bytes_max {
-            let f = messages::Failure::KeyTooLong {
-                size_bytes: key.len(),
-                limit_bytes: self.info().settings.core.key_bytes_max,
-            };
-            return Err(failure(&f, key));
+        let (size_bytes, limit_bytes) = (key.len(), self.info().settings.core.key_bytes_max);
+        if size_bytes > limit_bytes {
+            return Err(failure(&messages::Failure::KeyTooLong { size_bytes, limit_bytes }, key));
         }
         Ok(Key::new(key.as_bytes()))
     }
@@ -111,10 +108,7 @@ impl GrpcApi {
     }
 
     /// Writes a key with a TTL.
-    pub(super) async fn put_with_ttl(
-        &self,
-        r: Request<v1::PutForRequest>,
-    ) -> Result<Response<v1::PutResponse>, Status> {
+    pub(super) async fn put_with_ttl(&self, r: Request<v1::PutForRequest>) -> RpcResult<v1::PutResponse> {
         let parent = self.parent(&r);
         let v1::PutForRequest { put, ttl_milliseconds: ttl_ms } = r.into_inner();
         let put = put.unwrap_or_default();
@@ -130,15 +124,14 @@ impl GrpcApi {
     ) -> Result<Prepared<v1::DeleteResponse>, ApiError> {
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
         let finish: fn(&str, Reply) -> Result<v1::DeleteResponse, ApiError> = match condition {
-            Condition::Version(_) => |key, reply| match change_result(key, reply) {
-                Ok((version, _)) => Ok(v1::DeleteResponse { existed: true, version }),
-                Err(ChangeError::NotFound(version)) => Err(version_of_missing_key(key, version)),
-                Err(ChangeError::Other(p)) => Err(p),
+            Condition::Version(_) => |key, reply| {
+                Ok(v1::DeleteResponse { existed: true, version: finish_put(key, reply)?.version })
             },
-            Condition::Always | Condition::Absent => |key, reply| match change_result(key, reply) {
-                Ok((version, _)) => Ok(v1::DeleteResponse { existed: true, version }),
-                Err(ChangeError::NotFound(version)) => Ok(v1::DeleteResponse { existed: false, version }),
-                Err(ChangeError::Other(p)) => Err(p),
+            Condition::Always | Condition::Absent => |key, reply| {
+                if let Reply::Refused { refusal: ChangeRefusal::NotFound, version, .. } = reply {
+                    return Ok(v1::DeleteResponse { existed: false, version });
+                }
+                Ok(v1::DeleteResponse { existed: true, version: change_result(key, reply)?.0 })
             },
         };
         self.change(&r.key, Change::Delete { condition }, finish)
@@ -150,7 +143,7 @@ impl GrpcApi {
     ) -> Result<Prepared<v1::TestAndSetResponse>, ApiError> {
         let (old, new) = (self.decode_value(r.old)?, self.decode_value(r.new)?);
         self.change(&r.key, Change::TestAndSet { old, new }, |key, reply| {
-            let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
+            let (version, _) = change_result(key, reply)?;
             Ok(v1::TestAndSetResponse { version })
         })
     }
@@ -161,7 +154,7 @@ impl GrpcApi {
     ) -> Result<Prepared<v1::AddOnNumberResponse>, ApiError> {
         let by = self.decode_value(r.by)?;
         self.change(&r.key, Change::AddOnNumber { by }, |key, reply| {
-            let (version, value) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
+            let (version, value) = change_result(key, reply)?;
             Ok(v1::AddOnNumberResponse { version, value: value.as_ref().map(value_to_wire) })
         })
     }
@@ -173,7 +166,7 @@ impl GrpcApi {
         let list = |l| client_api::list_from_wire(l).map_err(malformed);
         let (add, remove) = (list(r.add)?, list(r.remove)?);
         self.change(&r.key, Change::AddDelOnList { add, remove }, |key, reply| {
-            let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
+            let (version, _) = change_result(key, reply)?;
             Ok(v1::AddDelOnListResponse { version })
         })
     }
@@ -190,7 +183,7 @@ impl GrpcApi {
                 |key, reply| Ok(v1::PatchResponse { version: finish_put(key, reply)?.version })
             }
             Condition::Always | Condition::Absent => |key, reply| {
-                let (version, _) = change_result(key, reply).map_err(|m| m.into_api_error(key))?;
+                let (version, _) = change_result(key, reply)?;
                 Ok(v1::PatchResponse { version })
             },
         };
@@ -201,7 +194,7 @@ impl GrpcApi {
         &self,
         parent: Option<TraceParent>,
         prepared: Result<Prepared<T>, ApiError>,
-    ) -> Result<Response<T>, Status> {
+    ) -> RpcResult<T> {
         let p = prepared?;
         let pending = self.handle().submit_in(parent, p.request).await.map_err(closed)?;
         let reply = pending.answer().await.map_err(closed)?;
@@ -210,16 +203,15 @@ impl GrpcApi {
 
     /// Prepares one operation of a batch or transaction.
     pub(super) fn operation(&self, op: v1::Operation) -> Result<PreparedOperation, ApiError> {
+        fn with<T>(p: Prepared<T>, finisher: impl FnOnce(Finish<T>) -> Finisher) -> PreparedOperation {
+            PreparedOperation { request: p.request, finish: finisher(p.finish) }
+        }
         fn of<T: 'static>(p: Prepared<T>, wrap: fn(T) -> Done) -> PreparedOperation {
-            let finish = p.finish;
-            PreparedOperation {
-                request: p.request,
-                finish: Finisher::Other(Box::new(move |reply| finish.respond(reply).map(wrap))),
-            }
+            with(p, |finish| Finisher::Other(Box::new(move |reply| finish.respond(reply).map(wrap))))
         }
         Ok(match op.kind.ok_or_else(|| malformed(WireError::NoValue))? {
-            Op::Get(r) => self.prepare_get(r)?.into(),
-            Op::Put(r) => self.prepare_put(r)?.into(),
+            Op::Get(r) => with(self.prepare_get(r)?, Finisher::Get),
+            Op::Put(r) => with(self.prepare_put(r)?, Finisher::Put),
             Op::Delete(r) => of(self.prepare_delete(r)?, Done::Delete),
             Op::TestAndSet(r) => of(self.prepare_test_and_set(r)?, Done::TestAndSet),
             Op::AddOnNumber(r) => of(self.prepare_add_on_number(r)?, Done::AddOnNumber),
@@ -249,18 +241,6 @@ impl Finisher {
 pub(super) struct PreparedOperation {
     pub(super) request: CoreRequest,
     pub(super) finish: Finisher,
-}
-
-impl From<Prepared<v1::GetResponse>> for PreparedOperation {
-    fn from(p: Prepared<v1::GetResponse>) -> PreparedOperation {
-        PreparedOperation { request: p.request, finish: Finisher::Get(p.finish) }
-    }
-}
-
-impl From<Prepared<v1::PutResponse>> for PreparedOperation {
-    fn from(p: Prepared<v1::PutResponse>) -> PreparedOperation {
-        PreparedOperation { request: p.request, finish: Finisher::Put(p.finish) }
-    }
 }
 
 impl GrpcApi {
@@ -361,40 +341,22 @@ pub(super) fn response_too_large() -> ApiError {
     .into()
 }
 
-/// Why a change did not succeed.
-enum ChangeError {
-    /// The key does not exist. Holds its last version, as far as that is remembered.
-    NotFound(u64),
-    /// Any other error.
-    Other(ApiError),
-}
-
-impl ChangeError {
-    fn into_api_error(self, key: &str) -> ApiError {
-        match self {
-            ChangeError::NotFound(version) => not_found(key, version).into(),
-            ChangeError::Other(p) => p,
-        }
-    }
-}
-
 #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
-fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), ChangeError> {
+fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), ApiError> {
     match reply {
         Reply::Changed { version, value } => Ok((version, value)),
         Reply::Refused { refusal: ChangeRefusal::NotFound, version, .. } => {
-            Err(ChangeError::NotFound(version))
+            Err(not_found(key, version).into())
         }
-        other => Err(ChangeError::Other(explain(key, &other))),
+        other => Err(explain(key, &other)),
     }
 }
 
 fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
-    match change_result(key, reply) {
-        Ok((version, _)) => Ok(v1::PutResponse { version }),
-        Err(ChangeError::NotFound(version)) => Err(version_of_missing_key(key, version)),
-        Err(ChangeError::Other(p)) => Err(p),
+    if let Reply::Refused { refusal: ChangeRefusal::NotFound, version, .. } = reply {
+        return Err(version_of_missing_key(key, version));
     }
+    Ok(v1::PutResponse { version: change_result(key, reply)?.0 })
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
@@ -417,55 +379,46 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
 
 #[async_trait]
 impl Kv for GrpcApi {
-    async fn get(&self, r: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
+    async fn get(&self, r: Request<v1::GetRequest>) -> RpcResult<v1::GetResponse> {
         self.run(self.parent(&r), self.prepare_get(r.into_inner())).await
     }
 
-    async fn describe(&self, r: Request<v1::GetRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
+    async fn describe(&self, r: Request<v1::GetRequest>) -> RpcResult<v1::DescribeResponse> {
         Ok(Response::new(self.describe_key(r.into_inner()).await?))
     }
 
-    async fn list_keys(
-        &self,
-        r: Request<v1::ListKeysRequest>,
-    ) -> Result<Response<v1::ListKeysResponse>, Status> {
+    async fn list_keys(&self, r: Request<v1::ListKeysRequest>) -> RpcResult<v1::ListKeysResponse> {
         Ok(Response::new(self.list_page(r.into_inner()).await?))
     }
 
-    async fn put(&self, r: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
+    async fn put(&self, r: Request<v1::PutRequest>) -> RpcResult<v1::PutResponse> {
         self.run(self.parent(&r), self.prepare_put(r.into_inner())).await
     }
 
-    async fn delete(&self, r: Request<v1::DeleteRequest>) -> Result<Response<v1::DeleteResponse>, Status> {
+    async fn delete(&self, r: Request<v1::DeleteRequest>) -> RpcResult<v1::DeleteResponse> {
         self.run(self.parent(&r), self.prepare_delete(r.into_inner())).await
     }
 
-    async fn test_and_set(
-        &self,
-        r: Request<v1::TestAndSetRequest>,
-    ) -> Result<Response<v1::TestAndSetResponse>, Status> {
+    async fn test_and_set(&self, r: Request<v1::TestAndSetRequest>) -> RpcResult<v1::TestAndSetResponse> {
         self.run(self.parent(&r), self.prepare_test_and_set(r.into_inner())).await
     }
 
-    async fn add_on_number(
-        &self,
-        r: Request<v1::AddOnNumberRequest>,
-    ) -> Result<Response<v1::AddOnNumberResponse>, Status> {
+    async fn add_on_number(&self, r: Request<v1::AddOnNumberRequest>) -> RpcResult<v1::AddOnNumberResponse> {
         self.run(self.parent(&r), self.prepare_add_on_number(r.into_inner())).await
     }
 
     async fn add_del_on_list(
         &self,
         r: Request<v1::AddDelOnListRequest>,
-    ) -> Result<Response<v1::AddDelOnListResponse>, Status> {
+    ) -> RpcResult<v1::AddDelOnListResponse> {
         self.run(self.parent(&r), self.prepare_add_del_on_list(r.into_inner())).await
     }
 
-    async fn patch(&self, r: Request<v1::PatchRequest>) -> Result<Response<v1::PatchResponse>, Status> {
+    async fn patch(&self, r: Request<v1::PatchRequest>) -> RpcResult<v1::PatchResponse> {
         self.run(self.parent(&r), self.prepare_patch(r.into_inner())).await
     }
 
-    async fn batch(&self, r: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
+    async fn batch(&self, r: Request<BatchRequest>) -> RpcResult<BatchResponse> {
         let parent = self.parent(&r);
         let operations = r.into_inner().operations;
         let n = operations.len();

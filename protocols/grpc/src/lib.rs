@@ -25,6 +25,9 @@ use core::ops::Deref;
 use service::Api;
 use telemetry::traces::{TraceParent, parent_from_metadata};
 
+/// What a method of a gRPC service returns.
+type RpcResult<T> = tonic::Result<tonic::Response<T>>;
+
 /// Implements all `kvnode.v1` services. Clones share their state.
 #[derive(Clone, Debug)]
 struct GrpcApi(Api);

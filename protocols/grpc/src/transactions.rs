@@ -2,8 +2,8 @@
 //!
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
-use super::kv::{PreparedOperation, fits, malformed, response_too_large};
-use crate::GrpcApi;
+use super::kv::{Finisher, PreparedOperation, fits, malformed, response_too_large};
+use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use http_server::protocol::OverConnectionLimit;
@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use store::{CommitId, CommitSessionId};
 use telemetry::traces::TraceParent;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Request, Response, async_trait};
 
 /// The path of the service's only method.
 pub(super) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
@@ -32,47 +32,18 @@ pub(super) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
 const LOG_ENTRY_BYTES: usize = 192;
 const COMMIT_ID_BYTES: usize = 16;
 
-/// An operation of a transaction, and the function that converts the core's reply to its result.
-struct PreparedStep {
-    step: Step,
-    finish: Box<dyn FnOnce(Reply) -> Done + Send>,
-}
-
 impl GrpcApi {
     /// Converts an operation to a transaction step.
-    fn step(&self, op: v1::Operation) -> Result<PreparedStep, ApiError> {
+    #[allow(clippy::wildcard_enum_match_arm, reason = "an operation becomes no other request")]
+    fn step(&self, op: v1::Operation) -> Result<(Step, Finisher), ApiError> {
         let PreparedOperation { request, finish } = self.operation(op)?;
         let step = match request {
             CoreRequest::Get { key } => Step { key, change: None },
             CoreRequest::Change { key, change } => Step { key, change: Some(change) },
             CoreRequest::ReadStale { .. } => return Err(malformed(WireError::StaleInTransaction)),
-            CoreRequest::Start { .. }
-            | CoreRequest::Seeds(_)
-            | CoreRequest::Edit { .. }
-            | CoreRequest::Query { .. }
-            | CoreRequest::Keys(_)
-            | CoreRequest::Transact(_)
-            | CoreRequest::Status
-            | CoreRequest::Stats
-            | CoreRequest::Inspect { .. }
-            | CoreRequest::ListCollections
-            | CoreRequest::LocalCollections
-            | CoreRequest::Members
-            | CoreRequest::Ring
-            | CoreRequest::Locate { .. }
-            | CoreRequest::Scan { .. }
-            | CoreRequest::ForceRecovery { .. }
-            | CoreRequest::Dissolve { .. }
-            | CoreRequest::SeedsUnresolved(_)
-            | CoreRequest::Stop
-            | CoreRequest::Remove { .. }
-            | CoreRequest::FinishUpgrade { .. }
-            | CoreRequest::Backup(_)
-            | CoreRequest::Leave => return Err(malformed(WireError::NoValue)),
+            _ => return Err(malformed(WireError::NoValue)),
         };
-        let finish =
-            move |reply| finish.respond(reply).unwrap_or_else(|problem| Done::Error(problem.into_result()));
-        Ok(PreparedStep { step, finish: Box::new(finish) })
+        Ok((step, finish))
     }
 }
 
@@ -142,12 +113,12 @@ impl GrpcApi {
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
         for op in r.operations {
-            let one = self.step(op).map_err(|p| {
+            let (step, finish) = self.step(op).map_err(|p| {
                 let is_outcome_unknown = r.repeated_commit && p.is_limit_exceeded();
                 if is_outcome_unknown { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { p }
             })?;
-            steps.push(one.step);
-            finishes.push(one.finish);
+            steps.push(step);
+            finishes.push(finish);
         }
         let tx_request = TxRequest {
             log,
@@ -166,12 +137,11 @@ impl GrpcApi {
             TxOutcome::Failed(key) => (false, Some(String::from_utf8_lossy(key.as_bytes()).into_owned())),
         };
         let mut bytes_left = Some(VALUES_BYTES_MAX);
-        let result = |(finish, reply): (Box<dyn FnOnce(Reply) -> _ + Send>, Reply)| {
+        let result = |(finish, reply): (Finisher, Reply)| {
             // An oversized value is omitted, so that the client still learns the outcome.
             let is_included = fits(&mut bytes_left, &reply);
-            let kind =
-                if is_included { finish(reply) } else { Done::Error(response_too_large().into_result()) };
-            OperationResult { kind: Some(kind) }
+            let done = if is_included { finish.respond(reply) } else { Err(response_too_large()) };
+            OperationResult { kind: Some(done.unwrap_or_else(|error| Done::Error(error.into_result()))) }
         };
         let results = finishes.into_iter().zip(done.results).map(result).collect();
         let log = transaction_log::encode(&done.log).into();
@@ -181,7 +151,7 @@ impl GrpcApi {
 
 #[async_trait]
 impl Transactions for GrpcApi {
-    async fn execute(&self, r: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
+    async fn execute(&self, r: Request<ExecuteRequest>) -> RpcResult<ExecuteResponse> {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
             return Err(refusal_of_unread(r.get_ref().repeated_commit, over_limit.diagnostic()).into());
         }
