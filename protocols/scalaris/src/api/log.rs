@@ -6,6 +6,7 @@
 //! 1. `from_bytes(to_bytes(log))` is `log`. No input causes a panic, and a foreign one is a [`BadToken`].
 //! 2. Once an operation on a key has failed, the key stays failed, and the log is never committed.
 
+use prost::encoding::{decode_varint, encode_varint};
 use std::collections::BTreeMap;
 use store::Value;
 
@@ -67,10 +68,7 @@ impl Log {
 
     /// Decodes a client's log.
     pub fn from_bytes(bytes: &[u8]) -> Result<Log, BadToken> {
-        let mut rest = match bytes.split_first() {
-            Some((&FORMAT, rest)) => rest,
-            _ => return Err(BadToken),
-        };
+        let mut rest = bytes.strip_prefix(&[FORMAT]).ok_or(BadToken)?;
         let mut entries: BTreeMap<String, Entry> = BTreeMap::new();
         while !rest.is_empty() {
             let key = core::str::from_utf8(take_bytes(&mut rest)?).map_err(|_| BadToken)?.to_owned();
@@ -103,7 +101,7 @@ impl Entry {
         out.push(
             flag(self.exists, EXISTS) | flag(self.is_failed, FAILED) | flag(self.write.is_some(), WRITES),
         );
-        put_number(out, self.version);
+        encode_varint(self.version, out);
         if let Some(value) = &self.write {
             put_bytes(out, value.as_bytes());
         }
@@ -111,11 +109,11 @@ impl Entry {
 }
 
 fn take_entry(rest: &mut &[u8]) -> Result<Entry, BadToken> {
-    let flags = take_byte(rest)?;
+    let flags = *rest.split_off_first().ok_or(BadToken)?;
     if flags > EXISTS | FAILED | WRITES {
         return Err(BadToken);
     }
-    let version = take_number(rest)?;
+    let version = decode_varint(rest).map_err(|_| BadToken)?;
     let write = match flags & WRITES {
         0 => None,
         _ => Some(Value::try_from_bytes(take_bytes(rest)?).map_err(|_| BadToken)?),
@@ -123,48 +121,12 @@ fn take_entry(rest: &mut &[u8]) -> Result<Entry, BadToken> {
     Ok(Entry { version, exists: flags & EXISTS != 0, is_failed: flags & FAILED != 0, write })
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    loop {
-        let low = u8::try_from(number & 0x7f).unwrap_or(0);
-        number >>= 7;
-        if number == 0 {
-            out.push(low);
-            return;
-        }
-        out.push(low | 0x80);
-    }
-}
-
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, u64::try_from(bytes.len()).unwrap_or(u64::MAX));
+    encode_varint(u64::try_from(bytes.len()).unwrap_or(u64::MAX), out);
     out.extend_from_slice(bytes);
 }
 
-fn take_byte(rest: &mut &[u8]) -> Result<u8, BadToken> {
-    let (&first, tail) = rest.split_first().ok_or(BadToken)?;
-    *rest = tail;
-    Ok(first)
-}
-
-fn take_number(rest: &mut &[u8]) -> Result<u64, BadToken> {
-    let mut number = 0u64;
-    for shift in (0..64).step_by(7) {
-        let byte = take_byte(rest)?;
-        let part = u64::from(byte & 0x7f);
-        if part << shift >> shift != part {
-            return Err(BadToken);
-        }
-        number |= part << shift;
-        if byte & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err(BadToken)
-}
-
 fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], BadToken> {
-    let len = usize::try_from(take_number(rest)?).map_err(|_| BadToken)?;
-    let (head, tail) = rest.split_at_checked(len).ok_or(BadToken)?;
-    *rest = tail;
-    Ok(head)
+    let len = usize::try_from(decode_varint(rest).map_err(|_| BadToken)?).map_err(|_| BadToken)?;
+    rest.split_off(..len).ok_or(BadToken)
 }
