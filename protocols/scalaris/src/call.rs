@@ -11,7 +11,6 @@ use crate::call_error::CallError;
 use crate::json::Json;
 use crate::token::log_of_token;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
-use num_bigint::BigUint;
 use store::{Data, Value};
 
 /// The default timeout of `get_ring_size`.
@@ -89,10 +88,8 @@ pub enum VmCall {
     GetNodes,
     /// Starts this many nodes.
     AddNodes(usize),
-    /// Stops nodes gracefully, after they have handed over their data.
+    /// Stops nodes gracefully, after they have handed over their data. A request to kill them does the same.
     ShutdownNodes(NodeSelector),
-    /// Asks for nodes to be stopped immediately. The server treats it like `ShutdownNodes`.
-    KillNodes(NodeSelector),
     /// Lists at most this many other processes of the ring.
     GetOtherVms(usize),
     /// Stops the process gracefully, after it has handed over its data.
@@ -106,12 +103,10 @@ pub enum VmCall {
 pub enum MonitorCall {
     /// About this process.
     NodeInfo,
-    /// Latencies of operations here.
-    NodePerformance,
     /// About the ring.
     ServiceInfo,
-    /// Latencies of operations of the ring.
-    ServicePerformance,
+    /// Latencies of operations here, also if those of the ring were asked for.
+    Performance,
 }
 
 /// A call of the page `autoscale`.
@@ -119,12 +114,8 @@ pub enum MonitorCall {
 pub enum AutoscaleCall {
     /// Whether it is configured.
     CheckConfig,
-    /// How many processes are to be added.
-    PullScaleReq,
-    /// Acquires the scaling lock.
-    LockScaleReq,
-    /// Releases the scaling lock.
-    UnlockScaleReq,
+    /// Asks how many processes are to be added, or acquires or releases the scaling lock.
+    Scale,
 }
 
 /// What is measured by a benchmark.
@@ -168,8 +159,6 @@ pub enum Call {
         /// The last position.
         to: u128,
     },
-    /// Writes an untyped value, which [`Operation::Read`] reads back.
-    RbrWrite(String, Value),
     /// The replication factor.
     GetReplicationFactor,
     /// A call of the page `vm`.
@@ -229,15 +218,8 @@ fn legacy(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
         ("run_benchmark_incr", []) => Call::Benchmark(BenchmarkCall::Increment),
         ("run_benchmark_read", []) => Call::Benchmark(BenchmarkCall::Read),
         _ => {
-            return Ok(match tx(method, params)? {
-                Some(call) => Some(call),
-                None => match rdht(method, params)? {
-                    Some(call) => Some(call),
-                    None => dht_raw(method, params)?
-                        .or_else(|| rt(method, params))
-                        .or_else(|| monitor(method, params).map(Call::Monitor)),
-                },
-            });
+            let found = tx(method, params)?.or(rdht(method, params)?).or(dht_raw(method, params)?);
+            return Ok(found.or(rt(method, params)).or(monitor(method, params).map(Call::Monitor)));
         }
     };
     Ok(Some(own))
@@ -300,7 +282,9 @@ fn dht_raw(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
 fn rbr(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     match (method, params) {
         ("read", [k]) => Ok(Some(Call::Single(key(k)?, Operation::Read))),
-        ("write", [k, value]) => Ok(Some(Call::RbrWrite(key(k)?, value_of_json(value)?))),
+        ("write", [k, value]) => {
+            Ok(Some(Call::Single(key(k)?, Operation::Edit(Edit::Write(value_of_json(value)?)))))
+        }
         _ => Ok(None),
     }
 }
@@ -316,14 +300,15 @@ fn vm(method: &str, params: &[Json]) -> Result<Option<VmCall>, CallError> {
         ("number_of_nodes", []) => VmCall::NumberOfNodes,
         ("get_nodes", []) => VmCall::GetNodes,
         ("add_nodes", [n]) => VmCall::AddNodes(count(n, "the number of nodes")?),
-        ("shutdown_node", [name]) => VmCall::ShutdownNodes(NodeSelector::Name(node_name(name)?)),
-        ("shutdown_nodes", [n]) => {
+        ("shutdown_node" | "kill_node", [name]) => {
+            VmCall::ShutdownNodes(NodeSelector::Name(node_name(name)?))
+        }
+        ("shutdown_nodes" | "kill_nodes", [n]) => {
             VmCall::ShutdownNodes(NodeSelector::Count(count(n, "the number of nodes")?))
         }
-        ("shutdown_nodes_by_name", [names]) => VmCall::ShutdownNodes(NodeSelector::Names(node_names(names)?)),
-        ("kill_node", [name]) => VmCall::KillNodes(NodeSelector::Name(node_name(name)?)),
-        ("kill_nodes", [n]) => VmCall::KillNodes(NodeSelector::Count(count(n, "the number of nodes")?)),
-        ("kill_nodes_by_name", [names]) => VmCall::KillNodes(NodeSelector::Names(node_names(names)?)),
+        ("shutdown_nodes_by_name" | "kill_nodes_by_name", [names]) => {
+            VmCall::ShutdownNodes(NodeSelector::Names(node_names(names)?))
+        }
         ("get_other_vms", [max]) => match count(max, "the number of processes")? {
             0 => return Err(CallError::wrong_shape("the number of processes must be at least 1")),
             max => VmCall::GetOtherVms(max),
@@ -337,9 +322,8 @@ fn vm(method: &str, params: &[Json]) -> Result<Option<VmCall>, CallError> {
 fn monitor(method: &str, params: &[Json]) -> Option<MonitorCall> {
     match (method, params) {
         ("get_node_info", []) => Some(MonitorCall::NodeInfo),
-        ("get_node_performance", []) => Some(MonitorCall::NodePerformance),
         ("get_service_info", []) => Some(MonitorCall::ServiceInfo),
-        ("get_service_performance", []) => Some(MonitorCall::ServicePerformance),
+        ("get_node_performance" | "get_service_performance", []) => Some(MonitorCall::Performance),
         _ => None,
     }
 }
@@ -347,9 +331,7 @@ fn monitor(method: &str, params: &[Json]) -> Option<MonitorCall> {
 fn autoscale(method: &str, params: &[Json]) -> Option<AutoscaleCall> {
     match (method, params) {
         ("check_config", []) => Some(AutoscaleCall::CheckConfig),
-        ("pull_scale_req", []) => Some(AutoscaleCall::PullScaleReq),
-        ("lock_scale_req", []) => Some(AutoscaleCall::LockScaleReq),
-        ("unlock_scale_req", []) => Some(AutoscaleCall::UnlockScaleReq),
+        ("pull_scale_req" | "lock_scale_req" | "unlock_scale_req", []) => Some(AutoscaleCall::Scale),
         _ => None,
     }
 }
@@ -378,19 +360,7 @@ fn requests(list: &Json) -> Result<Vec<Request>, CallError> {
         return Err(CallError::wrong_shape(format!("a request list must be an array, not {}", kind(list))));
     };
     // As in Scalaris, anything but an object with exactly one member is silently ignored.
-    let named = entries.iter().filter_map(|e| match e {
-        Json::Object(members) => match members.as_slice() {
-            [(name, inner)] => Some((name.as_str(), inner)),
-            _ => None,
-        },
-        Json::Null
-        | Json::Bool(_)
-        | Json::Number(_)
-        | Json::String(_)
-        | Json::Array(_)
-        | Json::Serialized(_) => None,
-    });
-    named.map(|(name, inner)| request(name, inner)).collect()
+    entries.iter().filter_map(sole_member).map(|(name, inner)| request(name, inner)).collect()
 }
 
 fn request(name: &str, inner: &Json) -> Result<Request, CallError> {
@@ -431,13 +401,14 @@ fn typed_or_raw(json: &Json) -> Result<Value, CallError> {
     if is_typed(json) { value_of_typed(json) } else { value_of_json(json) }
 }
 
+fn sole_member(json: &Json) -> Option<&(String, Json)> {
+    let Json::Object(members) = json else { return None };
+    members.first().filter(|_| members.len() == 1)
+}
+
 fn only_member<'a>(name: &str, inner: &'a Json) -> Result<(String, &'a Json), CallError> {
-    if let Json::Object(members) = inner
-        && let [(k, value)] = members.as_slice()
-    {
-        return Ok((k.clone(), value));
-    }
-    Err(CallError::invalid(format!("\"{name}\" takes an object with one member, the key")))
+    let member = sole_member(inner).map(|(k, value)| (k.clone(), value));
+    member.ok_or_else(|| CallError::invalid(format!("\"{name}\" takes an object with one member, the key")))
 }
 
 fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Json; 3], CallError> {
@@ -447,26 +418,17 @@ fn members<'a>(name: &str, inner: &'a Json, names: [&str; 3]) -> Result<[&'a Jso
             "\"{name}\" takes an object with the three members \"{a}\", \"{b}\" and \"{c}\""
         ))
     };
-    let Json::Object(all) = inner else { return Err(wrong()) };
-    if all.len() != names.len() {
+    if !matches!(inner, Json::Object(all) if all.len() == names.len()) {
         return Err(wrong());
     }
-    let find = |n| all.iter().find(|(name, _)| name == n).map(|(_, j)| j).ok_or_else(wrong);
+    let find = |name| inner.member(name).ok_or_else(wrong);
     let [a, b, c] = names;
     Ok([find(a)?, find(b)?, find(c)?])
 }
 
 fn natural(json: &Json, what: &str) -> Result<u64, CallError> {
-    match json {
-        Json::Number(text) => text.parse().ok(),
-        Json::Null
-        | Json::Bool(_)
-        | Json::String(_)
-        | Json::Array(_)
-        | Json::Object(_)
-        | Json::Serialized(_) => None,
-    }
-    .ok_or_else(|| {
+    let number = if let Json::Number(text) = json { text.parse().ok() } else { None };
+    number.ok_or_else(|| {
         CallError::invalid(format!(
             "{what} must be an integer from 0 to {}, not {}",
             u64::MAX,
@@ -486,20 +448,11 @@ fn position(json: &Json) -> Result<u128, CallError> {
         return Err(wrong());
     }
     // Positions beyond the ring are clamped to its end.
-    let is_huge = text.len() > 39 || text.parse::<BigUint>().is_ok_and(|i| i.bits() > 128);
-    Ok(if is_huge { u128::MAX } else { text.parse().unwrap_or(u128::MAX) })
+    Ok(text.parse().unwrap_or(u128::MAX))
 }
 
 fn describe(json: &Json) -> String {
-    match json {
-        Json::Number(text) => text.chars().take(40).collect(),
-        other @ (Json::Null
-        | Json::Bool(_)
-        | Json::String(_)
-        | Json::Array(_)
-        | Json::Object(_)
-        | Json::Serialized(_)) => kind(other).to_owned(),
-    }
+    if let Json::Number(text) = json { text.chars().take(40).collect() } else { kind(json).to_owned() }
 }
 
 fn node_name(json: &Json) -> Result<String, CallError> {

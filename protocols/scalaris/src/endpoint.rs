@@ -2,8 +2,6 @@
 
 use crate::body::ContentKind;
 use crate::call::Page;
-use crate::envelope::Error;
-use crate::error::ApplicationError;
 use crate::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
 use crate::server::{Server, are_quick};
 use crate::value::json_bytes;
@@ -13,7 +11,6 @@ use errors::Diagnostic;
 use futures_util::future::LocalBoxFuture;
 use http::{Response, StatusCode};
 use messages::{Reply, Request};
-use proto::error::ApiError;
 use runtime::budget::{Account, Class};
 use runtime::offload::{self, INLINE_PARSE_BYTES_MAX, LARGE_BYTES};
 use std::sync::Arc;
@@ -111,17 +108,4 @@ pub(crate) fn closing_refusal(report: &Diagnostic) -> String {
 pub(crate) fn refusal(report: &Diagnostic) -> Response<String> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN);
     crate::server::refusal(code, report.clone().into())
-}
-
-impl From<Diagnostic> for Error {
-    fn from(report: Diagnostic) -> Error {
-        let Diagnostic { code, message, cause, fix, .. } = &report;
-        ApplicationError { code: code.code, message, cause, fix, outcome: code.outcome.as_str() }.into()
-    }
-}
-
-impl From<ApiError> for Error {
-    fn from(error: ApiError) -> Error {
-        error.diagnostic().clone().into()
-    }
 }

@@ -125,16 +125,12 @@ fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Er
 
 /// The memory needed for a call's transaction log, if the log is large.
 fn log_bytes(call: &Json) -> usize {
-    let Json::Object(members) = call else { return 0 };
-    let member = |name: &str| members.iter().find(|(n, _)| n == name).map(|(_, j)| j);
-    match (member("method"), member("params")) {
-        (Some(Json::String(method)), Some(Json::Array(params))) if method == "req_list" => {
-            match params.first() {
-                Some(Json::String(token)) if token.len() >= json_scan::SCANNED_BYTES_MIN => {
-                    token::entries_bytes(token)
-                }
-                _ => 0,
-            }
+    let Some(Json::Array(params)) = call.member("params") else { return 0 };
+    match (call.member("method"), params.first()) {
+        (Some(Json::String(method)), Some(Json::String(token)))
+            if method == "req_list" && token.len() >= json_scan::SCANNED_BYTES_MIN =>
+        {
+            token::entries_bytes(token)
         }
         _ => 0,
     }
@@ -145,19 +141,17 @@ fn protocol_error(code: i32) -> Item {
 }
 
 fn item(page: Page, json: &Json) -> Item {
-    let Json::Object(members) = json else { return protocol_error(-32600) };
-    let member = |name: &str| members.iter().find(|(n, _)| n == name).map(|(_, j)| j);
-    match member("jsonrpc") {
+    match json.member("jsonrpc") {
         None => {}
         Some(Json::String(version)) if version == "2.0" => {}
         Some(_) => return protocol_error(-32700),
     }
-    let Some(Json::String(method)) = member("method") else { return protocol_error(-32600) };
-    let params = member("params");
+    let Some(Json::String(method)) = json.member("method") else { return protocol_error(-32600) };
+    let params = json.member("params");
     if let Some(Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_)) = params {
         return protocol_error(-32602);
     }
-    let Some(id) = member("id") else { return Item::Notification };
+    let Some(id) = json.member("id") else { return Item::Notification };
     let id = id.clone();
     let Some(Json::Array(params)) = params else {
         return Item::Error { id, error: Error::standard(-32601) };
@@ -182,43 +176,20 @@ pub fn answer(id: Json, outcome: Result<Json, Error>) -> Json {
     }
 }
 
+/// The response to a batch. There is none if it had only notifications.
+pub fn batch_answer(answers: Vec<Json>) -> Option<Json> {
+    (!answers.is_empty()).then_some(Json::Array(answers))
+}
+
 /// Serializes responses into a body, including its trailing line feed.
-pub fn body_of(answers: &RpcResponses) -> String {
-    let bytes: usize = match answers {
-        RpcResponses::One(one) => one.as_ref().map_or(0, Json::size),
-        RpcResponses::Batch(all) => all.iter().map(|json| json.size() + 1).sum(),
-    };
+pub fn body_of(answer: Option<Json>) -> String {
     // A buffer that grows is copied. The margin is for the escapes that the estimate leaves out.
-    let mut out = String::with_capacity(bytes + 256);
-    match answers {
-        RpcResponses::One(one) => {
-            if let Some(json) = one {
-                json.write_to(&mut out);
-            }
-        }
-        RpcResponses::Batch(all) if all.is_empty() => {}
-        RpcResponses::Batch(all) => {
-            out.push('[');
-            for (i, json) in all.iter().enumerate() {
-                if i > 0 {
-                    out.push(',');
-                }
-                json.write_to(&mut out);
-            }
-            out.push(']');
-        }
+    let mut out = String::with_capacity(answer.as_ref().map_or(0, Json::size) + 256);
+    if let Some(json) = answer {
+        json.write_to(&mut out);
     }
     out.push('\n');
     out
-}
-
-/// The responses to a request body.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RpcResponses {
-    /// The response to a single call, or `None` for a notification.
-    One(Option<Json>),
-    /// The responses to a batch.
-    Batch(Vec<Json>),
 }
 
 #[cfg(test)]
@@ -237,9 +208,9 @@ mod tests {
             Item::Error { id, error } => Some(answer(id, Err(error))),
             Item::Notification => None,
         };
-        body_of(&match calls(page, ContentKind::Other, body) {
-            Calls::One(item) => RpcResponses::One(one(item)),
-            Calls::Batch(items) => RpcResponses::Batch(items.into_iter().filter_map(one).collect()),
+        body_of(match calls(page, ContentKind::Other, body) {
+            Calls::One(item) => one(item),
+            Calls::Batch(items) => batch_answer(items.into_iter().filter_map(one).collect()),
         })
     }
 
@@ -322,14 +293,14 @@ mod tests {
             (Page::Rdht, "delete", r#"["k",100]"#, "Delete"),
             (Page::DhtRaw, "range_read", "[0,340282366920938463463374607431768211456]", "RangeRead"),
             (Page::Rbr, "read", r#"["k"]"#, "Single"),
-            (Page::Rbr, "write", r#"["k",[1]]"#, "RbrWrite"),
+            (Page::Rbr, "write", r#"["k",[1]]"#, "Single"),
             (Page::Rbr, "rbr_read", r#"["k"]"#, "Unknown"),
             (Page::Rt, "get_replication_factor", "[]", "GetReplicationFactor"),
             (Page::Vm, "add_nodes", "[3]", "Vm"),
             (Page::Vm, "kill_nodes_by_name", r#"[["a"]]"#, "Vm"),
             (Page::Monitor, "get_service_info", "[]", "Monitor"),
             (Page::Autoscale, "pull_scale_req", "[]", "Autoscale"),
-            (Page::Legacy, "rbr_write", r#"["k",1]"#, "RbrWrite"),
+            (Page::Legacy, "rbr_write", r#"["k",1]"#, "Single"),
             (Page::Legacy, "delete", r#"["k"]"#, "Delete"),
             (Page::Legacy, "range_read", "[1,2]", "RangeRead"),
             (Page::Legacy, "get_node_info", "[]", "Monitor"),

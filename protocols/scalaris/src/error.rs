@@ -3,40 +3,29 @@
 use crate::envelope::Error;
 use crate::json::Json;
 use crate::value::Unrepresentable;
-use errors::{Code, VALUE_TOO_LONG};
+use errors::{Code, Diagnostic, VALUE_TOO_LONG};
+use proto::error::ApiError;
 
 /// The JSON-RPC code of all application errors.
 const SERVER_ERROR: i32 = -32000;
 
-/// A failure that Scalaris' result objects cannot express.
-#[derive(Clone, Debug)]
-pub struct ApplicationError<'a> {
-    /// The kvnode error code.
-    pub code: &'a str,
-    /// One sentence: what failed.
-    pub message: &'a str,
-    /// Why, with the actual values.
-    pub cause: &'a str,
-    /// How to fix it.
-    pub fix: &'a str,
-    /// Whether the operation may have been applied: `not_done` or `unknown`.
-    pub outcome: &'a str,
-}
-
-impl From<ApplicationError<'_>> for Error {
-    fn from(e: ApplicationError<'_>) -> Error {
-        let data = [("code", e.code), ("cause", e.cause), ("fix", e.fix), ("outcome", e.outcome)];
-        Error {
-            code: SERVER_ERROR,
-            message: e.message.to_owned(),
-            data: Some(Json::object(data.map(|(name, text)| (name, Json::string(text))))),
-        }
+impl From<Diagnostic> for Error {
+    fn from(report: Diagnostic) -> Error {
+        refused(report.code, &report.message, &report.cause, &report.fix)
     }
 }
 
-/// The error for a call that this crate refuses itself.
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Error {
+        error.diagnostic().clone().into()
+    }
+}
+
+/// The error for a failure that Scalaris' result objects cannot express.
 pub(crate) fn refused(entry: &Code, message: &str, cause: &str, fix: &str) -> Error {
-    ApplicationError { code: entry.code, message, cause, fix, outcome: entry.outcome.as_str() }.into()
+    let data = [("code", entry.code), ("cause", cause), ("fix", fix), ("outcome", entry.outcome.as_str())];
+    let data = Json::object(data.map(|(name, text)| (name, Json::string(text))));
+    Error { code: SERVER_ERROR, message: message.to_owned(), data: Some(data) }
 }
 
 pub(crate) fn unrepresentable_error(e: Unrepresentable) -> Error {

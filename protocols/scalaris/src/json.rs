@@ -59,6 +59,12 @@ impl Json {
         Json::Object(members.into_iter().map(|(name, j)| (name.to_owned(), j)).collect())
     }
 
+    /// The first member called `name`, if this is an object.
+    pub(crate) fn member(&self, name: &str) -> Option<&Json> {
+        let Json::Object(members) = self else { return None };
+        members.iter().find(|(n, _)| n == name).map(|(_, json)| json)
+    }
+
     /// Estimates the serialized length in bytes.
     pub fn size(&self) -> usize {
         match self {
@@ -192,8 +198,8 @@ impl<'a> Parser<'a> {
     fn value(&mut self, depth: usize) -> Result<Json, ParseError> {
         self.skip_whitespace();
         match self.peek() {
-            Some(b'{') => self.object(depth),
-            Some(b'[') => self.array(depth),
+            Some(b'{') => self.items("}", depth, Self::member).map(Json::Object),
+            Some(b'[') => self.items("]", depth, Self::value).map(Json::Array),
             Some(b'"') => self.string().map(Json::String),
             Some(b'-' | b'0'..=b'9') => self.number(),
             Some(b't') => self.expect("true").map(|()| Json::Bool(true)),
@@ -203,51 +209,39 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn deeper(&self, depth: usize) -> Result<usize, ParseError> {
-        if depth < DEPTH_MAX { Ok(depth + 1) } else { Err(self.error()) }
-    }
-
-    fn array(&mut self, depth: usize) -> Result<Json, ParseError> {
-        let depth = self.deeper(depth)?;
+    /// Parses the comma-separated items of an array or an object, from its opening bracket to `end`.
+    #[inline]
+    fn items<T>(
+        &mut self,
+        end: &str,
+        depth: usize,
+        item: impl Fn(&mut Self, usize) -> Result<T, ParseError>,
+    ) -> Result<Vec<T>, ParseError> {
+        if depth >= DEPTH_MAX {
+            return Err(self.error());
+        }
         self.at += 1;
         let mut items = Vec::new();
         self.skip_whitespace();
-        if self.take("]") {
-            return Ok(Json::Array(items));
-        }
-        loop {
-            items.push(self.value(depth)?);
-            self.skip_whitespace();
-            if self.take("]") {
-                return Ok(Json::Array(items));
+        while !self.take(end) {
+            if !items.is_empty() {
+                self.expect(",")?;
             }
-            self.expect(",")?;
+            items.push(item(self, depth + 1)?);
+            self.skip_whitespace();
         }
+        Ok(items)
     }
 
-    fn object(&mut self, depth: usize) -> Result<Json, ParseError> {
-        let depth = self.deeper(depth)?;
-        self.at += 1;
-        let mut members = Vec::new();
+    fn member(&mut self, depth: usize) -> Result<(String, Json), ParseError> {
         self.skip_whitespace();
-        if self.take("}") {
-            return Ok(Json::Object(members));
+        if self.peek() != Some(b'"') {
+            return Err(self.error());
         }
-        loop {
-            self.skip_whitespace();
-            if self.peek() != Some(b'"') {
-                return Err(self.error());
-            }
-            let name = self.string()?;
-            self.skip_whitespace();
-            self.expect(":")?;
-            members.push((name, self.value(depth)?));
-            self.skip_whitespace();
-            if self.take("}") {
-                return Ok(Json::Object(members));
-            }
-            self.expect(",")?;
-        }
+        let name = self.string()?;
+        self.skip_whitespace();
+        self.expect(":")?;
+        Ok((name, self.value(depth)?))
     }
 
     fn digits(&mut self) -> Result<(), ParseError> {

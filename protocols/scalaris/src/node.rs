@@ -44,8 +44,7 @@ impl Node {
             // These are authorized key by key, when they are submitted to the core.
             | Call::Single(..)
             | Call::ReqList(..)
-            | Call::Delete { .. }
-            | Call::RbrWrite(..) => Ok(()),
+            | Call::Delete { .. } => Ok(()),
             // These commit one by one, so all of them are authorized before the first.
             Call::ReqListCommitEach(operations) => operations.iter().try_for_each(|(key, operation)| {
                 may(match operation {
@@ -61,7 +60,7 @@ impl Node {
                 | VmCall::GetNodes
                 | VmCall::GetOtherVms(_) => Permission::Monitor,
                 VmCall::AddNodes(_) => Permission::Administer("add nodes"),
-                VmCall::ShutdownNodes(_) | VmCall::KillNodes(_) => Permission::Administer("stop nodes"),
+                VmCall::ShutdownNodes(_) => Permission::Administer("stop nodes"),
                 VmCall::ShutdownVm | VmCall::KillVm => Permission::Administer("stop the process"),
             }),
             Call::GetReplicationFactor

@@ -22,7 +22,7 @@ pub(crate) use page::{are_quick, refusal};
 use crate::api::latencies::Latencies;
 use crate::api::operation::Outcome;
 use crate::call::{AutoscaleCall, Call};
-use crate::envelope::{Calls, Error, Item, RpcResponses, answer};
+use crate::envelope::{Calls, Error, Item, answer, batch_answer};
 use crate::error::refused;
 use crate::json::Json;
 use crate::node::Node;
@@ -72,9 +72,9 @@ impl Server {
     }
 
     /// Executes the calls of a body sequentially.
-    async fn execute_calls(&self, calls: Calls) -> RpcResponses {
+    async fn execute_calls(&self, calls: Calls) -> Option<Json> {
         match calls {
-            Calls::One(item) => RpcResponses::One(self.item(item, None).await),
+            Calls::One(item) => self.item(item, None).await,
             Calls::Batch(items) => {
                 let deadline = Instant::now() + BATCH_TIME_MAX;
                 let mut answers = Vec::with_capacity(items.len());
@@ -87,7 +87,7 @@ impl Server {
                     is_full = is_full || bytes > BATCH_BYTES_MAX || self.node.hold_results(size).is_err();
                     answers.extend(answer);
                 }
-                RpcResponses::Batch(answers)
+                batch_answer(answers)
             }
         }
     }
@@ -116,7 +116,6 @@ impl Server {
             }
             Call::RangeRead { from, to } => Box::pin(self.range_read(from, to)).await,
             Call::RangeReadHere { from, to } => Box::pin(self.range_read_here(from, to)).await,
-            Call::RbrWrite(key, value) => Box::pin(self.rbr_write(&key, value)).await,
             Call::GetReplicationFactor => Ok(ok(Json::integer(self.status().await?.replication_factor))),
             Call::Vm(call) => Box::pin(self.vm(call)).await,
             Call::Monitor(call) => Box::pin(self.monitor(call)).await,
@@ -137,12 +136,7 @@ impl Server {
 
     async fn status(&self) -> Result<NodeStatus, Error> {
         let reply = self.request_core(Request::Status).await?;
-        if let Reply::Status(s) = reply { Ok(*s) } else { Err(self.unexpected(&reply)) }
-    }
-
-    /// The error for a reply that does not match its request.
-    fn unexpected(&self, reply: &Reply) -> Error {
-        explain("", reply).into()
+        if let Reply::Status(s) = reply { Ok(*s) } else { Err(explain("", &reply).into()) }
     }
 }
 
@@ -175,8 +169,6 @@ fn autoscale(call: AutoscaleCall) -> Json {
     let error = ("status", Json::string("error"));
     match call {
         AutoscaleCall::CheckConfig => Json::object([error]),
-        AutoscaleCall::PullScaleReq | AutoscaleCall::LockScaleReq | AutoscaleCall::UnlockScaleReq => {
-            Json::object([error, ("reason", Json::string("autoscale_false"))])
-        }
+        AutoscaleCall::Scale => Json::object([error, ("reason", Json::string("autoscale_false"))]),
     }
 }

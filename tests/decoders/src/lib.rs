@@ -26,7 +26,7 @@ use runtime::budget::{Account, Class};
 use runtime::json_scan;
 use scalaris::body;
 use scalaris::call::Page;
-use scalaris::envelope::{Calls, Error, Item, RpcResponses, answer, body_of, calls_within};
+use scalaris::envelope::{Calls, Error, Item, answer, batch_answer, body_of, calls_within};
 use scalaris::json::Json;
 use scalaris::token::{log_of_token, token_of_log};
 use std::collections::BTreeMap;
@@ -178,11 +178,10 @@ fn json_rpc(bytes: &[u8]) {
     let account = account_for(bytes);
     let reserve = |bytes| account.hold(Class::Requests, bytes).map_err(Error::from);
     let answers = match calls_within(*page, body::ContentKind::Other, text, &reserve) {
-        Calls::One(item) => RpcResponses::One(one(item)),
-        Calls::Batch(items) => RpcResponses::Batch(items.into_iter().filter_map(one).collect()),
+        Calls::One(item) => one(item),
+        Calls::Batch(items) => batch_answer(items.into_iter().filter_map(one).collect()),
     };
-    let line = body_of(&answers);
-    drop(answers);
+    let line = body_of(answers);
     assert!(line == "\n" || scalaris::json::parse(line.trim_end()).is_ok(), "{line:?} is not a JSON line");
 }
 

@@ -1,12 +1,16 @@
 //! What Scalaris' administrative calls report about processes and replicas.
 
+use errors::Diagnostic;
 use messages::Reply;
 use messages::api::MemberView;
 use proto::error::ApiError;
 use ring::Position;
 use ring::members::MemberState;
 use service::error::unexpected;
+use service::info::ServerInfo;
+use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use store::Value;
 
 /// kvnode has no Erlang version, but clients require a string.
@@ -59,6 +63,15 @@ pub fn other_processes(members: &[MemberView], own: SocketAddr) -> Vec<OtherProc
         }
     }
     others
+}
+
+/// The manager that starts and stops the nodes of this process.
+pub(crate) fn virtual_nodes(info: &ServerInfo) -> Result<&Arc<VirtualNodes>, Diagnostic> {
+    info.virtual_nodes.as_ref().ok_or_else(|| {
+        let message = "this server does not start or stop nodes; nothing was changed";
+        let cause = "it was started without a process manager";
+        Diagnostic::new(errors::NOT_IMPLEMENTED, message, cause, "use a node that 'kvnode' runs")
+    })
 }
 
 /// The resident set size of the process, or 0 if the kernel does not report it.

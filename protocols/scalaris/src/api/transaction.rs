@@ -125,20 +125,13 @@ pub fn execute(
 fn record_reads(log: &mut Log, reads: &mut BTreeMap<String, Read>) -> BTreeMap<String, Option<Value>> {
     let mut values = BTreeMap::new();
     for (key, read) in core::mem::take(reads) {
-        let entry = log.entries.get_mut(&key);
         match read {
             Read::State { value, version } => {
                 let seen = Entry { version, exists: value.is_some(), ..Entry::default() };
-                match entry {
-                    Some(e) => {
-                        let is_same = e.exists == seen.exists && (e.version == version || !e.exists);
-                        if !is_same {
-                            *e = Entry { is_failed: true, ..seen };
-                        }
-                    }
-                    None => {
-                        log.entries.insert(key.clone(), seen);
-                    }
+                let e = log.entries.entry(key.clone()).or_insert_with(|| seen.clone());
+                let is_same = e.exists == seen.exists && (e.version == version || !e.exists);
+                if !is_same {
+                    *e = Entry { is_failed: true, ..seen };
                 }
                 values.insert(key, value);
             }
@@ -267,10 +260,6 @@ pub fn text_list_bytes(requests: &[Request], reads: &BTreeMap<String, Read>) -> 
     requests.iter().map(of).sum()
 }
 
-fn characters(text: &Value) -> Value {
-    lists::characters(text.as_str().unwrap_or_default())
-}
-
 /// Evaluates `change`, which is that of `edit`, with Scalaris' semantics: a string is a list of characters.
 pub(super) fn evaluate(
     edit: &Edit,
@@ -279,6 +268,8 @@ pub(super) fn evaluate(
     value_bytes_max: usize,
     equality: Equality,
 ) -> store::ChangeOutcome {
-    let value = present.map(|v| if is_text_edited(edit, v) { characters(v) } else { v.clone() });
+    let value = present.map(|v| {
+        if is_text_edited(edit, v) { lists::characters(v.as_str().unwrap_or_default()) } else { v.clone() }
+    });
     equality.resolve(change, value.as_ref()).apply(&Record { version: 0, value }, value_bytes_max)
 }

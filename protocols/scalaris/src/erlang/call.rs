@@ -3,7 +3,7 @@
 mod admin;
 mod keys;
 
-pub(crate) use admin::{AdminCall, NodeSelection};
+pub(crate) use admin::AdminCall;
 pub(crate) use keys::{Encoding, KeyCall, Shape};
 
 use crate::erlang::error::{CallError, malformed};

@@ -13,15 +13,9 @@ pub(crate) enum CallError {
     Failed(ApiError),
 }
 
-impl From<ApiError> for CallError {
-    fn from(error: ApiError) -> CallError {
-        CallError::Failed(error)
-    }
-}
-
-impl From<Diagnostic> for CallError {
-    fn from(diagnostic: Diagnostic) -> CallError {
-        CallError::Failed(diagnostic.into())
+impl<E: Into<ApiError>> From<E> for CallError {
+    fn from(error: E) -> CallError {
+        CallError::Failed(error.into())
     }
 }
 

@@ -3,7 +3,8 @@
 //! The first node serves the clients, and cannot stop alone. Scalaris has no such node, so its clients may name any. When they name
 //! the first, an added node stops instead, and the first takes over that node's name.
 
-use crate::erlang::call::NodeSelection;
+use crate::api::process::virtual_nodes;
+use crate::call::NodeSelector;
 use crate::erlang::term::Writer;
 use errors::{Diagnostic, NOT_IMPLEMENTED};
 use messages::api::NodeStatus;
@@ -12,8 +13,6 @@ use parking_lot::Mutex;
 use proto::error::ApiError;
 use service::Api;
 use service::error::{closed, unexpected};
-use service::virtual_nodes::VirtualNodes;
-use std::sync::Arc;
 
 /// The nodes of this process, as Erlang clients know them.
 #[derive(Debug, Default)]
@@ -29,19 +28,6 @@ pub(crate) async fn node_status(api: &Api) -> Result<Box<NodeStatus>, ApiError> 
     if let Reply::Status(status) = reply { Ok(status) } else { Err(unexpected(&reply)) }
 }
 
-pub(crate) fn virtual_nodes(api: &Api) -> Result<&Arc<VirtualNodes>, ApiError> {
-    api.info().virtual_nodes.as_ref().ok_or_else(|| {
-        let message = "this server does not start or stop nodes; nothing was changed";
-        Diagnostic::new(
-            NOT_IMPLEMENTED,
-            message,
-            "it was started without a process manager",
-            "use a node that 'kvnode' runs",
-        )
-        .into()
-    })
-}
-
 impl ProcessNodes {
     /// The names of all nodes.
     pub(crate) async fn names(&self, api: &Api) -> Result<Vec<String>, ApiError> {
@@ -53,15 +39,17 @@ impl ProcessNodes {
     pub(crate) async fn stop(
         &self,
         api: &Api,
-        selection: NodeSelection,
+        selection: NodeSelector,
         out: &mut Writer,
     ) -> Result<(), ApiError> {
         match selection {
-            NodeSelection::Count(count) => out.strings(&virtual_nodes(api)?.stop_any_nodes(count).await),
-            NodeSelection::Name(name) => {
+            NodeSelector::Count(count) => {
+                out.strings(&virtual_nodes(api.info())?.stop_any_nodes(count).await)
+            }
+            NodeSelector::Name(name) => {
                 out.atom(if self.stop_named(api, &[name]).await?.is_empty() { "not_found" } else { "ok" })
             }
-            NodeSelection::Names(mut names) => {
+            NodeSelector::Names(mut names) => {
                 let stopped = self.stop_named(api, &names).await?;
                 names.retain(|name| !stopped.contains(name));
                 out.tuple(2).strings(&stopped).strings(&names)
@@ -78,7 +66,7 @@ impl ProcessNodes {
     /// Returns the names that are gone.
     async fn stop_named(&self, api: &Api, names: &[String]) -> Result<Vec<String>, ApiError> {
         let _stopping = self.stopping.lock().await;
-        let (nodes, first) = (virtual_nodes(api)?, self.first_name(api).await?);
+        let (nodes, first) = (virtual_nodes(api.info())?, self.first_name(api).await?);
         if !names.contains(&first) {
             return Ok(nodes.stop_nodes(names.to_vec()).await);
         }

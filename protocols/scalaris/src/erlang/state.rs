@@ -1,6 +1,6 @@
 //! The state that all connections share.
 
-use crate::api::latencies::{Latencies, LatencySummary, unix_seconds};
+use crate::api::latencies::{Latencies, unix_seconds};
 use crate::erlang::call::CallLimits;
 use crate::erlang::name::NodeNames;
 use crate::erlang::nodes::ProcessNodes;
@@ -43,9 +43,5 @@ impl ServerState {
 
     pub(crate) fn record_latency(&self, took: Duration) {
         self.latencies.record(unix_seconds(), took);
-    }
-
-    pub(crate) fn latencies(&self) -> Vec<LatencySummary> {
-        self.latencies.summaries(unix_seconds())
     }
 }

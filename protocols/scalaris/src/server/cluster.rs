@@ -47,10 +47,7 @@ impl Server {
                 let nodes = members.len();
                 Ok(ok(Json::object([("total_load", Json::integer(load)), ("nodes", Json::integer(nodes))])))
             }
-            // Both report only this node's measurements.
-            MonitorCall::NodePerformance | MonitorCall::ServicePerformance => {
-                Ok(ok(latencies_json(&self.latencies.summaries(unix_seconds()))))
-            }
+            MonitorCall::Performance => Ok(ok(latencies_json(&self.latencies.summaries(unix_seconds())))),
         }
     }
 

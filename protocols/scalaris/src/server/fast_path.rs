@@ -6,7 +6,7 @@ use super::Server;
 use crate::api::executor::{read_outcome, write_outcome};
 use crate::api::latencies::unix_seconds;
 use crate::endpoint::CompletedCall;
-use crate::envelope::{self, Error, RpcResponses};
+use crate::envelope::{self, Error};
 use crate::error::unrepresentable_error;
 use crate::outcome::outcome_json;
 
@@ -19,6 +19,6 @@ impl Server {
             .map_err(Error::from)
             .inspect(|_| self.latencies.record(unix_seconds(), took))
             .and_then(|o| outcome_json(&o).map_err(unrepresentable_error));
-        envelope::body_of(&RpcResponses::One(Some(envelope::answer(call.id, result))))
+        envelope::body_of(Some(envelope::answer(call.id, result)))
     }
 }

@@ -4,7 +4,7 @@ use super::{Server, as_outcome};
 use crate::api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
 use crate::api::latencies::unix_seconds;
 use crate::api::log::Log;
-use crate::api::operation::{Edit, Operation, Outcome, Request};
+use crate::api::operation::{Operation, Outcome, Request};
 use crate::envelope::Error;
 use crate::error::unrepresentable_error;
 use crate::json::Json;
@@ -14,7 +14,6 @@ use crate::value::json_bytes;
 use core::time::Duration;
 use runtime::budget::Class;
 use service::limits::VALUES_BYTES_MAX;
-use store::Value;
 use tokio::time::Instant;
 
 impl Server {
@@ -26,11 +25,6 @@ impl Server {
         let _text =
             self.node.handle.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes))?;
         outcome_json(&outcome).map_err(unrepresentable_error)
-    }
-
-    /// The write of the page `rbr`.
-    pub(super) async fn rbr_write(&self, key: &str, value: Value) -> Result<Json, Error> {
-        self.single(key, &Operation::Edit(Edit::Write(value))).await
     }
 
     /// Executes auto-commit operations, several concurrently. Operations on the same key run in any order.

@@ -3,7 +3,7 @@
 use super::Server;
 use crate::body::ContentKind;
 use crate::call::{Call, Page};
-use crate::envelope::{self, Calls, Error, Item, RpcResponses};
+use crate::envelope::{self, Calls, Error, Item};
 use crate::json::Json;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Version, header};
@@ -52,7 +52,7 @@ impl Server {
 
     /// Returns the JSON response to a body that is already parsed.
     pub(crate) async fn answer_calls(&self, calls: Calls) -> String {
-        envelope::body_of(&self.execute_calls(calls).await)
+        envelope::body_of(self.execute_calls(calls).await)
     }
 
     async fn post(&self, page: Page, head: &Parts, body: &mut ClientBody) -> Response<String> {
@@ -90,7 +90,6 @@ fn is_quick(item: &Item) -> bool {
             | Call::ReqList(..)
             | Call::ReqListCommitEach(_)
             | Call::Delete { .. }
-            | Call::RbrWrite(..)
             | Call::GetReplicationFactor
             | Call::Unknown => true,
             Call::RangeRead { .. }
@@ -109,7 +108,7 @@ fn is_quick(item: &Item) -> bool {
 /// The response to an unauthenticated or unauthorized caller.
 pub(crate) fn refusal(code: StatusCode, error: Error) -> Response<String> {
     let answer = envelope::answer(Json::Null, Err(error));
-    respond(code, envelope::body_of(&RpcResponses::One(Some(answer))))
+    respond(code, envelope::body_of(Some(answer)))
 }
 
 fn closing(code: StatusCode) -> Response<String> {

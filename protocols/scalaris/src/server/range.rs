@@ -76,7 +76,7 @@ impl Server {
             }
         }
         let reply = self.request_core(Request::Ring).await?;
-        let Reply::Ring(partitions) = reply else { return Err(self.unexpected(&reply)) };
+        let Reply::Ring(partitions) = reply else { return Err(explain("", &reply).into()) };
         found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
         for response in waiting {
             let Ok(Ok(Some(response))) = response.await else {
@@ -197,10 +197,7 @@ fn parse_response(body: &[u8]) -> Option<Result<RangeScan, Error>> {
     let is_complete = take(&mut result, "status")? == Json::string("ok");
     let Json::Array(entries) = take(&mut result, "value")? else { return None };
     let positioned = entries.into_iter().map(|e| {
-        let Json::Object(members) = &e else { return None };
-        let (_, Json::Number(position)) = members.iter().find(|(name, _)| name == "key")? else {
-            return None;
-        };
+        let Json::Number(position) = e.member("key")? else { return None };
         Some((position.parse().ok()?, e))
     });
     Some(Ok(RangeScan { entries: positioned.collect::<Option<_>>()?, bytes: body.len(), is_complete }))

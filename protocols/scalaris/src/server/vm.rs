@@ -1,15 +1,12 @@
 //! The page `vm`: the nodes of this process, and the other processes of the ring.
 
 use super::{Server, ok};
-use crate::api::process::{ERLANG_VERSION, other_processes, resident_bytes};
+use crate::api::process::{ERLANG_VERSION, other_processes, resident_bytes, virtual_nodes};
 use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
 use crate::error::refused;
 use crate::json::Json;
-use messages::api::NodeStatus;
-use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 fn names(names: Vec<String>) -> Json {
     Json::Array(names.into_iter().map(Json::String).collect())
@@ -36,17 +33,17 @@ impl Server {
                 Ok(ok(names(all)))
             }
             VmCall::AddNodes(n) => {
-                let (added, failed) = self.process()?.add(n).await;
+                let (added, failed) = virtual_nodes(self.info())?.add(n).await;
                 Ok(Json::object([
                     ("status", Json::string("ok")),
                     ("ok", names(added)),
                     ("failed", names(failed)),
                 ]))
             }
-            VmCall::ShutdownNodes(which) | VmCall::KillNodes(which) => self.end_nodes(which).await,
+            VmCall::ShutdownNodes(which) => self.end_nodes(which).await,
             VmCall::GetOtherVms(max) => self.other_processes(max).await,
             VmCall::ShutdownVm => {
-                let process = self.process()?;
+                let process = virtual_nodes(self.info())?;
                 if self.others_in_ring().await? == 0 {
                     return Ok(status("no_partner_found"));
                 }
@@ -54,21 +51,10 @@ impl Server {
                 Ok(status("ok"))
             }
             VmCall::KillVm => {
-                self.process()?.kill();
+                virtual_nodes(self.info())?.kill();
                 Ok(status("ok"))
             }
         }
-    }
-
-    fn process(&self) -> Result<&Arc<VirtualNodes>, Error> {
-        self.node.info.virtual_nodes.as_ref().ok_or_else(|| {
-            refused(
-                errors::NOT_IMPLEMENTED,
-                "this server does not start or stop nodes; nothing was changed",
-                "it was started without a process manager",
-                "use a node that 'kvnode' runs",
-            )
-        })
     }
 
     fn process_info(&self) -> Json {
@@ -108,10 +94,10 @@ impl Server {
     }
 
     async fn end_nodes(&self, which: NodeSelector) -> Result<Json, Error> {
-        let nodes = self.process()?;
-        let own = self.status().await?;
+        let nodes = virtual_nodes(self.info())?;
+        let own = self.status().await?.node.id.to_string();
         let selected = match which {
-            NodeSelector::Name(name) if is_own(&own, &name) => return Err(own_node(&name)),
+            NodeSelector::Name(name) if name == own => return Err(own_node(&name)),
             NodeSelector::Name(name) => {
                 let ended = nodes.stop_nodes(vec![name]).await;
                 return Ok(status(if ended.is_empty() { "not_found" } else { "ok" }));
@@ -122,8 +108,8 @@ impl Server {
             }
             NodeSelector::Names(selected) => selected,
         };
-        if let Some(name) = selected.iter().find(|n| is_own(&own, n)) {
-            return Err(own_node(name));
+        if selected.contains(&own) {
+            return Err(own_node(&own));
         }
         let ended = nodes.stop_nodes(selected).await;
         Ok(Json::object([
@@ -132,10 +118,6 @@ impl Server {
             ("not_found", Json::Array(Vec::new())),
         ]))
     }
-}
-
-fn is_own(own: &NodeStatus, name: &str) -> bool {
-    own.node.id.to_string() == name
 }
 
 /// A process serves clients through its first node, which therefore cannot be stopped alone.

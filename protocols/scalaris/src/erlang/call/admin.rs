@@ -2,6 +2,7 @@
 
 use super::{natural, text};
 use crate::api::executor::check_length;
+use crate::call::NodeSelector;
 use crate::erlang::error::malformed;
 use crate::erlang::term::Term;
 use crate::erlang::value::Decoder;
@@ -21,7 +22,7 @@ pub(crate) enum AdminCall {
     NodeNames,
     AddNodes(usize),
     /// Killing nodes also stops them gracefully, as over JSON-RPC.
-    StopNodes(NodeSelection),
+    StopNodes(NodeSelector),
     OtherProcesses(usize),
     /// Stops the process gracefully. With `needs_partner`, only if another process can take its data.
     ShutDown {
@@ -39,14 +40,6 @@ pub(crate) enum AdminCall {
     },
     /// `lists:sum`, with which the Java client tests a connection.
     Sum(Vec<Value>),
-}
-
-/// Nodes of this process.
-#[derive(Debug)]
-pub(crate) enum NodeSelection {
-    Name(String),
-    Names(Vec<String>),
-    Count(usize),
 }
 
 impl AdminCall {
@@ -91,13 +84,13 @@ pub(super) fn parse(
         ("api_vm", "get_nodes", []) => AdminCall::NodeNames,
         ("api_vm", "add_nodes", [n]) => AdminCall::AddNodes(count(n)?),
         ("api_vm", "shutdown_node" | "kill_node", [name]) => {
-            AdminCall::StopNodes(NodeSelection::Name(node_name(*name)?))
+            AdminCall::StopNodes(NodeSelector::Name(node_name(*name)?))
         }
         ("api_vm", "shutdown_nodes" | "kill_nodes", [n]) => {
-            AdminCall::StopNodes(NodeSelection::Count(count(n)?))
+            AdminCall::StopNodes(NodeSelector::Count(count(n)?))
         }
         ("api_vm", "shutdown_nodes_by_name" | "kill_nodes_by_name", [names]) => {
-            AdminCall::StopNodes(NodeSelection::Names(each(*names, length_max, node_name)?))
+            AdminCall::StopNodes(NodeSelector::Names(each(*names, length_max, node_name)?))
         }
         ("api_vm", "get_other_vms", [max]) => AdminCall::OtherProcesses(count(max)?),
         ("api_vm", "shutdown_vm", []) => AdminCall::ShutDown { needs_partner: true },

@@ -2,11 +2,11 @@
 
 use super::Execution;
 use super::results::{ResultFormat, reserve_value};
-use crate::api::latencies::LatencySummary;
-use crate::api::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes};
+use crate::api::latencies::{LatencySummary, unix_seconds};
+use crate::api::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes, virtual_nodes};
 use crate::erlang::call::{AdminCall, Encoding};
 use crate::erlang::error::malformed;
-use crate::erlang::nodes::{node_status, virtual_nodes};
+use crate::erlang::nodes::node_status;
 use crate::erlang::term::Writer;
 use crate::erlang::value::write_value;
 use crate::server::Server;
@@ -32,7 +32,7 @@ impl Execution<'_> {
             AdminCall::NodeCount => _ = out.integer(nodes.names(api).await?.len()),
             AdminCall::NodeNames => _ = out.strings(&nodes.names(api).await?),
             AdminCall::AddNodes(count) => {
-                let (added, failed) = virtual_nodes(api)?.add(count).await;
+                let (added, failed) = virtual_nodes(api.info())?.add(count).await;
                 out.tuple(2)
                     .strings(&added)
                     .list(failed.len(), &failed, |out, why| _ = out.tagged("error").string(why));
@@ -40,7 +40,7 @@ impl Execution<'_> {
             AdminCall::StopNodes(selection) => nodes.stop(api, selection, out).await?,
             AdminCall::OtherProcesses(max) => self.other_processes(max, out).await?,
             AdminCall::ShutDown { needs_partner } => {
-                let process = virtual_nodes(api)?;
+                let process = virtual_nodes(api.info())?;
                 if needs_partner && other_processes(&self.members().await?, api.info().client_addr).is_empty()
                 {
                     out.atom("no_partner_found");
@@ -50,7 +50,7 @@ impl Execution<'_> {
                 out.atom("ok");
             }
             AdminCall::Kill => {
-                virtual_nodes(api)?.kill();
+                virtual_nodes(api.info())?.kill();
                 out.atom("ok");
             }
             AdminCall::NodeInfo => {
@@ -68,7 +68,7 @@ impl Execution<'_> {
                     .integer(members.len())
                     .nil();
             }
-            AdminCall::Performance => write_latencies(out, &self.server.latencies()),
+            AdminCall::Performance => write_latencies(out, &self.server.latencies.summaries(unix_seconds())),
             AdminCall::RingSize => _ = out.integer(node_status(api).await?.members_alive),
             AdminCall::CheckRing => write_ring_check(out, &*node_status(api).await?),
             AdminCall::RangeRead { from, to } => self.range_read(from, to, out).await?,
