@@ -4,7 +4,7 @@
 //! 1. A benchmark needs `--allow-bench`. A node runs one at a time, and all its parameters are bounded.
 //! 2. Its keys have a unique prefix and are deleted when it ends, even if it was stopped.
 
-use super::response::{JsonResponse, bad_request, error_json};
+use super::response::{Answer, JsonResponse, bad_request, error_json};
 use client::Client;
 use errors::Diagnostic;
 use loadgen::{BenchLoad, LoadStats, OperationStats};
@@ -127,18 +127,7 @@ impl Bench {
     }
 
     /// Starts a benchmark with the parameters in `body`.
-    pub(super) fn start(&self, api: &Api, shutdown: &CancellationToken, body: &Json) -> JsonResponse {
-        match self.try_start(api, shutdown, body) {
-            Ok(answer) | Err(answer) => answer,
-        }
-    }
-
-    fn try_start(
-        &self,
-        api: &Api,
-        shutdown: &CancellationToken,
-        body: &Json,
-    ) -> Result<JsonResponse, JsonResponse> {
+    pub(super) fn start(&self, api: &Api, shutdown: &CancellationToken, body: &Json) -> Answer {
         if !api.info().settings.allows_bench {
             let fix = "start the node with --allow-bench (KVNODE_ALLOW_BENCH=true)";
             return Err(refused(errors::BENCH_OFF, "dashboard benchmarks are disabled on this node", fix));
@@ -171,7 +160,7 @@ impl Bench {
             let failure = work.run(&api, duration).await.err();
             work.update(|r| (r.phase, r.error) = ("ended", failure));
         });
-        Ok((200, json!({ "started": true })))
+        Ok(json!({ "started": true }))
     }
 
     /// Stops the running benchmark, which then deletes its keys.

@@ -127,15 +127,7 @@ pub(super) fn erlang_term(form: &ScalarisForm, (code, answer): &JsonResponse, re
 
 /// Renders the result page, with `term` HTML-escaped.
 pub(super) fn page(took: Duration, term: &str) -> String {
-    let mut escaped = String::with_capacity(term.len());
-    for c in term.chars() {
-        match c {
-            '&' => escaped.push_str("&amp;"),
-            '<' => escaped.push_str("&lt;"),
-            '>' => escaped.push_str("&gt;"),
-            c => escaped.push(c),
-        }
-    }
+    let escaped = term.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>kvnode</title></head>\n\
          <body><pre>{:.3} ms: {escaped}</pre><p><a href=\"/#keys\">The dashboard</a></p></body></html>\n",

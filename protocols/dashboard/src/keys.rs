@@ -137,10 +137,7 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
 }
 
 fn replica_json(r: &InspectedReplica) -> Json {
-    let owner = r.owner.map(|n| n.id.to_string());
-    let address = r.owner.map(|n| n.addr.to_string());
-    let mut json = json!({ "slot": r.slot, "node": owner, "overlay_address": address });
-    let more = match r.state {
+    let mut json = match r.state {
         ReplicaKeyState::NoResponse => json!({ "sight": "silent" }),
         ReplicaKeyState::NotMember => json!({ "sight": "refused" }),
         ReplicaKeyState::Absent => json!({ "sight": "nothing" }),
@@ -148,8 +145,8 @@ fn replica_json(r: &InspectedReplica) -> Json {
             "sight": "value", "version": version.to_string(), "n": applied.to_string(), "settled": true,
         }),
     };
-    if let (Some(all), Json::Object(more)) = (json.as_object_mut(), more) {
-        all.extend(more);
-    }
+    json["slot"] = json!(r.slot);
+    json["node"] = json!(r.owner.map(|n| n.id.to_string()));
+    json["overlay_address"] = json!(r.owner.map(|n| n.addr.to_string()));
     json
 }

@@ -36,7 +36,7 @@ use http_server::body::{BodyError, ClientBody};
 use messages::api::{NodeStats, ReplicaCounts};
 use messages::{Reply, Request as CoreRequest};
 use proto::v1;
-use response::{JsonResponse, api_error_json, error_json, into_response, to_text};
+use response::{Answer, JsonResponse, api_error_json, error_json, field, into_response, to_text};
 use runtime::budget::{Account, Work};
 use runtime::json_scan;
 use serde_json::{Value as Json, json};
@@ -181,18 +181,13 @@ impl Dashboard {
         response
     }
 
-    async fn stats(&self) -> Option<NodeStats> {
-        match self.api.handle().request(CoreRequest::Stats).await {
-            Ok(Reply::Stats(i)) => Some(*i),
-            _ => None,
-        }
-    }
-
     /// The frequently changing state: status, members, internals, readiness and rates.
     async fn state(&self) -> Option<Json> {
         let status = self.api.status().await.ok()?;
         let members = self.api.members().await.ok()?;
-        let stats = self.stats().await?;
+        let Ok(Reply::Stats(stats)) = self.api.handle().request(CoreRequest::Stats).await else {
+            return None;
+        };
         let under_replicated = status.availability.as_ref().map_or(0, |a| a.partitions_under_replicated);
         let checks = self.readiness.checks().await;
         let checks: Vec<Json> =
@@ -205,10 +200,6 @@ impl Dashboard {
             "ready": checks,
             "rates": info.history.rates().json(),
         }))
-    }
-
-    async fn ring(&self) -> Option<Json> {
-        Some(status::ring(&self.api.ring().await.ok()?))
     }
 
     async fn handle_get(&self, verb: &str, query: Option<&str>) -> JsonResponse {
@@ -231,9 +222,7 @@ impl Dashboard {
                     .map(|(id, address)| json!({ "node": id, "overlay_address": address }))
                     .collect();
                 let mut all = history.json(node);
-                if let Some(o) = all.as_object_mut() {
-                    o.insert("nodes".to_owned(), Json::Array(nodes));
-                }
+                all["nodes"] = Json::Array(nodes);
                 (200, all)
             }
             "transactions" => {
@@ -281,11 +270,11 @@ impl Dashboard {
         let may_bench = || self.api.handle().caller().authorize(Permission::Administer("benchmark"));
         match verb {
             "bench/start" | "bench/stop" if let Err(report) = may_bench() => error_json(&report),
-            "locate" => self.locate(&body).await,
-            "leave" => self.leave().await,
+            "locate" => into_response(self.locate(field(&body, "key")).await),
+            "leave" => into_response(self.leave().await),
             "transact" => into_response(transact::handle(&self.api, &body).await),
             "browse" => into_response(browse::page(&self.api, &body).await),
-            "bench/start" => self.bench.start(&self.api, &self.shutdown, &body),
+            "bench/start" => into_response(self.bench.start(&self.api, &self.shutdown, &body)),
             "bench/stop" => self.bench.stop(),
             verb => match collections::handle(&self.api, verb, &body).await {
                 Some(answer) => answer,
@@ -319,19 +308,13 @@ impl Dashboard {
         respond(200, HTML, forms::page(began.elapsed(), &forms::erlang_term(&form, &answer, replicas)))
     }
 
-    async fn locate(&self, body: &Json) -> JsonResponse {
-        let key = body.get("key").and_then(Json::as_str).unwrap_or_default().to_owned();
-        match self.api.locate(&key).await {
-            Ok(l) => (200, status::location(&key, &l)),
-            Err(e) => api_error_json(&e),
-        }
+    async fn locate(&self, key: &str) -> Answer {
+        Ok(status::location(key, &self.api.locate(key).await.map_err(|e| api_error_json(&e))?))
     }
 
-    async fn leave(&self) -> JsonResponse {
-        match self.api.leave_ring(false).await {
-            Ok(is_clean) => (200, json!({ "left": true, "clean": is_clean })),
-            Err(p) => api_error_json(&p),
-        }
+    async fn leave(&self) -> Answer {
+        let is_clean = self.api.leave_ring(false).await.map_err(|e| api_error_json(&e))?;
+        Ok(json!({ "left": true, "clean": is_clean }))
     }
 }
 

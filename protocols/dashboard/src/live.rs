@@ -106,7 +106,7 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
         if send("state", &state).await.is_none() {
             return;
         }
-        if let Some(now) = dashboard.ring().await
+        if let Ok(now) = dashboard.api.ring().await.map(|ring| formats::status::ring(&ring))
             && now != ring
         {
             ring = now;

@@ -14,16 +14,14 @@ use std::io;
 use std::sync::Arc;
 use tonic::body::Body;
 
-struct DashboardProtocol(Dashboard);
-
 /// The dashboard and `/metrics` on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let ProtocolSetup { api, readiness, shutdown } = setup.clone();
     let dashboard = Dashboard { api, readiness, shutdown, bench: Bench::default() };
-    Ok(Box::new(DashboardProtocol(dashboard)))
+    Ok(Box::new(dashboard))
 }
 
-impl Protocol for DashboardProtocol {
+impl Protocol for Dashboard {
     fn route(&self, path: &str) -> Option<Route> {
         Dashboard::serves(path).then(|| Route { needs_auth: Dashboard::needs_auth(path), ..Route::default() })
     }
@@ -37,7 +35,7 @@ impl Protocol for DashboardProtocol {
             return Box::pin(ready(Ok(pages::options())));
         }
         let api = if Dashboard::needs_auth(path) { api } else { api.on_behalf_of(Caller::default()) };
-        let dashboard = Arc::new(Dashboard { api, ..self.0.clone() });
+        let dashboard = Arc::new(Dashboard { api, ..self.clone() });
         Box::pin(async move {
             let (head, mut body) = request.into_parts();
             let answer = dashboard.handle(Request::from_parts(head, &mut body)).await;

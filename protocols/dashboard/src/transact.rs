@@ -61,9 +61,8 @@ fn log_of(body: &Json) -> Result<TxLog, JsonResponse> {
 
 /// A random operation id, which makes retries of a commit idempotent.
 fn random_op_id() -> Result<CommitId, JsonResponse> {
-    let mut bytes = [0u8; 8];
-    getrandom::fill(&mut bytes).map_err(|e| bad_request(format!("cannot get random bytes: {e}")))?;
-    Ok(CommitId { session: CommitSessionId(u64::from_be_bytes(bytes)), seq: 1 })
+    let session = getrandom::u64().map_err(|e| bad_request(format!("cannot get random bytes: {e}")))?;
+    Ok(CommitId { session: CommitSessionId(session), seq: 1 })
 }
 
 /// Executes the operations in `body`, and commits if it says so.
