@@ -77,6 +77,15 @@ pub struct Rates {
 }
 
 impl Rates {
+    fn add(&mut self, s: &Sample) {
+        self.gets += per_second(s.gets, s);
+        self.changes += per_second(s.changes, s);
+        self.refused += per_second(s.refused, s);
+        self.failed += per_second(s.failed, s);
+        self.p50 = self.p50.max(s.latency_p50_microseconds);
+        self.p99 = self.p99.max(s.latency_p99_microseconds);
+    }
+
     /// The rates as the dashboard receives them.
     pub fn json(&self) -> Json {
         json!({
@@ -86,8 +95,10 @@ impl Rates {
     }
 }
 
-fn to_f64(n: u64) -> f64 {
-    f64::from(u32::try_from(n).unwrap_or(u32::MAX))
+/// The rate of `count` over the span of `sample`.
+fn per_second(count: u64, sample: &Sample) -> f64 {
+    let seconds = (f64::from(sample.span_milliseconds) / 1000.0).max(0.001);
+    f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds
 }
 
 impl MetricsHistory {
@@ -138,15 +149,7 @@ impl MetricsHistory {
         let since = Moment::now().before(FRESH_MILLISECONDS);
         let latest = all.values().filter_map(|n| n.latest_since(since));
         let mut rates = Rates::default();
-        for s in latest {
-            let seconds = (f64::from(s.span_milliseconds) / 1000.0).max(0.001);
-            rates.gets += to_f64(s.gets) / seconds;
-            rates.changes += to_f64(s.changes) / seconds;
-            rates.refused += to_f64(s.refused) / seconds;
-            rates.failed += to_f64(s.failed) / seconds;
-            rates.p50 = rates.p50.max(s.latency_p50_microseconds);
-            rates.p99 = rates.p99.max(s.latency_p99_microseconds);
-        }
+        latest.for_each(|s| rates.add(s));
         rates
     }
 
@@ -195,12 +198,7 @@ impl MetricsHistory {
 /// The aggregate of the samples in one time bucket.
 #[derive(Debug, Default)]
 struct TimeBucket {
-    gets: f64,
-    changes: f64,
-    refused: f64,
-    failed: f64,
-    p50: Option<u64>,
-    p99: Option<u64>,
+    rates: Rates,
     keys: u64,
     bytes: u64,
     sent: f64,
@@ -209,25 +207,21 @@ struct TimeBucket {
 
 impl TimeBucket {
     fn add(&mut self, s: &Sample) {
-        let seconds = (f64::from(s.span_milliseconds) / 1000.0).max(0.001);
-        self.gets += to_f64(s.gets) / seconds;
-        self.changes += to_f64(s.changes) / seconds;
-        self.refused += to_f64(s.refused) / seconds;
-        self.failed += to_f64(s.failed) / seconds;
-        self.sent += to_f64(s.sent_bytes) / seconds;
-        self.p50 = self.p50.max(s.latency_p50_microseconds);
-        self.p99 = self.p99.max(s.latency_p99_microseconds);
+        self.rates.add(s);
+        self.sent += per_second(s.sent_bytes, s);
         self.keys += s.keys;
         self.bytes += s.bytes;
         self.tolerated = Some(self.tolerated.map_or(s.tolerated_failures, |t| t.min(s.tolerated_failures)));
     }
 
     fn json(&self, at: u64) -> Json {
-        json!({
-            "at": at, "gets": self.gets, "changes": self.changes, "refused": self.refused,
-            "failed": self.failed, "p50": self.p50, "p99": self.p99, "keys": self.keys, "bytes": self.bytes,
-            "sent": self.sent, "tolerated": self.tolerated,
-        })
+        let mut json = self.rates.json();
+        json["at"] = json!(at);
+        json["keys"] = json!(self.keys);
+        json["bytes"] = json!(self.bytes);
+        json["sent"] = json!(self.sent);
+        json["tolerated"] = json!(self.tolerated);
+        json
     }
 }
 

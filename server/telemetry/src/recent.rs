@@ -65,11 +65,7 @@ fn display_key(key: &Key) -> String {
     if text.len() <= KEY_SHOWN_BYTES_MAX {
         return text.into_owned();
     }
-    let mut end = KEY_SHOWN_BYTES_MAX;
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    format!("{}…", text.get(..end).unwrap_or_default())
+    format!("{}…", &text[..text.floor_char_boundary(KEY_SHOWN_BYTES_MAX)])
 }
 
 fn saturating_u32(n: usize) -> u32 {

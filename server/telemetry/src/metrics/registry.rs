@@ -46,6 +46,11 @@ const fn metric(
     Metric { name, kind, labels, help, alias_of: None }
 }
 
+/// A gauge without labels, as most metrics are.
+const fn gauge(name: &'static str, help: &'static str) -> Metric {
+    metric(Gauge, name, &[], help)
+}
+
 /// A name that an earlier release exported, for a metric that has another name now.
 macro_rules! alias {
     ($kind:expr, $name:literal, $labels:expr, $of:literal) => {
@@ -70,116 +75,73 @@ pub fn find(name: &str) -> Option<&'static Metric> {
 /// Every metric, in the order in which they are written.
 pub const METRICS: &[Metric] = &[
     metric(Gauge, "kvnode_build_info", &["version"], "Always 1; the label is the kvnode version"),
-    metric(Gauge, "kvnode_uptime_seconds", &[], "Time since the process started"),
-    metric(Gauge, "kvnode_up", &[], "1 if the node's event loop responds"),
-    metric(Gauge, "kvnode_ready", &[], "1 if /readyz reports the node as ready"),
-    metric(Gauge, "kvnode_member", &[], "1 if the node is a member of a ring and serves requests"),
-    metric(Gauge, "kvnode_replication_factor", &[], "Replicas of each key"),
+    gauge("kvnode_uptime_seconds", "Time since the process started"),
+    gauge("kvnode_up", "1 if the node's event loop responds"),
+    gauge("kvnode_ready", "1 if /readyz reports the node as ready"),
+    gauge("kvnode_member", "1 if the node is a member of a ring and serves requests"),
+    gauge("kvnode_replication_factor", "Replicas of each key"),
     metric(Gauge, "kvnode_members", &["state"], "Members by state, as this node sees them: alive or lost"),
-    metric(
-        Gauge,
+    gauge(
         "kvnode_tolerated_failures",
-        &[],
         "Nodes that may fail at once before any key loses its quorum, as this node sees it",
     ),
-    metric(
-        Gauge,
+    gauge(
         "kvnode_fully_replicated",
-        &[],
         "1 if every partition has all its replicas on live nodes, as this node sees it",
     ),
-    metric(Gauge, "kvnode_partitions", &[], "Partitions of the ring"),
-    metric(
-        Gauge,
+    gauge("kvnode_partitions", "Partitions of the ring"),
+    gauge(
         "kvnode_partitions_under_replicated",
-        &[],
         "Partitions of the ring with fewer members that can still vote than they should have",
     ),
-    metric(
-        Gauge,
+    gauge(
         "kvnode_partitions_without_quorum",
-        &[],
         "Partitions that can be neither read nor written because too few members are alive or none leads",
     ),
-    metric(
-        Gauge,
+    gauge(
         "kvnode_partitions_stuck",
-        &[],
         "Partitions that have pending entries and decide nothing; each leader reports only its first few",
     ),
-    metric(
-        Gauge,
-        "kvnode_partitions_unserved",
-        &[],
-        "Partitions that other nodes serve, and that this node cannot",
-    ),
+    gauge("kvnode_partitions_unserved", "Partitions that other nodes serve, and that this node cannot"),
     metric(
         Gauge,
         "kvnode_members_impaired",
         &["reason"],
         "Running members that cannot store what they are sent: disk_stalled, disk_full or disk_gone",
     ),
-    metric(
-        Gauge,
-        "kvnode_links_relayed",
-        &[],
-        "Broken links between members whose messages travel through a third",
-    ),
-    metric(
-        Gauge,
-        "kvnode_replicas_refused",
-        &[],
-        "Replicas that members of the ring should hold and have no room for",
-    ),
-    metric(
-        Gauge,
+    gauge("kvnode_links_relayed", "Broken links between members whose messages travel through a third"),
+    gauge("kvnode_replicas_refused", "Replicas that members of the ring should hold and have no room for"),
+    gauge(
         "kvnode_replicas_failed",
-        &[],
         "Replicas in the ring that have stopped because an invariant was violated; each node reports only its first few",
     ),
-    metric(
-        Gauge,
-        "kvnode_foreign_ring",
-        &[],
-        "1 if another ring responds at an address of this ring (split brain)",
-    ),
-    metric(
-        Gauge,
+    gauge("kvnode_foreign_ring", "1 if another ring responds at an address of this ring (split brain)"),
+    gauge(
         "kvnode_recovery_epoch",
-        &[],
         "Recovery epoch: forced recoveries (kvnode salvage) known to this node; each may have lost acknowledged writes",
     ),
-    metric(
-        Gauge,
-        "kvnode_partitions_misplaced",
-        &[],
-        "Partitions whose members differ from the target placement",
-    ),
+    gauge("kvnode_partitions_misplaced", "Partitions whose members differ from the target placement"),
     metric(
         Gauge,
         "kvnode_replicas",
         &["state"],
         "Replicas on this node: active, incomplete (awaiting a snapshot) or stopped (no longer a member)",
     ),
-    metric(Gauge, "kvnode_partitions_led", &[], "Partitions that this node leads"),
-    metric(Gauge, "kvnode_keys", &[], "Keys on this node, in all its replicas and collections"),
-    metric(Gauge, "kvnode_leases", &[], "Leases on this node, in all its replicas"),
-    metric(Gauge, "kvnode_memory_bytes", &[], "Bytes of data in this node's memory"),
-    metric(Gauge, "kvnode_memory_limit_bytes", &[], "The memory limit (--max-memory)"),
-    metric(Gauge, "kvnode_memory_data_limit_bytes", &[], "The part of the memory limit that data may use"),
-    metric(Gauge, "kvnode_memory_data_free_bytes", &[], "What is left of that; larger writes are refused"),
+    gauge("kvnode_partitions_led", "Partitions that this node leads"),
+    gauge("kvnode_keys", "Keys on this node, in all its replicas and collections"),
+    gauge("kvnode_leases", "Leases on this node, in all its replicas"),
+    gauge("kvnode_memory_bytes", "Bytes of data in this node's memory"),
+    gauge("kvnode_memory_limit_bytes", "The memory limit (--max-memory)"),
+    gauge("kvnode_memory_data_limit_bytes", "The part of the memory limit that data may use"),
+    gauge("kvnode_memory_data_free_bytes", "What is left of that; larger writes are refused"),
     metric(Gauge, "kvnode_memory_class_bytes", &["class"], "The memory in use, by class"),
-    metric(
-        Gauge,
+    gauge(
         "kvnode_process_resident_bytes",
-        &[],
         "Resident memory of the process; 0 if the operating system does not report it",
     ),
-    metric(Gauge, "kvnode_collections_led", &[], "Collections that this node leads"),
-    metric(
-        Gauge,
+    gauge("kvnode_collections_led", "Collections that this node leads"),
+    gauge(
         "kvnode_collections_quota_used_ratio",
-        &[],
         "The highest ratio of data to quota among the collections that this node leads; 0 if none has a quota",
     ),
     metric(
@@ -214,55 +176,26 @@ pub const METRICS: &[Metric] = &[
         &["collection"],
         "Reads and writes of a collection by this node's clients, over the last 5 s; absent if there were none",
     ),
-    metric(Gauge, "kvnode_durable", &[], "1 if this node has a data directory"),
-    metric(
-        Gauge,
-        "kvnode_feature_level",
-        &[],
-        "The ring's feature level, which kvnode upgrade finish raises",
-    ),
-    metric(Gauge, "kvnode_feature_level_max", &[], "The newest feature level that this node supports"),
-    metric(Gauge, "kvnode_members_durable", &[], "Live members with a data directory"),
-    metric(Gauge, "kvnode_members_absent", &[], "Durable members that are down and were not removed"),
-    metric(Gauge, "kvnode_partitions_volatile", &[], "Partitions in which memory-only members are a quorum"),
-    metric(
-        Gauge,
-        "kvnode_partitions_recovering",
-        &[],
-        "Replicas on this node that have not caught up since its restart",
-    ),
-    metric(Gauge, "kvnode_partitions_damaged", &[], "Replicas on this node whose stored snapshot is damaged"),
-    metric(Gauge, "kvnode_disk_used_bytes", &[], "Size of the write-ahead log; 0 without a data directory"),
-    metric(
-        Gauge,
-        "kvnode_disk_free_bytes",
-        &[],
-        "Space left on the file system of the data directory; 0 without one",
-    ),
-    metric(
-        Gauge,
+    gauge("kvnode_durable", "1 if this node has a data directory"),
+    gauge("kvnode_feature_level", "The ring's feature level, which kvnode upgrade finish raises"),
+    gauge("kvnode_feature_level_max", "The newest feature level that this node supports"),
+    gauge("kvnode_members_durable", "Live members with a data directory"),
+    gauge("kvnode_members_absent", "Durable members that are down and were not removed"),
+    gauge("kvnode_partitions_volatile", "Partitions in which memory-only members are a quorum"),
+    gauge("kvnode_partitions_recovering", "Replicas on this node that have not caught up since its restart"),
+    gauge("kvnode_partitions_damaged", "Replicas on this node whose stored snapshot is damaged"),
+    gauge("kvnode_disk_used_bytes", "Size of the write-ahead log; 0 without a data directory"),
+    gauge("kvnode_disk_free_bytes", "Space left on the file system of the data directory; 0 without one"),
+    gauge(
         "kvnode_disk_full",
-        &[],
         "1 if the disk is nearly full; writes that add data are refused unless the members with space are a quorum",
     ),
-    metric(
-        Gauge,
-        "kvnode_disk_stalled",
-        &[],
-        "1 if the disk has stalled recently, so that the node leads no partitions",
-    ),
-    metric(
-        Gauge,
-        "kvnode_disk_load_seconds",
-        &[],
-        "How long the node took to read its data directory at start",
-    ),
+    gauge("kvnode_disk_stalled", "1 if the disk has stalled recently, so that the node leads no partitions"),
+    gauge("kvnode_disk_load_seconds", "How long the node took to read its data directory at start"),
     metric(Counter, "kvnode_disk_written_bytes_total", &[], "Bytes appended to the write-ahead log"),
     metric(Histogram, "kvnode_disk_sync_duration_seconds", &[], "Time to write and sync one group commit"),
-    metric(
-        Gauge,
+    gauge(
         "kvnode_backup_last_success_timestamp_seconds",
-        &[],
         "Unix time of the last backup that a client reported to this node as stored; 0 if there was none since it started",
     ),
     metric(
@@ -271,17 +204,12 @@ pub const METRICS: &[Metric] = &[
         &["certificate"],
         "Unix time at which a certificate in use expires: node, or the ca that issued it; 0 without TLS",
     ),
-    metric(Gauge, "kvnode_operations_in_flight", &[], "Client operations in flight on this node"),
-    metric(
-        Gauge,
-        "kvnode_operations_waiting",
-        &[],
-        "Operations queued at the partitions that this node leads",
-    ),
-    metric(Gauge, "kvnode_log_entries", &[], "Entries in the logs of this node's replicas"),
-    metric(Gauge, "kvnode_peer_messages_waiting", &[], "Messages queued for sending to other nodes"),
-    metric(Gauge, "kvnode_snapshots_outgoing", &[], "Outgoing snapshot transfers in progress"),
-    metric(Gauge, "kvnode_snapshots_incoming", &[], "Incoming snapshot transfers in progress"),
+    gauge("kvnode_operations_in_flight", "Client operations in flight on this node"),
+    gauge("kvnode_operations_waiting", "Operations queued at the partitions that this node leads"),
+    gauge("kvnode_log_entries", "Entries in the logs of this node's replicas"),
+    gauge("kvnode_peer_messages_waiting", "Messages queued for sending to other nodes"),
+    gauge("kvnode_snapshots_outgoing", "Outgoing snapshot transfers in progress"),
+    gauge("kvnode_snapshots_incoming", "Incoming snapshot transfers in progress"),
     metric(
         Counter,
         "kvnode_operations_total",
@@ -400,10 +328,8 @@ pub const METRICS: &[Metric] = &[
         &["node"],
         "1 if writes are faster than the transfer to a member",
     ),
-    metric(
-        Gauge,
+    gauge(
         "etcd_server_has_leader",
-        &[],
         "1 if the collection of etcd's API has a quorum, and this node serves it",
     ),
     metric(

@@ -248,7 +248,7 @@ fn operations(e: &mut Exposition, traffic: &Traffic) {
 fn member_events(e: &mut Exposition, traffic: &Traffic) {
     let all = traffic.events.lock().clone();
     for event in MEMBER_EVENTS {
-        e.count("kvnode_member_events_total", &[event], all.members.get(event).copied().unwrap_or(0));
+        e.count("kvnode_member_events_total", &[event], all.get(event).copied().unwrap_or(0));
     }
 }
 

@@ -151,20 +151,22 @@ pub struct IntervalStats {
     latency: Histogram<u64>,
 }
 
-impl IntervalStats {
-    fn new() -> IntervalStats {
+impl Default for IntervalStats {
+    fn default() -> IntervalStats {
         let latency = Histogram::new_with_bounds(1, LATENCY_MICROSECONDS_MAX, 2)
             .expect("the histogram's bounds and precision are valid");
         IntervalStats { gets: 0, changes: 0, refused: 0, failed: 0, sent_bytes: 0, latency }
     }
+}
 
+impl IntervalStats {
     /// The latency at `quantile` in microseconds, or `None` if there were no operations.
     pub fn latency_microseconds(&self, quantile: f64) -> Option<u64> {
         (!self.latency.is_empty()).then(|| self.latency.value_at_quantile(quantile))
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Operations {
     pub(super) by_outcome: BTreeMap<(OperationKind, OutcomeKind), u64>,
     pub(super) aborts: BTreeMap<&'static str, u64>,
@@ -195,12 +197,6 @@ impl PerKind {
     }
 }
 
-/// Counts of membership events by label.
-#[derive(Clone, Debug, Default)]
-pub(super) struct EventCounts {
-    pub(super) members: BTreeMap<&'static str, u64>,
-}
-
 /// Counts of exported and dropped trace spans.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
@@ -226,10 +222,11 @@ impl SpanCounts {
 }
 
 /// All counters between the sockets and the core, shared by their writers and readers.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Traffic {
     pub(super) operations: Mutex<Operations>,
-    pub(super) events: Mutex<EventCounts>,
+    /// Counts of membership events by label.
+    pub(super) events: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) sent: PerKind,
     pub(super) sent_bytes: PerKind,
     pub(super) received: PerKind,
@@ -242,30 +239,6 @@ pub struct Traffic {
     /// Counts of exported and dropped trace spans.
     pub spans: SpanCounts,
     sent_bytes_taken: AtomicU64,
-}
-
-impl Default for Traffic {
-    fn default() -> Traffic {
-        Traffic {
-            operations: Mutex::new(Operations {
-                by_outcome: BTreeMap::new(),
-                aborts: BTreeMap::new(),
-                failures: BTreeMap::new(),
-                latency: BTreeMap::new(),
-                interval: IntervalStats::new(),
-            }),
-            events: Mutex::default(),
-            sent: PerKind::default(),
-            sent_bytes: PerKind::default(),
-            received: PerKind::default(),
-            received_bytes: AtomicU64::new(0),
-            last_backup: Mutex::default(),
-            dns_lookups: Default::default(),
-            health_checks: Default::default(),
-            spans: SpanCounts::default(),
-            sent_bytes_taken: AtomicU64::new(0),
-        }
-    }
 }
 
 impl Traffic {
@@ -346,44 +319,21 @@ impl Traffic {
     }
 
     /// Counts an event of the core, if it is a membership event.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "only the events of `MEMBER_EVENTS` are counted")]
     pub fn record_event(&self, event: &Event) {
-        let mut all = self.events.lock();
-        match event {
-            Event::MemberUp(_) => *all.members.entry("up").or_default() += 1,
-            Event::MemberSuspected(_) => *all.members.entry("suspected").or_default() += 1,
-            Event::MemberDead(_) => *all.members.entry("dead").or_default() += 1,
-            Event::MemberLeft(_) => *all.members.entry("left").or_default() += 1,
-            Event::Joined { .. }
-            | Event::Rebootstrapped { .. }
-            | Event::RestartRequired { .. }
-            | Event::EmptyRingAbandoned { .. }
-            | Event::JoinDenied { .. }
-            | Event::ForeignRing { .. }
-            | Event::RingDissolved { .. }
-            | Event::PartitionRecovered { .. }
-            | Event::ProvedDead(_)
-            | Event::MemberDegraded(..)
-            | Event::MemberOutranked(..)
-            | Event::Retired
-            | Event::MemberRetired(_)
-            | Event::RemovalCancelled(_)
-            | Event::Outdated { .. }
-            | Event::FeatureLevelUnsupported { .. }
-            | Event::FeatureLevelRaised { .. }
-            | Event::OldNodeRefused(_)
-            | Event::ReplicaDamaged(_)
-            | Event::AwaitingSeeds(_)
-            | Event::DiskStalled(_)
-            | Event::PlacementOverridden(..)
-            | Event::LinkRelayed { .. }
-            | Event::InvariantViolated(..)
-            | Event::Replaced { .. } => {}
-        }
+        let name = match event {
+            Event::MemberUp(_) => "up",
+            Event::MemberSuspected(_) => "suspected",
+            Event::MemberDead(_) => "dead",
+            Event::MemberLeft(_) => "left",
+            _ => return,
+        };
+        *self.events.lock().entry(name).or_default() += 1;
     }
 
     /// Returns and resets the activity since the previous call, so there must be only one caller.
     pub fn take_interval(&self) -> IntervalStats {
-        let mut taken = IntervalStats::new();
+        let mut taken = IntervalStats::default();
         core::mem::swap(&mut taken, &mut self.operations.lock().interval);
         let total = self.sent_bytes.total();
         taken.sent_bytes = total.saturating_sub(self.sent_bytes_taken.swap(total, Ordering::Relaxed));
