@@ -159,12 +159,9 @@ impl Api {
     fn check_sizes(&self, key_bytes: u64, value_bytes: u64) -> Result<(), ApiError> {
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         let (key_bytes, value_bytes) = (size(key_bytes), size(value_bytes));
-        if key_bytes > self.info.settings.core.key_bytes_max {
-            let too_long = Failure::KeyTooLong {
-                size_bytes: key_bytes,
-                limit_bytes: self.info.settings.core.key_bytes_max,
-            };
-            return Err(failure(&too_long, ""));
+        let limit_bytes = self.info.settings.core.key_bytes_max;
+        if key_bytes > limit_bytes {
+            return Err(failure(&Failure::KeyTooLong { size_bytes: key_bytes, limit_bytes }, ""));
         }
         if value_bytes > self.info.settings.core.value_bytes_max {
             return Err(value_too_long(value_bytes, self.info.settings.core.value_bytes_max).into());

@@ -104,11 +104,11 @@ pub fn first_page(range: RangeQuery) -> Query {
 
 /// Extracts a page from the core's reply.
 pub fn page_result(reply: Reply) -> Result<RangePage, CollectionError> {
-    if let QueryData::Page(page) = query_result(reply)?.data {
-        Ok(page)
-    } else {
-        Err(CollectionError::UnexpectedReply)
-    }
+    page_of(query_result(reply)?)
+}
+
+fn page_of(result: QueryResult) -> Result<RangePage, CollectionError> {
+    if let QueryData::Page(page) = result.data { Ok(page) } else { Err(CollectionError::UnexpectedReply) }
 }
 
 impl From<HandleError> for CollectionError {

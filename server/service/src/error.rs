@@ -51,19 +51,15 @@ pub fn explain(key: &str, reply: &Reply) -> ApiError {
 /// The error for an operation on `key` that the core could not complete.
 #[allow(clippy::too_many_lines, reason = "it has one arm per failure")]
 pub fn failure(f: &Failure, key: &str) -> ApiError {
-    let r = |code: &'static Code, message: String, cause: String, fix: String| {
-        Diagnostic::new(code, message, cause, fix)
-    };
     let report = match f {
-        Failure::NotReady { phase } => r(
+        Failure::NotReady { phase } => Diagnostic::new(
             errors::NODE_NOT_READY,
-            "this node is not ready; nothing was applied".into(),
+            "this node is not ready; nothing was applied",
             format!("the node is {}", phase_text(*phase)),
-            "retry, or use another node; 'curl http://NODE:8000/readyz?verbose' shows what it is waiting for"
-                .into(),
+            "retry, or use another node; 'curl http://NODE:8000/readyz?verbose' shows what it is waiting for",
         ),
         Failure::Unavailable { waited } => no_quorum("key", key, *waited),
-        Failure::TooStale { age, age_max } => r(
+        Failure::TooStale { age, age_max } => Diagnostic::new(
             errors::TOO_STALE,
             format!("no quorum, and no replica of key \"{}\" is recent enough", key_text(key)),
             format!(
@@ -71,88 +67,87 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
                 duration_text(*age_max),
                 age.map_or_else(|| "unknown".to_owned(), duration_text)
             ),
-            "raise or omit the limit (--max-age), or use another node".into(),
+            "raise or omit the limit (--max-age), or use another node",
         ),
-        Failure::Busy => r(
+        Failure::Busy => Diagnostic::new(
             errors::NODE_BUSY,
-            "too many operations are in flight; nothing was applied".into(),
-            "this node or the key's leader has a full queue, or its memory is taken by other calls".into(),
-            "retry with backoff and less concurrency, or raise --requests-max (KVNODE_REQUESTS_MAX)".into(),
+            "too many operations are in flight; nothing was applied",
+            "this node or the key's leader has a full queue, or its memory is taken by other calls",
+            "retry with backoff and less concurrency, or raise --requests-max (KVNODE_REQUESTS_MAX)",
         ),
-        Failure::Full => r(
+        Failure::Full => Diagnostic::new(
             errors::MEMORY_FULL,
-            "memory or disk is full; nothing was applied".into(),
-            "a node that stores the key has reached its --max-memory, or its disk is nearly full".into(),
+            "memory or disk is full; nothing was applied",
+            "a node that stores the key has reached its --max-memory, or its disk is nearly full",
             "delete keys, add nodes, raise --max-memory (KVNODE_MAX_MEMORY) or free disk space; 'kvnode status' names \
-             the node"
-                .into(),
+             the node",
         ),
-        Failure::QuotaExceeded => r(
+        Failure::QuotaExceeded => Diagnostic::new(
             errors::QUOTA_EXCEEDED,
-            "the collection is full; nothing was applied".into(),
-            "its keys and leases have reached its quota".into(),
-            "delete keys, or raise the quota; 'kvnode collection list' shows it".into(),
+            "the collection is full; nothing was applied",
+            "its keys and leases have reached its quota",
+            "delete keys, or raise the quota; 'kvnode collection list' shows it",
         ),
-        Failure::KeyTooLong { size_bytes, limit_bytes } => r(
+        Failure::KeyTooLong { size_bytes, limit_bytes } => Diagnostic::new(
             errors::KEY_TOO_LONG,
-            "the key is too long".into(),
+            "the key is too long",
             format!("it has {size_bytes} bytes, the limit is {}", size_of(*limit_bytes)),
-            "use a shorter key, or raise --key-bytes-max (KVNODE_KEY_BYTES_MAX) on all nodes".into(),
+            "use a shorter key, or raise --key-bytes-max (KVNODE_KEY_BYTES_MAX) on all nodes",
         ),
-        Failure::UpgradeNotFinished => r(
+        Failure::UpgradeNotFinished => Diagnostic::new(
             errors::UPGRADE_UNFINISHED,
-            "the ring does not support this yet; nothing was applied".into(),
-            "it is at the feature level of an earlier release, so that it can be rolled back".into(),
-            "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'".into(),
+            "the ring does not support this yet; nothing was applied",
+            "it is at the feature level of an earlier release, so that it can be rolled back",
+            "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
         ),
-        Failure::KeyReserved => r(
+        Failure::KeyReserved => Diagnostic::new(
             errors::KEY_RESERVED,
-            "the key is not valid".into(),
-            "keys must be valid UTF-8".into(),
-            "use a UTF-8 string as the key".into(),
+            "the key is not valid",
+            "keys must be valid UTF-8",
+            "use a UTF-8 string as the key",
         ),
-        Failure::KeyTwice => r(
+        Failure::KeyTwice => Diagnostic::new(
             errors::KEY_TWICE,
-            "two operations change the same key; nothing was applied".into(),
-            "a key of a collection can change only once per revision".into(),
-            "remove one of the operations, or send them as separate requests".into(),
+            "two operations change the same key; nothing was applied",
+            "a key of a collection can change only once per revision",
+            "remove one of the operations, or send them as separate requests",
         ),
-        Failure::KeyNotInLog => r(
+        Failure::KeyNotInLog => Diagnostic::new(
             errors::LOG_MALFORMED,
-            "a commit with a commit_id may use only keys of its log; nothing was applied".into(),
-            "an operation names a key that is not in the log".into(),
-            "send the operations without commit first, then commit with the log of that response".into(),
+            "a commit with a commit_id may use only keys of its log; nothing was applied",
+            "an operation names a key that is not in the log",
+            "send the operations without commit first, then commit with the log of that response",
         ),
-        Failure::TooMuchEdited { edited_bytes_max } => r(
+        Failure::TooMuchEdited { edited_bytes_max } => Diagnostic::new(
             errors::TOO_MANY_OPERATIONS,
-            "the transaction edits large lists too often; nothing was applied".into(),
+            "the transaction edits large lists too often; nothing was applied",
             format!(
                 "one call may edit {} of lists in total, and a list counts each time it is edited",
                 size_of(*edited_bytes_max)
             ),
-            "add and remove all items of a list in one operation".into(),
+            "add and remove all items of a list in one operation",
         ),
-        Failure::TooManyRemoved { items, items_max } => r(
+        Failure::TooManyRemoved { items, items_max } => Diagnostic::new(
             errors::TOO_MANY_OPERATIONS,
-            "too many items to remove from a list; nothing was applied".into(),
+            "too many items to remove from a list; nothing was applied",
             format!("there are {items}, the limit is {items_max}"),
-            "remove them in several operations, or write the new list".into(),
+            "remove them in several operations, or write the new list",
         ),
-        Failure::TooManyKeys { keys, keys_max } => r(
+        Failure::TooManyKeys { keys, keys_max } => Diagnostic::new(
             errors::TOO_MANY_KEYS,
-            "the transaction has too many keys; nothing was applied".into(),
+            "the transaction has too many keys; nothing was applied",
             format!("it has {keys} keys, the limit is {keys_max}"),
-            "split it into several transactions".into(),
+            "split it into several transactions",
         ),
         Failure::ValueTooLong { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
-        Failure::Unknown { waited } => r(
+        Failure::Unknown { waited } => Diagnostic::new(
             errors::OUTCOME_UNKNOWN,
             match key {
-                "" => "the outcome of the operation is unknown".into(),
+                "" => "the outcome of the operation is unknown".to_owned(),
                 _ => format!("the outcome of the operation on key \"{}\" is unknown", key_text(key)),
             },
             format!("no node confirmed or rejected it within {}", duration_text(*waited)),
-            "read the key before you retry; 'kvnode status' shows missing nodes".into(),
+            "read the key before you retry; 'kvnode status' shows missing nodes",
         ),
     };
     report.with("key", key_text(key)).into()

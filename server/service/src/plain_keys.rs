@@ -13,7 +13,7 @@ mod merge;
 
 use crate::Api;
 use crate::collections::Stale;
-use crate::error::{closed, failure, refusal, unexpected};
+use crate::error::{closed, explain, failure, unexpected};
 use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -287,12 +287,8 @@ impl Api {
         let Stale { value: reply, age } = self.request_with_age(request).await?;
         if let Reply::Value { value, version } = reply {
             Ok(Stale { value: value.map(|value| PlainEntry { value, version, ttl: Ttl::Unknown }), age })
-        } else if let Reply::Refused { refusal: reason, version, value } = &reply {
-            Err(refusal(reason, key, *version, value.as_ref()))
-        } else if let Reply::Failed(f) = &reply {
-            Err(failure(f, key))
         } else {
-            Err(unexpected(&reply))
+            Err(explain(key, &reply))
         }
     }
 

@@ -6,7 +6,7 @@ use crate::Api;
 use crate::info::ServerInfo;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
-use proto::v1::{Member, Node, Sample};
+use proto::v1::{Member, Sample};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use telemetry::history::{NODES_MAX, SAMPLE_INTERVAL, with_local_times};
@@ -66,7 +66,7 @@ fn record_local_sample(info: &ServerInfo, last: Moment, s: &NodeStatus) -> Momen
         tolerated_failures: u32::try_from(s.tolerated_failures).unwrap_or(u32::MAX),
         age_milliseconds: None,
     };
-    let node = Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
+    let node = crate::convert::node(s.node);
     info.history.add(&node, [(now, sample)]);
     now
 }

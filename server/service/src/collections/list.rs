@@ -1,8 +1,8 @@
 //! Paged key listing for callers that do not need the total count.
 
 use super::range::{LARGE_BYTES, count_fitting, size_bytes};
-use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX};
-use messages::collections::{Query, QueryData};
+use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX, page_of};
+use messages::collections::Query;
 use runtime::budget::{Class, Work};
 use runtime::handle::HandleError;
 use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery};
@@ -47,10 +47,7 @@ impl Collections {
             // One extra key shows whether more follow. Tombstones also count towards the page's budget.
             let remaining = limit.saturating_add(1).saturating_sub(listed.count);
             let budget = PageBudget { keys_max: remaining.clamp(100, PAGE_BUDGET.keys_max), ..PAGE_BUDGET };
-            let QueryData::Page(page) = self.query(collection, Query::Page(next.clone(), budget)).await?.data
-            else {
-                return Err(CollectionError::UnexpectedReply);
-            };
+            let page = page_of(self.query(collection, Query::Page(next.clone(), budget)).await?)?;
             if next.revision == 0 {
                 next.revision = page.revision;
             }

@@ -6,8 +6,7 @@
 //!    with `has_more` set and the full count.
 //! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
 
-use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page};
-use messages::collections::QueryData;
+use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page, page_of};
 use runtime::budget::{Class, Work};
 use runtime::handle::HandleError;
 use store::collection::{
@@ -84,12 +83,7 @@ impl Collections {
         collection: &Key,
         range: &RangeQuery,
     ) -> Result<RangePage, CollectionError> {
-        let queried = self.query(collection, first_page(range.clone())).await?;
-        if let QueryData::Page(page) = queried.data {
-            Ok(page)
-        } else {
-            Err(CollectionError::UnexpectedReply)
-        }
+        page_of(self.query(collection, first_page(range.clone())).await?)
     }
 
     async fn pages(
