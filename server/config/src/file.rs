@@ -8,16 +8,8 @@ use std::path::Path;
 /// Reads and parses the file at `path`. One of Scalaris' may also yield a warning.
 pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnostic> {
     let display_path = path.display().to_string();
-    let unreadable = |cause: String, fix: String| {
-        Diagnostic::new(
-            FILE_UNREADABLE,
-            format!("cannot use the configuration file {display_path}"),
-            cause,
-            fix,
-        )
-    };
     let bytes = std::fs::read(path).map_err(|e| {
-        unreadable(e.to_string(), "pass a readable file with --config FILE (KVNODE_CONFIG)".into())
+        unreadable(&display_path, e.to_string(), "pass a readable file with --config FILE (KVNODE_CONFIG)")
     })?;
     // A TOML file may have this extension too, but never begins with a brace or a percent sign.
     let is_scalaris = |text: &str| text.trim_start().starts_with(['{', '%']);
@@ -31,23 +23,13 @@ pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnost
 
 /// Parses a file's contents. The second argument is its path, for messages and origins.
 pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic> {
-    let unreadable = |cause: String, fix: String| {
-        Diagnostic::new(
-            FILE_UNREADABLE,
-            format!("cannot use the configuration file {display_path}"),
-            cause,
-            fix,
-        )
-    };
-    let text = decode(bytes).map_err(|e| unreadable(e.to_string(), e.fix().to_owned()))?;
+    let text = decode(bytes).map_err(|e| unreadable(display_path, e.to_string(), e.fix()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| {
         let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
         let line = 1 + before.matches('\n').count();
         let odd = e.span().map(|s| look_alike_hint(&text, s.start)).unwrap_or_default();
-        unreadable(
-            format!("line {line}: {}{odd}", e.message()),
-            "use TOML syntax: listen = \"10.2.1.3\"".into(),
-        )
+        let cause = format!("line {line}: {}{odd}", e.message());
+        unreadable(display_path, cause, "use TOML syntax: listen = \"10.2.1.3\"")
     })?;
     let mut values = FileValues::new();
     for (key, value) in &table {
@@ -63,7 +45,11 @@ pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic>
         };
         let Some(text) = file_text(value) else {
             let cause = format!("line {line}: \"{key}\" is a {}", value.type_str());
-            return Err(unreadable(cause, format!("write a string, number or list: {key} = \"...\"")));
+            return Err(unreadable(
+                display_path,
+                cause,
+                &format!("write a string, number or list: {key} = \"...\""),
+            ));
         };
         values.insert(
             s.name,
@@ -71,6 +57,10 @@ pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic>
         );
     }
     Ok(values)
+}
+
+pub(super) fn unreadable(path: &str, cause: String, fix: &str) -> Diagnostic {
+    Diagnostic::new(FILE_UNREADABLE, format!("cannot use the configuration file {path}"), cause, fix)
 }
 
 /// Suggests a key for an unknown one, which may be the name of the setting's environment variable.

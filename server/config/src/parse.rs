@@ -64,23 +64,18 @@ pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
     if let Ok(a) = SocketAddr::from_str(text) {
         return Ok(SocketAddr::new(a.ip().to_canonical(), a.port()));
     }
+    reject_service_url(text)?;
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
     IpAddr::from_str(bare).map(|ip| SocketAddr::new(ip.to_canonical(), port)).map_err(|_| {
-        if let Some(address) = strip_service_scheme(text) {
-            return format!(
-                "\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"
-            );
-        }
         let port = if port == 0 { 8000 } else { port };
         format!("\"{text}\" is not an IP address such as 10.2.1.3, 10.2.1.3:{port} or [fd00::3]:{port}")
     })
 }
 
-/// The address in `tcp://10.96.0.7:8000`.
-fn strip_service_scheme(text: &str) -> Option<&str> {
-    text.split_once("://")
-        .filter(|(scheme, _)| ["tcp", "udp", "sctp"].contains(scheme))
-        .map(|(_, address)| address)
+/// Fails for a URL such as `tcp://10.96.0.7:8000`.
+fn reject_service_url(text: &str) -> Result<(), String> {
+    let Some(("tcp" | "udp" | "sctp", address)) = text.split_once("://") else { return Ok(()) };
+    Err(format!("\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"))
 }
 
 /// Parses a link-local address whose zone is an interface name or index.
@@ -116,11 +111,7 @@ pub fn host(text: &str, port: u16) -> Result<Host, String> {
         };
         return Ok(Host { host, port: a.port() });
     }
-    if let Some(address) = strip_service_scheme(text) {
-        return Err(format!(
-            "\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"
-        ));
-    }
+    reject_service_url(text)?;
     let (name, port) = match text.rsplit_once(':') {
         Some((name, p)) => {
             (name, u16::from_str(p).map_err(|_| format!("\"{p}\" in \"{text}\" is not a port"))?)

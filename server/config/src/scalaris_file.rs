@@ -3,8 +3,9 @@
 mod terms;
 
 use super::{CLIENT_PORT, FileValues, Origin, PEER_PORT};
+use crate::file::unreadable;
+use errors::Diagnostic;
 use errors::text::decode;
-use errors::{Diagnostic, FILE_UNREADABLE};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use terms::ConfigTerm;
@@ -72,10 +73,6 @@ impl Entries<'_> {
             )
         })
     }
-}
-
-fn unreadable(path: &str, cause: String, fix: &str) -> Diagnostic {
-    Diagnostic::new(FILE_UNREADABLE, format!("cannot use the configuration file {path}"), cause, fix)
 }
 
 fn ip(term: &ConfigTerm) -> Option<IpAddr> {
