@@ -68,11 +68,11 @@ impl Sockets {
             _ => overlay_address(settings.listen, &settings.join, settings.join_timeout).await?,
         };
         let overlay = bind(at, "overlay", "--listen (LISTEN_ADDRESS)").await?;
-        let bound = local_addr(&overlay)?;
+        let bound = overlay.local_addr().map_err(RunError::internal)?;
         let addr = advertised(bound, settings.advertise);
         let clients_at = settings.client_addr(bound);
         let clients = bind(clients_at, "client", "--http-listen (KVNODE_HTTP_LISTEN)").await?;
-        let clients_bound = local_addr(&clients)?;
+        let clients_bound = clients.local_addr().map_err(RunError::internal)?;
         // A wildcard client listener is advertised at the overlay's IP address.
         let is_same_host = clients_bound.ip().is_unspecified() || clients_bound.ip() == bound.ip();
         let as_overlay = is_same_host.then(|| SocketAddr::new(addr.ip(), 0));
@@ -137,10 +137,6 @@ fn advertised(bound: SocketAddr, configured: Option<SocketAddr>) -> SocketAddr {
     configured.map_or(bound, |a| SocketAddr::new(a.ip(), port(a)))
 }
 
-fn local_addr(listener: &TcpListener) -> Result<SocketAddr, RunError> {
-    listener.local_addr().map_err(|e| RunError::Internal { cause: e.to_string() })
-}
-
 /// The overlay address to bind and advertise, and the join address that has selected it.
 async fn overlay_address(
     listen: Listen,
@@ -149,7 +145,10 @@ async fn overlay_address(
 ) -> Result<(SocketAddr, Option<SocketAddr>), RunError> {
     match listen {
         Listen::Addr(addr) if addr.ip().is_unspecified() || addr.ip().is_multicast() => {
-            Err(RunError::NotAdvertisable { addr })
+            let cause = format!("the overlay address {addr} cannot be advertised to other nodes");
+            let fix = "set --listen (LISTEN_ADDRESS) to the address at which other nodes reach this one, or to auto; or advertise \
+                       another address with --advertise (KVNODE_ADVERTISE)";
+            Err(RunError::Other { code: errors::SETTING_INVALID, cause, fix: fix.to_owned() })
         }
         Listen::Addr(addr) => Ok((addr, None)),
         Listen::Auto { port } if join.is_empty() => Ok((log_picked(AutoAddress::without_seed(), port), None)),
@@ -186,13 +185,22 @@ fn log_picked(picked: AutoAddress, port: u16) -> SocketAddr {
 async fn bind(addr: SocketAddr, port: &'static str, setting: &'static str) -> Result<TcpListener, RunError> {
     listener::bind(addr).await.map_err(|e| {
         if e.kind() == io::ErrorKind::AddrInUse {
-            RunError::PortTaken { port, addr, setting }
+            let cause = format!("the {port} port {addr} is taken by another process");
+            let command = format!("ss -ltnp 'sport = :{}'", addr.port());
+            let fix = format!("stop the process that listens there (`{command}` shows it) or set another port with {setting}");
+            RunError::Other { code: errors::CANNOT_BIND, cause, fix }
         } else if e.kind() == io::ErrorKind::AddrNotAvailable {
             RunError::NotOurs { port, addr, setting }
         } else {
-            RunError::Bind { port, addr, setting, cause: e.to_string() }
+            cannot_bind(addr, port, setting, &e)
         }
     })
+}
+
+fn cannot_bind(addr: SocketAddr, port: &str, setting: &str, error: &io::Error) -> RunError {
+    let cause = format!("the {port} port {addr} cannot be bound: {error}");
+    let fix = format!("set another address or port with {setting}");
+    RunError::Other { code: errors::CANNOT_BIND, cause, fix }
 }
 
 async fn bind_erlang(
@@ -206,11 +214,11 @@ async fn bind_erlang(
         advertised,
         settings.epmd_port,
     );
-    server.await.map_err(|e| RunError::Bind { port, addr, setting, cause: e.to_string() })
+    server.await.map_err(|e| cannot_bind(addr, port, setting, &e))
 }
 
 async fn bind_dns(addr: SocketAddr) -> Result<dns::Server, RunError> {
     let (port, setting) = ("DNS", "--dns-listen (KVNODE_DNS_LISTEN)");
     let tcp = bind(addr, port, setting).await?;
-    dns::Server::new(tcp).await.map_err(|e| RunError::Bind { port, addr, setting, cause: e.to_string() })
+    dns::Server::new(tcp).await.map_err(|e| cannot_bind(addr, port, setting, &e))
 }

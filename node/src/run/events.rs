@@ -55,7 +55,10 @@ impl NodeProcess {
             Event::ProvedDead(node) => {
                 info!(member = %node, "member is permanently gone: another process now has its address")
             }
-            Event::Replaced { by } => return Err(RunError::Replaced { by }),
+            Event::Replaced { by } => {
+                let fix = "no action needed if the other process replaces this one; otherwise give one of them another address";
+                return Err(conflict(format!("another process, {by}, answers at this node's address"), fix));
+            }
             Event::Retired => {
                 return Err(load::removed(self.node.id, self.setup.settings.data_dir.as_deref()));
             }
@@ -182,12 +185,29 @@ impl NodeProcess {
                 self.denied = Some(format!("the ring of {by} has not finished its upgrade ({fix})"));
                 Ok(())
             }
-            JoinRefusal::IdTaken => Err(RunError::IdTaken { by, id: self.node.id }),
-            JoinRefusal::ReplicationFactor { ring } => Err(RunError::ReplicationFactor {
-                by,
-                ring,
-                ours: self.setup.settings.core.replication_factor,
-            }),
+            JoinRefusal::IdTaken => {
+                let id = self.node.id;
+                let fix = match id.is_durable() {
+                    true => "move the data directory away, so that the node starts with a new id",
+                    false => "restart the node: it picks a new random id at every start",
+                };
+                let cause = format!("{by} reports that a member of its ring already has this node's id {id}");
+                Err(conflict(cause, fix))
+            }
+            JoinRefusal::ReplicationFactor { ring } => {
+                let ours = self.setup.settings.core.replication_factor;
+                let cause = format!(
+                    "the ring of {by} has replication factor {ring}, but this node is configured with {ours}"
+                );
+                let fix = format!(
+                    "start with --replication-factor {ring} or without it; a ring's factor is set by its creator"
+                );
+                Err(conflict(cause, &fix))
+            }
         }
     }
+}
+
+fn conflict(cause: String, fix: &str) -> RunError {
+    RunError::Other { code: errors::RING_CONFLICT, cause, fix: fix.to_owned() }
 }
