@@ -3,6 +3,7 @@
 //! In the first form, a key cannot contain whitespace and a value cannot start with it. The second form is
 //! JSON, and can express any key and value.
 
+use crate::usage_error::usage;
 use crate::value_types::text_as_bytes;
 use client::{Condition, Data, Detail, Error, Operation, Value};
 use errors::Diagnostic;
@@ -38,33 +39,28 @@ impl ParsedOperation {
 fn invalid_operation(text: &str, why: &str) -> Diagnostic {
     let fix = "use get KEY, put KEY VALUE, del KEY, incr KEY [N] or cas KEY OLD NEW; for spaces in a key or around a \
                value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
-    Diagnostic::new(
-        errors::USAGE,
-        format!("'{}' is not a valid operation", errors::abbreviate(text)),
-        why,
-        fix,
-    )
+    usage(format!("'{}' is not a valid operation", errors::abbreviate(text)), why, fix)
 }
 
 /// Parses one operation. Values are strings, or JSON with `is_json`. Trailing whitespace is part of a value.
 pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Diagnostic> {
-    if text.trim_start().starts_with('[') {
-        return parse_json(text);
-    }
+    let parsed =
+        if text.trim_start().starts_with('[') { parse_json(text) } else { parse_words(text, is_json) };
+    parsed.map_err(|why| invalid_operation(text, &why))
+}
+
+fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
     let (verb, rest) = word(text);
     let (key, rest) = word(rest);
     if key.is_empty() {
-        return Err(invalid_operation(text, "it has no key"));
+        return Err("it has no key".into());
     }
     if key.starts_with('"') && (key.len() == 1 || !key.ends_with('"')) {
-        return Err(invalid_operation(
-            text,
-            "quotes do not group words, so the key would end at the first space",
-        ));
+        return Err("quotes do not group words, so the key would end at the first space".into());
     }
     let value = |v: &str| match is_json {
         false => Ok(Value::string(v)),
-        true => crate::input::parse_json(v).map_err(|e| invalid_operation(text, &e)),
+        true => crate::input::parse_json(v),
     };
     let is_alone = rest.trim().is_empty();
     let operation = match verb {
@@ -73,21 +69,18 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Di
         "put" if !is_alone => Operation::put(key, &value(rest)?, Condition::Always),
         "incr" => {
             let by = if is_alone { "1" } else { rest.trim() };
-            Operation::add_on_number(
-                key,
-                &Value::encode(&json::number(by).map_err(|e| invalid_operation(text, &e))?),
-            )
+            Operation::add_on_number(key, &Value::encode(&json::number(by)?))
         }
         "cas" => {
             let (old, new) = word(rest);
             if new.trim().is_empty() {
-                return Err(invalid_operation(text, "it needs the old and the new value"));
+                return Err("it needs the old and the new value".into());
             }
             return Ok(cas(key, &value(old)?, &value(new)?));
         }
-        "get" | "del" => return Err(invalid_operation(text, "it takes only a key")),
-        "put" => return Err(invalid_operation(text, "it has no value")),
-        _ => return Err(invalid_operation(text, "it must start with get, put, del, incr or cas")),
+        "get" | "del" => return Err("it takes only a key".into()),
+        "put" => return Err("it has no value".into()),
+        _ => return Err("it must start with get, put, del, incr or cas".into()),
     };
     Ok(ParsedOperation { key: key.to_owned(), operation, bytes_variant: None })
 }
@@ -111,19 +104,16 @@ fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
 }
 
 /// `["put", KEY, VALUE]`, with values of any type.
-fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
-    let all = crate::input::read_json(text).map_err(|e| invalid_operation(text, &e))?;
+fn parse_json(text: &str) -> Result<ParsedOperation, String> {
+    let all = crate::input::read_json(text)?;
     let all = all.as_array().map(Vec::as_slice).unwrap_or_default();
-    let value = |j: &Json| json::parse(&j.to_string()).map_err(|e| invalid_operation(text, &e));
+    let value = |j: &Json| json::parse(&j.to_string());
     let (verb, key, values) = match all {
         [Json::String(verb), Json::String(key), values @ ..] if !key.is_empty() => {
             (verb.as_str(), key, values)
         }
         _ => {
-            return Err(invalid_operation(
-                text,
-                "the array must start with two strings: the operation and the key",
-            ));
+            return Err("the array must start with two strings: the operation and the key".into());
         }
     };
     let operation = match (verb, values) {
@@ -134,12 +124,9 @@ fn parse_json(text: &str) -> Result<ParsedOperation, Diagnostic> {
         ("incr", [by @ Json::Number(_)]) => Operation::add_on_number(key, &value(by)?),
         ("cas", [old, new]) => return Ok(cas(key, &value(old)?, &value(new)?)),
         _ => {
-            return Err(invalid_operation(
-                text,
-                &format!(
-                    "{verb} does not accept {} after the key",
-                    errors::count_text(values.len(), "such value")
-                ),
+            return Err(format!(
+                "{verb} does not accept {} after the key",
+                errors::count_text(values.len(), "such value")
             ));
         }
     };

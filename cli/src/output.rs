@@ -94,6 +94,20 @@ impl Output {
         }
         Ok(self.exit)
     }
+
+    /// Prints it to stderr, for a command whose data goes to stdout.
+    pub(super) fn print_to_stderr(&self, format: Format) {
+        if format == Format::Json {
+            return print_stderr(&self.json);
+        }
+        print_stderr(String::from_utf8_lossy(&self.plain).trim_end());
+        self.notes.iter().for_each(print_stderr);
+    }
+
+    /// Adds the warnings of a transfer as notes. Any warning makes the exit code that of findings.
+    pub(super) fn with_findings(self, notes: Vec<String>) -> Output {
+        Output { exit: if notes.is_empty() { Exit::Done } else { Exit::Findings }, notes, ..self }
+    }
 }
 
 /// Whether stdout goes to a program or a file, and not to a person.
@@ -117,6 +131,12 @@ pub(super) fn rows(head: &[&str], rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
     let mut all = vec![head.iter().map(|h| (*h).to_owned()).collect()];
     all.extend(rows);
     all
+}
+
+/// A table of the members `names` of `json`, one per row.
+pub(super) fn rows_of(head: &[&str], json: &Json, names: &[&str]) -> Vec<Vec<String>> {
+    let text = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    rows(head, names.iter().map(|name| vec![(*name).to_owned(), text(&json[name])]).collect())
 }
 
 /// Renders a table as aligned columns, two spaces apart.

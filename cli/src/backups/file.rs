@@ -2,6 +2,7 @@
 
 use super::report;
 use crate::output::Format;
+use crate::usage_error::usage;
 use backup::{FileError, Header, Reader, Summary};
 use errors::Diagnostic;
 use std::fs::File;
@@ -24,12 +25,7 @@ pub(crate) fn name(path: &Path) -> String {
 fn open(path: &Path) -> Result<File, Diagnostic> {
     if is_standard(path) && io::stdin().is_terminal() {
         let fix = "redirect it, or name a file";
-        return Err(Diagnostic::new(
-            errors::USAGE,
-            "no backup was given",
-            "standard input is a terminal",
-            fix,
-        ));
+        return Err(usage("no backup was given", "standard input is a terminal", fix));
     }
     let file = if is_standard(path) {
         io::stdin().as_fd().try_clone_to_owned().map(File::from)

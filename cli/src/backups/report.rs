@@ -41,12 +41,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     let Counts { keys, collection_keys, leases, quotas } = summary.counts;
     let header = summary.header.as_ref();
     let (time, ring) = (header.map(|h| time_text(h.time_ms)), header.map(|h| format!("r-{:016x}", h.ring)));
-    let sha256: String = summary
-        .sha256
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(u32::from(digit), 16))
-        .collect();
+    let sha256: String = summary.sha256.iter().map(|byte| format!("{byte:02x}")).collect();
     let names = || {
         let all = summary.collections.iter();
         all.map(|(name, counts)| (String::from_utf8_lossy(name.as_bytes()), counts, summary.quotas.get(name)))

@@ -4,6 +4,7 @@
 //! etcd's API, which is also the only way to write them.
 
 use crate::client_error::diagnose;
+use crate::usage_error::usage;
 use client::{Client, Error, Page, Range, Span, Value};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
@@ -183,8 +184,7 @@ fn is_too_large(e: &Error) -> bool {
 
 /// Binary keys in a collection that etcd's API does not reach.
 pub(crate) fn not_served_to_etcd(name: &str) -> Diagnostic {
-    Diagnostic::new(
-        errors::USAGE,
+    usage(
         format!("the collection \"{}\" has keys that are not UTF-8", errors::key_text(name)),
         "only the etcd API supports such keys, and on one of the rings it serves a different collection",
         "start the nodes of each ring with this collection as --etcd-collection",

@@ -11,7 +11,7 @@ use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Format, Output, print, print_stderr};
+use crate::output::{Format, Output, print};
 use crate::process::block_on;
 use backup::{Reader, Summary};
 use clap::builder::NonEmptyStringValueParser;
@@ -84,14 +84,7 @@ impl Backup {
             return Err(usage("--keep needs an existing directory", "create it, or omit --keep"));
         }
         if file::is_standard(&path) {
-            let output = block_on(true, to_stdout(target, collection, format))??;
-            match format {
-                Format::Json => print_stderr(&output.json),
-                Format::Plain | Format::Table => {
-                    print_stderr(String::from_utf8_lossy(&output.plain).trim_end());
-                    output.notes.iter().for_each(print_stderr);
-                }
-            }
+            block_on(true, to_stdout(target, collection, format))??.print_to_stderr(format);
             return Ok(Exit::Done);
         }
         let destination = Destination::new(&path, collection)?;

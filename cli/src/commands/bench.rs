@@ -3,6 +3,7 @@
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
+use crate::usage_error::usage;
 use clap::Args;
 use client::Client;
 use errors::Diagnostic;
@@ -63,12 +64,7 @@ fn stats_row(t: &OperationStats, name: &str, took: Duration) -> Vec<String> {
 impl Bench {
     fn check(&self) -> Result<(), Diagnostic> {
         let wrong = |what: &str, cause: String| {
-            Err(Diagnostic::new(
-                errors::USAGE,
-                format!("--{what} is not valid"),
-                cause,
-                "see 'kvnode bench --help'",
-            ))
+            Err(usage(format!("--{what} is not valid"), cause, "see 'kvnode bench --help'"))
         };
         if !(0.0..=1.0).contains(&self.ratio) {
             return wrong("ratio", format!("{} is not between 0 and 1", self.ratio));

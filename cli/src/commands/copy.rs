@@ -22,12 +22,13 @@ use crate::bulk::lister::Lister;
 use crate::bulk::listing::{Expiry, Listing};
 use crate::bulk::nodes::Nodes;
 use crate::options::{ClientOptions, endpoint};
-use crate::output::{Output, rows};
+use crate::output::{Output, rows_of};
+use crate::usage_error::usage;
 use clap::Args;
 use client::Client;
 use collections::CollectionCopier;
-use counts::{Counts, keys_text};
-use errors::{Diagnostic, Exit};
+use counts::Counts;
+use errors::{Diagnostic, count_text};
 use etcd::EtcdFlags;
 use indicatif::ProgressBar;
 use keys::{KeyCopier, KeyOutcome, KeyTask};
@@ -188,16 +189,13 @@ fn plan_pass(ledger: &KeyLedger, listing: &Listing) -> Vec<KeyTask> {
     });
     let all = ledger.copied.iter().chain(&ledger.skipped);
     let lost = all.filter(|(key, _)| !listing.keys.contains_key(*key));
-    let gone = lost.map(|(key, (known, stored_version))| {
-        let (key, known, written_version) = (key.clone(), *known, Some(*stored_version));
-        KeyTask {
-            key,
-            listed_version: 0,
-            bytes: 0,
-            expiry: Expiry::Unknown,
-            handled_version: known,
-            destination_version: written_version,
-        }
+    let gone = lost.map(|(key, (known, stored_version))| KeyTask {
+        key: key.clone(),
+        listed_version: 0,
+        bytes: 0,
+        expiry: Expiry::Unknown,
+        handled_version: *known,
+        destination_version: Some(*stored_version),
     });
     stored_version.chain(gone).collect()
 }
@@ -234,8 +232,7 @@ impl Copy {
         let (from, to) = (connect(&self.from, &read).await?, connect(&self.to, target).await?);
         let rings = (ring_of(&from, "from").await?, ring_of(&to, "to").await?);
         if rings.0 == rings.1 {
-            return Err(Diagnostic::new(
-                errors::USAGE,
+            return Err(usage(
                 "a ring cannot be copied into itself",
                 format!("both addresses belong to ring {}", rings.0),
                 "pass a node of another ring with --to",
@@ -276,7 +273,7 @@ impl Copy {
             warnings.push(format!(
                 "the source's version does not report TTLs: any TTL among its {} outside collections was dropped, and \
                  such a key never expires at the destination. To keep TTLs, upgrade the source's nodes and copy again",
-                keys_text(unknown)
+                count_text(unknown, "key")
             ));
         }
         if !collections.are_all_listed {
@@ -305,7 +302,7 @@ impl Copy {
             ),
             is_from_etcd => return Ok(is_from_etcd),
         };
-        Err(Diagnostic::new(errors::USAGE, "the flags do not fit the source", cause, fix))
+        Err(usage("the flags do not fit the source", cause, fix))
     }
 
     /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
@@ -335,7 +332,7 @@ fn result(
     if let Some(first) = &counts.first_differing {
         warnings.push(format!(
             "{} had a different value at the destination, which was kept (first: {first}); --overwrite copies the source's value",
-            keys_text(differing)
+            count_text(differing, "key")
         ));
     }
     if !has_converged {
@@ -347,7 +344,7 @@ fn result(
     }
     let mut plain = format!(
         "copied {}, skipped {skipped} that had the same value, {changed} changed meanwhile",
-        keys_text(copied)
+        count_text(copied, "key")
     );
     if collections > 0 {
         plain.push_str(&format!("; collections: {collections}, leases: {leases}"));
@@ -357,20 +354,9 @@ fn result(
         "removed": removed, "differing": differing, "bytes": bytes, "seconds": took.as_secs_f64(),
         "settled": has_converged, "collections": collections, "leases": leases, "warnings": warnings,
     });
-    let fields = [
-        ("copied", copied),
-        ("skipped", skipped),
-        ("changed", changed),
-        ("removed", removed),
-        ("differing", differing),
-    ];
-    let table = fields.iter().map(|(name, n)| vec![(*name).to_owned(), n.to_string()]).collect();
-    Output {
-        has_changed: copied + removed + leases > 0,
-        exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
-        notes: warnings,
-        ..Output::new(plain, json, rows(&["WHAT", "KEYS"], table))
-    }
+    let table = rows_of(&["WHAT", "KEYS"], &json, &["copied", "skipped", "changed", "removed", "differing"]);
+    let output = Output::new(plain, json, table).with_findings(warnings);
+    Output { has_changed: copied + removed + leases > 0, ..output }
 }
 
 /// Copies the keys to the destination, with several batches in flight.

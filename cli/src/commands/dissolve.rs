@@ -3,7 +3,7 @@
 use crate::addressed::Addressed;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
-use crate::output::{Output, columns, rows};
+use crate::output::{Output, columns, rows_of};
 use clap::Args;
 use errors::{Diagnostic, Exit, count_text};
 use serde_json::json;
@@ -40,14 +40,6 @@ impl Dissolve {
                 "connect to a member of the ring to discard; 'kvnode status' shows a node's ring",
             ));
         }
-        let fields = [
-            ("executed", r.executed.to_string()),
-            ("ring", r.ring.clone()),
-            ("members", r.members.to_string()),
-            ("keys", r.keys.to_string()),
-            ("other_ring", r.other_ring.clone()),
-            ("other_address", r.other_address.clone()),
-        ];
         let what = format!(
             "the data of ring {}, about {} on {},",
             r.ring,
@@ -67,8 +59,6 @@ impl Dissolve {
                 node.command(target, &format!("dissolve {} --yes", r.ring))
             )
         };
-        let table =
-            rows(&["FACT", "VALUE"], fields.iter().map(|(k, v)| vec![(*k).to_owned(), v.clone()]).collect());
         let json = json!({
             "executed": r.executed,
             "ring": r.ring,
@@ -77,6 +67,8 @@ impl Dissolve {
             "other_ring": r.other_ring,
             "other_address": r.other_address,
         });
+        let facts = ["executed", "ring", "members", "keys", "other_ring", "other_address"];
+        let table = rows_of(&["FACT", "VALUE"], &json, &facts);
         let exit = if r.executed { Exit::Done } else { Exit::Findings };
         Ok(Output {
             exit,

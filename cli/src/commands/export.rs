@@ -11,8 +11,9 @@ mod sink;
 use crate::bulk::reader::Reader;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
-use crate::output::{Format, Output, print_stderr, rows};
+use crate::output::{Format, Output, rows};
 use crate::transfer::{Layout, Record};
+use crate::usage_error::usage;
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
 use client::{Client, Error};
@@ -105,12 +106,7 @@ impl Export {
         if !sink.is_stdout() {
             return Ok(output);
         }
-        if format == Format::Json {
-            print_stderr(&output.json);
-        } else {
-            print_stderr(String::from_utf8_lossy(&output.plain).trim_end());
-            output.notes.iter().for_each(print_stderr);
-        }
+        output.print_to_stderr(format);
         Ok(quietly(output.exit))
     }
 
@@ -120,7 +116,7 @@ impl Export {
         let layout = match self.format {
             Some(ExportFormat::Jsonl) if self.spreadsheet => {
                 let (message, cause) = ("--spreadsheet writes CSV", "it was combined with --format jsonl");
-                return Err(Diagnostic::new(errors::USAGE, message, cause, "omit one of them"));
+                return Err(usage(message, cause, "omit one of them"));
             }
             _ if self.spreadsheet => Layout::Spreadsheet,
             Some(ExportFormat::Csv) => Layout::Csv,
@@ -240,15 +236,8 @@ impl Counts {
             "collections": collections, "warnings": warnings,
         });
         let row = [exported, plain_keys, collection_keys, collections].map(|n| n.to_string()).to_vec();
-        Output {
-            exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
-            notes: warnings,
-            has_changed: true,
-            ..Output::new(
-                plain,
-                json,
-                rows(&["EXPORTED", "PLAIN_KEYS", "COLLECTION_KEYS", "COLLECTIONS"], vec![row]),
-            )
-        }
+        let table = rows(&["EXPORTED", "PLAIN_KEYS", "COLLECTION_KEYS", "COLLECTIONS"], vec![row]);
+        let output = Output::new(plain, json, table).with_findings(warnings);
+        Output { has_changed: true, ..output }
     }
 }

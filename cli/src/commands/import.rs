@@ -23,7 +23,7 @@ use batcher::Batcher;
 use clap::Args;
 use client::Client;
 use duplicates::Duplicates;
-use errors::{Diagnostic, Exit};
+use errors::Diagnostic;
 use serde_json::json;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -307,16 +307,9 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
             "dry_run": self.dry_run, "warnings": warnings,
         });
         let row = [read, created, overwritten, unchanged, kept].map(|n| n.to_string()).to_vec();
-        Output {
-            has_changed: !self.dry_run && counts.written() > 0,
-            exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
-            notes: warnings,
-            ..Output::new(
-                plain,
-                json,
-                rows(&["READ", "CREATED", "OVERWRITTEN", "UNCHANGED", "KEPT"], vec![row]),
-            )
-        }
+        let table = rows(&["READ", "CREATED", "OVERWRITTEN", "UNCHANGED", "KEPT"], vec![row]);
+        let output = Output::new(plain, json, table).with_findings(warnings);
+        Output { has_changed: !self.dry_run && counts.written() > 0, ..output }
     }
 }
 

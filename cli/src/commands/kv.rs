@@ -11,6 +11,7 @@ use crate::keys::{hint, listing};
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, is_piped, print, rows, written};
 use crate::stale::StaleFlags;
+use crate::usage_error::usage;
 use crate::value_types::{text_as_bytes, with_type_hint};
 use clap::Args;
 use client::{Client, Condition, Data, Entry, Error, Stale, Ttl, Value};
@@ -158,7 +159,7 @@ fn plain(data: &Data) -> Vec<u8> {
 fn key_argument(key: Option<&str>) -> Result<&str, Diagnostic> {
     key.ok_or_else(|| {
         let fix = "add the prefix as an argument, as in '--prefix user/'; the prefix '' stands for all keys";
-        Diagnostic::new(errors::USAGE, "the prefix is missing", "--prefix was given without one", fix)
+        usage("the prefix is missing", "--prefix was given without one", fix)
     })
 }
 
@@ -223,7 +224,7 @@ impl Get {
 fn no_value(cause: &str) -> Diagnostic {
     let fix = "pass the value after the key, or pipe it in; '' is the empty value. If the value looks like a flag, \
                put all flags first and '--' before it";
-    Diagnostic::new(errors::USAGE, "the value is missing; nothing was written", cause, fix)
+    usage("the value is missing; nothing was written", cause, fix)
 }
 
 impl Put {
@@ -334,12 +335,7 @@ impl Cas {
 impl Incr {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let by = json::number(self.by.trim()).map_err(|e| {
-            Diagnostic::new(
-                errors::USAGE,
-                "the amount is not a number",
-                e,
-                "give an integer or a double: kvnode incr KEY 5",
-            )
+            usage("the amount is not a number", e, "give an integer or a double: kvnode incr KEY 5")
         })?;
         let kv = target.connect().await?;
         let sum = kv.add_on_number(&self.key, Value::encode(&by)).await;

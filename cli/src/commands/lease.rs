@@ -5,6 +5,7 @@ use crate::confirm::{confirm, has_terminal};
 use crate::keys::show::{key_line, lease_text, time_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, rows};
+use crate::usage_error::usage;
 use clap::{Args, Subcommand};
 use client::v1::{self, LeasesRequest, RevokeRequest};
 use client::{Client, Error};
@@ -125,9 +126,7 @@ fn show(collection: &str, lease: &v1::Lease) -> Output {
     );
     plain.extend(lease.keys.iter().map(|key| format!("  {}\n", key_line(key))));
     let mut json = to_json(collection, lease);
-    if let Some(object) = json.as_object_mut() {
-        object.insert("keys".to_owned(), json!(lease.keys));
-    }
+    json["keys"] = json!(lease.keys);
     Output::new(plain, json, table)
 }
 
@@ -200,12 +199,7 @@ impl Lease {
                     key_text(&other),
                     key_text(&one)
                 );
-                Err(Diagnostic::new(
-                    errors::USAGE,
-                    format!("the ID {id} is ambiguous"),
-                    cause,
-                    NAME_COLLECTION,
-                ))
+                Err(usage(format!("the ID {id} is ambiguous"), cause, NAME_COLLECTION))
             }
             (None, _) if !is_complete => Err(unlisted(format!("cannot search for the lease {id}"))),
             (None, _) => Err(Diagnostic::new(

@@ -47,9 +47,8 @@ impl Locate {
         let table =
             rows(&["SLOT", place, "NODE", "OVERLAY", ""], location.replicas.iter().map(row).collect());
         let mut json = status::location(name, &location);
-        if let (Some(collection), Some(object)) = (&self.collection, json.as_object_mut()) {
-            object
-                .extend([("key".to_owned(), json!(self.key)), ("collection".to_owned(), json!(collection))]);
+        if let Some(collection) = &self.collection {
+            (json["key"], json["collection"]) = (json!(self.key), json!(collection));
         }
         let mut output = Output::new(columns(&table), json, table);
         output.warnings.extend(outage::warning(&client).await);

@@ -8,6 +8,7 @@ use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, is_piped, print, rows, size_cell};
 use crate::stale::StaleFlags;
+use crate::usage_error::usage;
 use clap::Args;
 use client::{Client, Summary};
 use errors::{Diagnostic, Exit};
@@ -38,19 +39,18 @@ pub(crate) struct Ls {
 
 impl Ls {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
-        let usage = |message, cause, fix| Err(Diagnostic::new(errors::USAGE, message, cause, fix));
         match (&self.collection, &self.prefix) {
-            (None, None) if self.stale.is_set() => usage(
+            (None, None) if self.stale.is_set() => Err(usage(
                 "a stale read needs a collection or a prefix",
                 "only their leaders list the collections",
                 "add --collection NAME, or list the plain keys with the prefix ''",
-            ),
+            )),
             (None, None) => print(&list_collections(&target.connect().await?).await?, format),
-            (None, Some(_)) if self.revision > 0 => usage(
+            (None, Some(_)) if self.revision > 0 => Err(usage(
                 "plain keys cannot be read at a revision",
                 "only a collection keeps a history",
                 "add --collection NAME, or omit --revision",
-            ),
+            )),
             (collection, prefix) => {
                 let selection = Selection {
                     has_values: self.values,

@@ -14,6 +14,7 @@ use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
+use crate::usage_error::usage;
 use backup::{FileError, Summary};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -67,10 +68,6 @@ struct Job<'a> {
     client: Client,
     target: &'a ClientOptions,
     format: Format,
-}
-
-fn usage(message: &str, cause: &str, fix: &str) -> Diagnostic {
-    Diagnostic::new(errors::USAGE, message, cause, fix)
 }
 
 impl Restore {

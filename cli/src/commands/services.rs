@@ -9,6 +9,7 @@ mod thresholds;
 use crate::child::{Forward, Progress, Running};
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
+use crate::usage_error::usage;
 use clap::{Args, value_parser};
 use client::Error;
 use docker::Engine;
@@ -91,7 +92,7 @@ impl Register {
         };
         check_name(name).map_err(|cause| {
             let message = format!("\"{}\" is not a valid service name", key_text(name));
-            Diagnostic::new(errors::USAGE, message, cause, "choose a name such as web or mail-2")
+            usage(message, cause, "choose a name such as web or mail-2")
         })?;
         self.check_size()?;
         let (client, label, key) =
@@ -132,12 +133,7 @@ impl Register {
         if self.health.len() > CHECKS_MAX {
             let cause =
                 format!("--health is given {} times, and the limit is {CHECKS_MAX}", self.health.len());
-            return Err(Diagnostic::new(
-                errors::USAGE,
-                "there are too many checks",
-                cause,
-                "combine them behind one URL",
-            ));
+            return Err(usage("there are too many checks", cause, "combine them behind one URL"));
         }
         let checks = self
             .health
@@ -150,8 +146,7 @@ impl Register {
         };
         match value.as_bytes().len() {
             ..=DETAILS_BYTES_MAX => Ok(()),
-            bytes => Err(Diagnostic::new(
-                errors::USAGE,
+            bytes => Err(usage(
                 "the tags and metadata are too large",
                 format!("they take {bytes} bytes with the check's URL, and the limit is {DETAILS_BYTES_MAX}"),
                 "store large values under a key of their own",

@@ -4,6 +4,7 @@ mod permissions;
 
 use crate::confirm::{confirm, has_terminal};
 use crate::output::{Output, columns, rows};
+use crate::usage_error::usage;
 use auth::grant::{Access, Grant, grant_command};
 use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
 use clap::{Args, Subcommand};
@@ -191,12 +192,7 @@ fn unknown(file: &UsersFile, name: &str) -> Diagnostic {
     let names: Vec<&str> = file.users.keys().map(String::as_str).collect();
     let cause =
         format!("the file has {}", if names.is_empty() { "none".to_owned() } else { names.join(", ") });
-    Diagnostic::new(
-        errors::USAGE,
-        format!("there is no user {name}"),
-        cause,
-        "add one with 'kvnode user add'",
-    )
+    usage(format!("there is no user {name}"), cause, "add one with 'kvnode user add'")
 }
 
 /// Generates a token and stores its hash in the entry.
@@ -221,8 +217,7 @@ impl User {
     pub(super) fn run(self, env: &BTreeMap<String, String>) -> Result<Output, Diagnostic> {
         let path =
             self.file.or_else(|| env_value(env, "KVNODE_USERS").map(PathBuf::from)).ok_or_else(|| {
-                Diagnostic::new(
-                    errors::USAGE,
+                usage(
                     "no users file was given",
                     "neither --users nor KVNODE_USERS is set",
                     "pass it with --users FILE (KVNODE_USERS)",
@@ -271,8 +266,7 @@ fn add(file: &mut UsersFile, args: UserArgs) -> Result<Output, Diagnostic> {
     let UserArgs { user, certificate, .. } = args;
     let name = &user.name;
     if file.users.contains_key(name) {
-        return Err(Diagnostic::new(
-            errors::USAGE,
+        return Err(usage(
             format!("the user {name} already exists"),
             "user names must be unique",
             "choose another name, or add permissions with 'kvnode user grant'",

@@ -4,6 +4,7 @@ use crate::client_error::diagnose;
 use crate::keys::show::{item_json, key_line, value_line};
 use crate::options::ClientOptions;
 use crate::output::{Format, print_now, print_stderr};
+use crate::usage_error::usage;
 use clap::Args;
 use client::{Revision, Span};
 use errors::{Diagnostic, Exit};
@@ -40,9 +41,7 @@ fn revision_text(revision: &Revision, format: Format) -> String {
     if format == Format::Json {
         let event = |e: &client::Event| {
             let mut item = item_json(&e.item, e.item.value.is_some());
-            if let Some(object) = item.as_object_mut() {
-                object.insert("deleted".to_owned(), e.item.value.is_none().into());
-            }
+            item["deleted"] = e.item.value.is_none().into();
             item
         };
         let events: Vec<Json> = revision.events.iter().map(event).collect();
@@ -67,8 +66,7 @@ fn revision_text(revision: &Revision, format: Format) -> String {
 impl Watch {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
         let Some(name) = &self.collection else {
-            return Err(Diagnostic::new(
-                errors::USAGE,
+            return Err(usage(
                 "plain keys cannot be watched",
                 "no --collection was given, and only a collection keeps a history of its changes",
                 "write the keys with 'kvnode put KEY VALUE --collection NAME', and add the same flag here; \

@@ -50,11 +50,9 @@ fn to_json(listed: &Listed, has_values: bool) -> Json {
         Listed::Item(item) => return item_json(item, has_values),
     };
     let mut json = json!({ "key": key.key, "version": key.version, "value_bytes": key.value_bytes });
-    if let (Some(value), Some(object)) = (value, json.as_object_mut()) {
-        object.extend([
-            ("type".to_owned(), value.type_name().into()),
-            ("value".to_owned(), value_json(Some(value))),
-        ]);
+    if let Some(value) = value {
+        json["type"] = value.type_name().into();
+        json["value"] = value_json(Some(value));
     }
     with_ttl(json, key.ttl)
 }

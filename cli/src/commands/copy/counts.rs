@@ -13,8 +13,3 @@ pub(super) struct Counts {
     pub(super) collections: usize,
     pub(super) leases: usize,
 }
-
-/// "1 key", or "2 keys".
-pub(super) fn keys_text(n: usize) -> String {
-    errors::count_text(n, "key")
-}

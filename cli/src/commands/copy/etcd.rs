@@ -19,14 +19,14 @@ mod leases;
 mod mirror;
 mod pager;
 
-use super::counts::keys_text;
 use super::rings;
 use crate::options::ClientOptions;
-use crate::output::{Output, print_stderr, rows};
+use crate::output::{Output, print_stderr, rows_of};
+use crate::usage_error::usage;
 use clap::Args;
 use connection::{Connection, Login};
 use diagnostics::diverged;
-use errors::{Diagnostic, Exit};
+use errors::{Diagnostic, count_text};
 use mirror::{Mirror, Report};
 use serde_json::json;
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ impl EtcdFlags {
         if from == to {
             let cause = format!("both addresses belong to the cluster {from:x}");
             let fix = "pass the address of etcd with --from";
-            return Err(Diagnostic::new(errors::USAGE, "a ring cannot be copied into itself", cause, fix));
+            return Err(usage("a ring cannot be copied into itself", cause, fix));
         }
         let options = mirror::Options { overwrites, shows_progress: is_human_readable };
         let collection = key_space::find(&ring, &destination, self.to_collection.as_deref()).await?;
@@ -191,25 +191,14 @@ fn output(report: &Report, (from, to): (String, String), took: Duration) -> Outp
     let plain = format!(
         "copied {copied}, skipped {skipped} that had the same value, removed {removed}, applied {changed} later changes; \
          leases: {leases}\nverified {}; the revision is {revision}, and the source's {source_revision}",
-        keys_text(verified)
+        count_text(verified, "key")
     );
     let json = json!({
         "from": from, "to": to, "copied": copied, "skipped": skipped, "removed": removed, "changed": changed,
         "verified": verified, "leases": leases, "source_revision": source_revision, "revision": revision,
         "settled": is_settled, "seconds": took.as_secs_f64(), "warnings": warnings,
     });
-    let fields = [
-        ("copied", copied),
-        ("skipped", skipped),
-        ("changed", changed),
-        ("removed", removed),
-        ("verified", verified),
-    ];
-    let table = fields.iter().map(|(name, n)| vec![(*name).to_owned(), n.to_string()]).collect();
-    Output {
-        has_changed: true,
-        exit: if warnings.is_empty() { Exit::Done } else { Exit::Findings },
-        notes: warnings,
-        ..Output::new(plain, json, rows(&["WHAT", "KEYS"], table))
-    }
+    let table = rows_of(&["WHAT", "KEYS"], &json, &["copied", "skipped", "changed", "removed", "verified"]);
+    let output = Output::new(plain, json, table).with_findings(warnings);
+    Output { has_changed: true, ..output }
 }

@@ -125,11 +125,11 @@ impl KeyCopier {
         for _ in 0..TRIES_MAX {
             let present = self.to.get(&work.key).await.map_err(diagnose)?;
             let condition = match &present {
-                Some(p) if is_same(&p.value, &entry.value) && sets_expiry => Condition::Version(p.version),
-                Some(p) if is_same(&p.value, &entry.value) && may_be_applied => {
+                Some(p) if p.value == entry.value && sets_expiry => Condition::Version(p.version),
+                Some(p) if p.value == entry.value && may_be_applied => {
                     return Ok(copied(entry, p.version));
                 }
-                Some(p) if is_same(&p.value, &entry.value) => {
+                Some(p) if p.value == entry.value => {
                     return Ok(KeyOutcome::AlreadyPresent { source, destination: p.version });
                 }
                 Some(p) if self.overwrites || work.destination_version == Some(p.version) => {
@@ -142,7 +142,7 @@ impl KeyCopier {
                 Some(_) => return Ok(KeyOutcome::Differs { source }),
                 None => Condition::Absent,
             };
-            let was_present = !may_be_applied && present.is_some_and(|p| is_same(&p.value, &entry.value));
+            let was_present = !may_be_applied && present.is_some_and(|p| p.value == entry.value);
             match self.put(work, entry.value.clone(), condition).await {
                 Ok(stored) if was_present => {
                     return Ok(KeyOutcome::AlreadyPresent { source, destination: stored });
@@ -185,10 +185,6 @@ impl KeyCopier {
 fn copied(entry: &Entry, stored: u64) -> KeyOutcome {
     let bytes = u64::try_from(entry.value.as_bytes().len()).unwrap_or(u64::MAX);
     KeyOutcome::Copied { source: entry.version, destination: stored, bytes }
-}
-
-fn is_same(a: &Value, b: &Value) -> bool {
-    a.as_bytes() == b.as_bytes()
 }
 
 fn contention_error(key: &str) -> Diagnostic {

@@ -2,6 +2,7 @@
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
+use crate::usage_error::usage;
 use client::{Client, Error};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::RangeRequest;
@@ -29,7 +30,7 @@ pub(super) async fn ring_of(client: &Client, flag: &str) -> Result<String, Diagn
             let endpoint = e.detail().map_or("HOST:PORT", |detail| &detail.endpoint);
             let cause = format!("{endpoint} serves etcd's API, but not kvnode's");
             let fix = format!("write etcd:// before each address, as in --from etcd://{endpoint}");
-            return Err(Diagnostic::new(errors::USAGE, "the source is etcd, not a ring", cause, fix));
+            return Err(usage("the source is etcd, not a ring", cause, fix));
         }
         Err(e) => return Err(diagnose(e)),
     };

@@ -1,6 +1,7 @@
 //! The flags that name permissions, and how `user set`, `grant` and `revoke` change a user's.
 
-use crate::output::{Output, rows};
+use crate::output::Output;
+use crate::usage_error::usage;
 use auth::grant::{Access, Grant, grant_command};
 use auth::users_file::UserEntry;
 use clap::builder::NonEmptyStringValueParser;
@@ -65,7 +66,7 @@ impl UserPermissions {
     fn some_grants(&self) -> Result<Vec<Grant>, Diagnostic> {
         Some(self.grants()).filter(|grants| !grants.is_empty()).ok_or_else(|| {
             let fix = "pass --read PREFIX, --write PREFIX, --monitor, --checks or --administer";
-            Diagnostic::new(errors::USAGE, "nothing was changed", "no permission was given", fix)
+            usage("nothing was changed", "no permission was given", fix)
         })
     }
 
@@ -92,8 +93,7 @@ impl UserPermissions {
         let (mut kept, revoked) = (entry.grants(), self.some_grants()?);
         if let Some(missing) = revoked.iter().find(|grant| !kept.contains(grant)) {
             let held = if kept.is_empty() { "no permissions".to_owned() } else { flags(&kept).join(", ") };
-            return Err(Diagnostic::new(
-                errors::USAGE,
+            return Err(usage(
                 format!("the user {} was not granted {missing}; nothing was changed", self.name),
                 format!("it has {held}"),
                 "revoke a permission exactly as it was granted; to narrow one, grant the narrower one first",
@@ -123,12 +123,11 @@ fn replace(entry: &mut UserEntry, grants: &[Grant]) -> Output {
     let added = flags(after.iter().filter(|grant| !before.contains(grant)));
     let removed = flags(before.iter().filter(|grant| !after.contains(grant)));
     let json = json!({ "done": true, "added": added, "removed": removed });
-    let mut output = Output::new("done", json, rows(&["DONE"], vec![vec!["yes".to_owned()]]));
+    let mut output = Output { json, ..super::done() };
     output.notes.extend(added.iter().map(|grant| format!("added {grant}")));
     output.notes.extend(removed.iter().map(|grant| format!("removed {grant}")));
     if output.notes.is_empty() {
         output.notes.push("the user already had these permissions".to_owned());
     }
-    output.has_changed = true;
     output
 }

@@ -8,6 +8,7 @@
 
 use super::connection::{ALL, Connection, kv};
 use super::diagnostics::{diverged, key_text};
+use crate::usage_error::usage;
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request as Op;
@@ -72,12 +73,7 @@ impl Destination {
             let cause =
                 format!("it does not serve {} to etcd's clients", key_text(self.collection.as_bytes()));
             let fix = "make sure that all addresses of the destination serve the same key space";
-            return Err(Diagnostic::new(
-                errors::USAGE,
-                "the destination's revision was not raised",
-                cause,
-                fix,
-            ));
+            return Err(usage("the destination's revision was not raised", cause, fix));
         }
         self.expect_revision(found)
     }

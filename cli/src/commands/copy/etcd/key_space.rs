@@ -4,6 +4,7 @@
 
 use super::connection::Connection;
 use crate::client_error::diagnose;
+use crate::usage_error::usage;
 use client::v1::LeasesRequest;
 use client::{Client, Error};
 use errors::{Diagnostic, key_text};
@@ -51,8 +52,7 @@ pub(super) async fn find(
         }
         None => "etcd's API writes to a collection that this user cannot find".to_owned(),
     };
-    Err(Diagnostic::new(
-        errors::USAGE,
+    Err(usage(
         format!(
             "the destination's key space is not \"{}\"; nothing was copied",
             key_text(expected.unwrap_or(DEFAULT))
