@@ -6,21 +6,24 @@
 //! 3. The writes to one collection have no effect on the admission to another.
 
 use super::Partition;
+use crate::context::Context;
 use messages::message::Rejection;
 use paxos::EntryPayload;
 use std::collections::BTreeMap;
 use store::collection::{Collection, CompareOperand, Op, PageBudget, Put, RangeEnd, RangeQuery, Relation};
 use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
-/// The gateways enforce the quota of this collection, because only they can tell growth from a change of health.
+/// Since peer protocol 5, the gateways enforce this collection's quota: only they can tell growth from a change of health.
 const SERVICE_REGISTRY: &[u8] = b"kvnode/registry";
 
 impl Partition {
     /// Why a quota keeps this write from being proposed now.
-    pub(crate) fn check_quota(&self, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
+    pub(crate) fn check_quota(&self, ctx: &Context, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let Action::Edit { collection: name, edit } = action else { return None };
         let collection = self.records.collections().get(name);
-        if name.as_bytes() == SERVICE_REGISTRY {
+        if name.as_bytes() == SERVICE_REGISTRY
+            && ctx.members.live_infos().all(|m| ctx.peers.protocol(m.node.id) >= 5)
+        {
             return None;
         } else if !self.log.is_serving() {
             // A new leader has yet to apply the last writes, and perhaps a new quota.

@@ -78,7 +78,7 @@ impl Replicas {
         let (size, headroom) = (action.size_bytes() + action.amplification_bytes(), self.headroom_bytes(ctx));
         if ctx.is_sidelined(&p.log) {
             return Some(Rejection::Busy);
-        } else if let Some(rejection) = p.check_quota(seq, action) {
+        } else if let Some(rejection) = p.check_quota(ctx, seq, action) {
             return Some(rejection);
         }
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
