@@ -93,6 +93,9 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     let caller = authenticate(api, head, &params)?;
     let is_keys = matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_) | Endpoint::Txn);
     let collection = if is_keys { &api.info().settings.consul_collection } else { REGISTRY };
+    if params.index > 0 {
+        api.account().set_deadline(params.wait);
+    }
     api.account().charge_to_user(&caller);
     api.account().charge_to_collection(&Key::new(collection.as_bytes()));
     let (keyspace, datacenter) =

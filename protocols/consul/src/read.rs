@@ -103,7 +103,12 @@ async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
 /// Waits until a response may be rendered from `bytes` of the catalog. That needs no operation, for which its user would take turns.
 pub(crate) async fn await_turn(api: &Api, bytes: usize) -> Result<(), Error> {
     if bytes > offload::INLINE_PARSE_BYTES_MAX {
-        let _slot = api.account().enter(Work::Page, true).await?;
+        let _slot = loop {
+            match api.account().enter(Work::Page, true).await {
+                Err(_) if api.account().may_wait_again() => {}
+                slot => break slot?,
+            }
+        };
         tokio::task::yield_now().await;
         offload::charge(bytes).await;
     }

@@ -3,7 +3,7 @@
 //! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
 //! automatically.
 
-use errors::{Diagnostic, NODE_BUSY, UNAUTHENTICATED};
+use errors::{Diagnostic, MEMORY_FULL, NODE_BUSY, QUOTA_EXCEEDED, UNAUTHENTICATED};
 use messages::Failure;
 use proto::error::ApiError;
 use runtime::handle::HandleError;
@@ -92,10 +92,11 @@ pub(super) fn to_status(error: CollectionError) -> Status {
             Status::unauthenticated(INVALID_TOKEN)
         }
         CollectionError::Closed(HandleError::Refused(_)) => Status::permission_denied(DENIED),
-        CollectionError::Closed(HandleError::OverBudget(r)) if r.code == NODE_BUSY => {
-            Status::resource_exhausted(BUSY)
-        }
-        CollectionError::Closed(HandleError::OverBudget(r)) => over_budget(*r),
+        CollectionError::Closed(HandleError::OverBudget(r)) => match r.code {
+            code if code == NODE_BUSY => Status::resource_exhausted(BUSY),
+            code if code == QUOTA_EXCEEDED || code == MEMORY_FULL => Status::resource_exhausted(FULL),
+            _ => over_budget(*r),
+        },
         CollectionError::Closed(HandleError::NotSubmitted) => Status::unavailable(NOT_SERVING),
         CollectionError::Closed(HandleError::NotAnswered) => Status::unavailable(LOST),
         CollectionError::ResponseTooLarge => Status::resource_exhausted(

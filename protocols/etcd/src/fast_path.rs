@@ -22,7 +22,8 @@ use runtime::event_loop::CoreHandle;
 use runtime::handle::HandleError;
 use runtime::{offload, task};
 use service::collections::{
-    CollectionError, edit_result, first_page, needs_slot, page_result, query_request, read_only_txn,
+    CollectionError, edit_result, first_page, needs_admission, needs_slot, page_result, query_request,
+    read_only_txn,
 };
 use std::sync::Arc;
 use store::StoreError;
@@ -135,7 +136,7 @@ impl EtcdCall<'_> {
         let read_only = read_only_txn(&edit)
             .map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.context.caller.clone()));
         match self.context.caller.authorize_edit(&collection, &edit) {
-            Ok(leases) if leases.is_empty() => {}
+            Ok(leases) if leases.is_empty() && !needs_admission(&collection) => {}
             Ok(_) => return self.change_after_lease_check(PreparedEdit { edit, respond: answer }),
             Err(report) => return self.refuse(report),
         }
@@ -167,7 +168,7 @@ impl EtcdCall<'_> {
         });
     }
 
-    /// Whether the caller may make the edit depends on the keys of its leases, which have to be read first.
+    /// Whether the caller may make the edit depends on the keys of its leases or on the registry, which have to be read first.
     fn change_after_lease_check<T: Message + 'static>(self, change: PreparedEdit<T>) {
         let EtcdCall { endpoint, key_space, identity, context, mut responder, .. } = self;
         let (etcd, PreparedEdit { edit, respond }) =
@@ -194,6 +195,7 @@ impl EtcdCall<'_> {
         let (caller, collection) = (self.context.caller.clone(), self.key_space.collection.clone());
         let query = first_page(range.clone());
         let slot = if needs_slot(&query) {
+            self.responder.account().set_deadline(self.context.timeout.unwrap_or_default());
             self.responder.account().charge_to_collection(&collection);
             self.responder.account().try_enter(Work::Page, staleness.is_some())
         } else {

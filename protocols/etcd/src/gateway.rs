@@ -26,6 +26,8 @@ use std::io;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+/// The longest body of a client that has not logged in.
+const LOGIN_BYTES_MAX: usize = 8 << 10;
 const STREAM_FORMAT: StreamFormat = StreamFormat {
     envelope: [r#"{"result":"#, "}\n"],
     error_line: |_, status| format!("{}\n", error_json(status, true)),
@@ -134,7 +136,10 @@ impl JsonGateway {
         }
         let answered = async {
             // The largest message fits, in base64.
-            let bytes_max = etcd.message_bytes_max() / 2 * 3;
+            let mut bytes_max = etcd.message_bytes_max() / 2 * 3;
+            if etcd.api.info().access.has_users() && !etcd.api.handle().caller().is_user() {
+                bytes_max = LOGIN_BYTES_MAX;
+            }
             let body = request.body_mut().read_to_end(bytes_max).await.map_err(|error| match error {
                 BodyError::Late => Status::deadline_exceeded("timed out reading the request body"),
                 BodyError::TooLong(_) | BodyError::Broken(_) => Status::invalid_argument(error.to_string()),

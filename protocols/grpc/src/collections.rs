@@ -4,6 +4,7 @@
 //! another node, or not at all, because undelivered revisions were compacted.
 
 use super::kv::malformed;
+use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -12,19 +13,19 @@ use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
 };
 use proto::error::ApiError;
+use proto::framing::framed;
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use proto::v1::set_quota_request::Quota;
 use ring::RingId;
-use runtime::budget::Class;
+use runtime::budget::{Account, Class};
 use runtime::{offload, task, value_trees};
 use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
 use service::error::{closed, collection_error};
-use store::collection::Txn;
+use store::collection::{RevisionEvents, Txn};
 use store::{CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
 /// How often an idle watch reports its revision.
@@ -164,7 +165,7 @@ impl Service for GrpcApi {
         Ok(Response::new(self.release_lock(r.into_inner()).await?))
     }
 
-    type WatchStream = ReceiverStream<Result<v1::WatchResponse, Status>>;
+    type WatchStream = tokio_stream::Empty<Result<v1::WatchResponse, Status>>;
 
     async fn watch(&self, r: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let r = r.into_inner();
@@ -189,7 +190,7 @@ impl Service for GrpcApi {
             };
             last.send(Err(end.into()));
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(encoded_stream::response(stream))
     }
 
     async fn compact(&self, r: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
@@ -250,16 +251,15 @@ impl GrpcApi {
         mut watch: Watch,
         name: &Key,
         ring: Option<RingId>,
-        responses: &mpsc::Sender<Result<v1::WatchResponse, Status>>,
+        responses: &mpsc::Sender<Result<Encoded, Status>>,
     ) -> ApiError {
-        // tonic's buffer keeps the size of the longest message until the stream ends.
-        let mut buffer = self.account().grant(Class::Responses);
+        let small = |message| Ok((framed(&message), self.account().grant(Class::Responses)));
         let gone = || closed(runtime::handle::HandleError::NotSubmitted);
         let progress =
             |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
         let first =
             v1::WatchResponse { ring: ring.map(|r| r.to_string()).unwrap_or_default(), ..progress(&watch) };
-        if responses.send(Ok(first)).await.is_err() {
+        if responses.send(small(first)).await.is_err() {
             return gone();
         }
         loop {
@@ -285,29 +285,37 @@ impl GrpcApi {
                     if let Err(refused) = watch.check_permission() {
                         return closed(refused);
                     }
-                    if responses.send(Ok(progress(&watch))).await.is_err() {
+                    if responses.send(small(progress(&watch))).await.is_err() {
                         return gone();
                     }
                     continue;
                 }
             };
-            for revision in next.revisions {
+            let count = next.revisions.len();
+            for (number, revision) in (1..).zip(next.revisions) {
                 let Ok(place) = responses.reserve().await else { return gone() };
-                let bytes = revision.size_bytes();
-                let convert = move || {
-                    let granted =
-                        buffer.resize(buffer.bytes().max(bytes + value_trees::revision_bytes(&revision)));
-                    (granted.map(|()| revision_to_wire(&revision)), buffer)
-                };
-                let built;
-                (built, buffer) = offload::convert_if_large(self.account(), bytes, convert).await;
-                match built {
-                    Ok(built) => place.send(Ok(built)),
+                if number == count {
+                    // Otherwise the largest value would need its memory twice.
+                    watch.release_batch();
+                }
+                match encode_revision(self.account(), revision).await {
+                    Ok(encoded) => place.send(Ok(encoded)),
                     Err(report) => return report.into(),
                 }
             }
         }
     }
+}
+
+async fn encode_revision(account: &Account, revision: RevisionEvents) -> Result<Encoded, Diagnostic> {
+    let mut grant = account.reserve(Class::Responses, revision.size_bytes())?;
+    offload::convert_if_large(account, grant.bytes(), move || {
+        grant.resize(grant.bytes() + value_trees::revision_bytes(&revision))?;
+        let message = framed(&revision_to_wire(&revision));
+        grant.force(message.len());
+        Ok((message, grant))
+    })
+    .await
 }
 
 fn ring_changed(old: RingId, new: RingId) -> ApiError {

@@ -67,7 +67,9 @@ impl GrpcService {
 
     fn call(&self, api: GrpcApi, request: Request<Body>) -> ResponseFuture {
         let (answer, limit) = ((self.handler)(api, request), self.message_bytes_max);
-        Box::pin(async move { answer.await.map(|response| explain_size_error(response, limit)) })
+        Box::pin(async move {
+            answer.await.map(|response| explain_size_error(crate::encoded_stream::install(response), limit))
+        })
     }
 }
 

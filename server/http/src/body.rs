@@ -99,7 +99,7 @@ impl ClientBody {
     /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one offloads the call.
     pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
         let (mut bytes, mut data, began) = (Vec::new(), Bytes::new(), Instant::now());
-        self.account.charge_to_plain_keys();
+
         loop {
             // All that is announced is paid for at once. Otherwise concurrent uploads take each other's memory, and all fail halfway.
             let needed = self.announced_bytes.max(bytes.len() + data.len());
@@ -107,12 +107,14 @@ impl ClientBody {
                 return Err(BodyError::TooLong(bytes_max));
             } else if needed > bytes.capacity() {
                 let capacity = needed.max(bytes.len() + bytes.len() / 2);
+                if offload::is_large(capacity) {
+                    self.account.charge_to_uploads();
+                    reclaim_freed_blocks();
+                }
                 self.account
                     .hold(Class::Requests, capacity - bytes.capacity())
                     .map_err(BodyError::OverBudget)?;
-                if offload::is_large(capacity) {
-                    reclaim_freed_blocks();
-                }
+
                 bytes.reserve_exact(capacity - bytes.len());
             }
             bytes.extend_from_slice(&core::mem::take(&mut data));

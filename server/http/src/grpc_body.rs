@@ -53,7 +53,7 @@ impl GrpcRequestBody {
             bytes += message_cost(length);
             self.buffer_bytes = self.buffer_bytes.max(length.min(bytes));
             if is_large(length) {
-                self.body.account.charge_to_plain_keys();
+                self.body.account.charge_to_uploads();
                 reclaim_freed_blocks();
             }
         });

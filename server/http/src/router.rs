@@ -111,6 +111,7 @@ impl Router {
         let (protocol, route) = self.find(request.uri().path());
         let deadline =
             deadline::from_headers(request.headers()).filter(|_| route.has_deadline).map(|limit| {
+                account.set_deadline(limit);
                 // Other clients would take gRPC's error, whose HTTP status is 200, for a success.
                 let late =
                     || error_response(protocol, request.uri().path(), deadline_exceeded(limit).diagnostic());

@@ -37,11 +37,12 @@ struct Cost {
     bytes: usize,
     /// The most that it may convert on the current thread.
     bytes_max: usize,
+    is_offloaded: bool,
 }
 
 thread_local! {
     /// Work outside of a call is never offloaded.
-    static COST: Cell<Cost> = const { Cell::new(Cost { bytes: 0, bytes_max: usize::MAX }) };
+    static COST: Cell<Cost> = const { Cell::new(Cost { bytes: 0, bytes_max: usize::MAX, is_offloaded: false }) };
 }
 
 /// Whether the call is too large for the current thread. Any of its sub-futures may have pushed it over the threshold.
@@ -126,15 +127,19 @@ pub async fn convert<T: Send + 'static>(
     runtime: &Handle,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
+    if COST.get().is_offloaded {
+        // A call that waited for a second slot would need the first again to take it.
+        return work();
+    }
     let slot = account.wait_for(Work::Conversion, false).await;
     let task = runtime.spawn_blocking(move || {
         reclaim_freed_blocks();
         let output = work();
         trim();
-        // The slot outlasts the task, so that the next one finds this thread idle.
-        (output, slot)
+        drop(slot);
+        output
     });
-    join(task).await.0
+    join(task).await
 }
 
 /// Encodes or decodes `bytes`, on a blocking thread if that is large.
@@ -182,7 +187,7 @@ pub async fn run_call<T: Send + 'static>(
     inline_bytes_max: usize,
     mut call: Call<T>,
 ) -> T {
-    let mut cost = Cost { bytes: 0, bytes_max: inline_bytes_max };
+    let mut cost = Cost { bytes: 0, bytes_max: inline_bytes_max, is_offloaded: false };
     let mut polled = poll_fn(|context| match poll_counted(&mut call, &mut cost, context.waker()) {
         Poll::Pending if cost.bytes <= inline_bytes_max => Poll::Pending,
         polled @ (Poll::Pending | Poll::Ready(_)) => Poll::Ready(polled),
@@ -192,7 +197,7 @@ pub async fn run_call<T: Send + 'static>(
         return output;
     }
     let wakeup = Arc::<Wakeup>::default();
-    cost.bytes_max = usize::MAX;
+    (cost.bytes_max, cost.is_offloaded) = (usize::MAX, true);
     loop {
         let waker = Waker::from(Arc::clone(&wakeup));
         let poll = move || (poll_counted(&mut call, &mut cost, &waker), call);
@@ -225,15 +230,19 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_small_node_converts_two_large_calls_at_a_time_and_all_finish() {
         static NOW: AtomicUsize = AtomicUsize::new(0);
-        async fn part() {
+        async fn part(account: Account) {
             charge(LARGE_BYTES + 1).await;
+            convert(&account, &Handle::current(), || ()).await;
             assert!(NOW.fetch_add(1, Ordering::SeqCst) < 2);
             std::thread::sleep(Duration::from_millis(2));
             NOW.fetch_sub(1, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let account = Account::with_limit(64 << 20);
-        let call = || Box::pin(async { tokio::join!(part(), part(), part()) });
+        let call = || {
+            let parts = (part(account.clone()), part(account.clone()));
+            Box::pin(async { tokio::join!(parts.0, parts.1) })
+        };
         let calls = (0..20).map(|_| run_call(account.clone(), Handle::current(), LARGE_BYTES, call()));
         assert_eq!(JoinSet::from_iter(calls).join_all().await.len(), 20);
     }

@@ -15,6 +15,7 @@ mod slots;
 mod stale;
 mod watch;
 
+pub use access::needs_admission;
 pub use changes::WatchBatch;
 pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};

@@ -1,6 +1,6 @@
 //! What one call, and one connection, have taken from the budget.
 
-use super::tenant::{PLAIN_KEYS, identity, key_space_of};
+use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
 use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{json_scan, value_trees};
 use auth::Caller;
@@ -116,6 +116,8 @@ struct CallState {
     held: [usize; Class::ALL.len()],
     /// The time spent in queues since the call's last operation.
     waited: Duration,
+    /// What is left of the client's own deadline for such waits.
+    patience: Duration,
     builds_value_trees: bool,
 }
 
@@ -237,6 +239,11 @@ impl Account {
         self.update_tenant(|tenant| tenant.key_space = tenant.key_space.max(PLAIN_KEYS));
     }
 
+    /// Charges the call to its user's uploads, unless its keys are known.
+    pub fn charge_to_uploads(&self) {
+        self.update_tenant(|tenant| tenant.key_space = tenant.key_space.max(UPLOADS));
+    }
+
     /// Charges the call to the keys of a request. Returns its tenant, and how much of its deadline has passed in queues.
     #[inline]
     pub(crate) fn begin_operation(&self, request: &Request) -> (Option<Tenant>, Duration) {
@@ -325,6 +332,18 @@ impl Account {
         slot
     }
 
+    /// Lets the call wait for slots until the deadline that its client has set, if that is later than the node's.
+    pub fn set_deadline(&self, timeout: Duration) {
+        self.0.state.lock().patience = timeout;
+    }
+
+    /// After [`Account::enter`] has failed: whether the client's deadline leaves time for another attempt.
+    pub fn may_wait_again(&self) -> bool {
+        let (state, deadline) = (&mut *self.0.state.lock(), self.budget().limits().operation_deadline);
+        (state.patience, state.waited) = (state.patience.saturating_sub(wait_max(deadline)), Duration::ZERO);
+        state.patience >= deadline
+    }
+
     /// A slot, if one is free.
     pub fn try_enter(&self, work: Work, is_stale: bool) -> Option<Slot> {
         let polled =
@@ -342,11 +361,8 @@ impl Account {
             Diagnostic::new(
                 errors::NODE_BUSY,
                 format!("the node is busy with other {}", work.row(limits.memory_bytes).name),
-                format!(
-                    "this call has waited for {}, which is half of --operation-deadline",
-                    duration_text(wait_max)
-                ),
-                "retry with backoff and less concurrency, or at another node",
+                format!("this call has waited for at least {}", duration_text(wait_max)),
+                "retry with backoff and less concurrency, at another node, or with a longer deadline",
             )
         })
     }

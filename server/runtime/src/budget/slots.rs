@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Permission for one piece of work, until it is dropped.
 #[derive(Debug, Default)]
 pub struct Slot {
-    _permits: [Option<OwnedSemaphorePermit>; 3],
+    _permits: [Option<OwnedSemaphorePermit>; 4],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -24,6 +24,8 @@ enum Queue {
     Own(Tenant),
     /// Its right to one of the reserved slots.
     First(Tenant),
+    /// A user's share of those.
+    User(u64),
     Reserved,
     Shared,
 }
@@ -58,12 +60,19 @@ impl SlotPools {
         let take =
             async |queue, slots| self.semaphore((work, is_stale, queue), slots).acquire_owned().await.ok();
         let own = take(Queue::Own(tenant), tenant_slots).await;
-        let reserved =
-            async { (take(Queue::First(tenant), 1).await, take(Queue::Reserved, node_slots / 2).await) };
+        let reserved = async {
+            let first = take(Queue::First(tenant), 1).await;
+            let user = if tenant.user == 0 {
+                None
+            } else {
+                take(Queue::User(tenant.user), node_slots.div_ceil(4)).await
+            };
+            (take(Queue::Reserved, node_slots / 2).await, user, first)
+        };
         tokio::select! {
             biased;
-            shared = take(Queue::Shared, node_slots / 2) => Slot { _permits: [shared, own, None] },
-            (first, reserved) = reserved => Slot { _permits: [reserved, first, own] },
+            shared = take(Queue::Shared, node_slots / 2) => Slot { _permits: [shared, own, None, None] },
+            (reserved, user, first) = reserved => Slot { _permits: [reserved, user, first, own] },
         }
     }
 }

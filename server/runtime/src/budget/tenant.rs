@@ -15,11 +15,13 @@ use store::Key;
 pub struct Tenant {
     /// Zero without a users file, and before a call is authenticated.
     pub(crate) user: u64,
-    /// [`PLAIN_KEYS`] or a collection. Zero until the call names any keys.
+    /// [`UPLOADS`], [`PLAIN_KEYS`] or a collection. Zero until the call names any keys.
     pub(crate) key_space: u64,
 }
 
-pub(super) const PLAIN_KEYS: u64 = 1;
+/// Large requests that are still arriving, and may be for any keys.
+pub(super) const UPLOADS: u64 = 1;
+pub(super) const PLAIN_KEYS: u64 = 2;
 
 /// The identity of a user or a collection. The hash is keyed, so that no client can choose a name that has another's identity.
 pub(super) fn identity(name: &[u8]) -> u64 {

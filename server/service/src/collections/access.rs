@@ -24,6 +24,11 @@ fn refused(report: Diagnostic) -> HandleError {
     HandleError::Refused(Box::new(report))
 }
 
+/// Whether the edits of a collection must pass through [`Collections::edit`], because gateways enforce its quota.
+pub fn needs_admission(collection: &Key) -> bool {
+    collection.as_bytes() == REGISTRY.as_bytes()
+}
+
 impl Collections {
     fn check(&self, permission: Permission<'_>) -> Result<(), HandleError> {
         self.handle.caller().authorize(permission).map_err(refused)
@@ -77,7 +82,7 @@ impl Collections {
         edit: CollectionEdit,
     ) -> Result<Reply, CollectionError> {
         let leases = self.handle.caller().authorize_edit(collection, &edit).map_err(refused)?;
-        if collection.as_bytes() == REGISTRY.as_bytes()
+        if needs_admission(collection)
             && !self.handle.caller().is_node()
             && !edit.is_allowed_when_full()
             && let Some(catalog) = &self.catalog

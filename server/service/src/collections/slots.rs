@@ -27,13 +27,17 @@ impl Collections {
     /// Waits for a slot for reading a collection.
     pub async fn enter(&self, work: Work, collection: &Key) -> Result<Slot, CollectionError> {
         self.account().charge_to_collection(collection);
-        let busy = match self.account().enter(work, self.staleness.is_some()).await {
-            Ok(slot) => return Ok(slot),
-            Err(busy) => busy,
-        };
-        // The reads ahead may be waiting for a quorum. A small read in the rest of the deadline shows whether that is the cause.
-        Box::pin(self.on_behalf_of(Caller::default()).revision(collection)).await?;
-        Err(HandleError::over_budget(busy).into())
+        loop {
+            let busy = match self.account().enter(work, self.staleness.is_some()).await {
+                Ok(slot) => return Ok(slot),
+                Err(busy) => busy,
+            };
+            // The reads ahead may be waiting for a quorum. A small read in the rest of the deadline shows whether that is the cause.
+            Box::pin(self.on_behalf_of(Caller::default()).revision(collection)).await?;
+            if !self.account().may_wait_again() {
+                return Err(HandleError::over_budget(busy).into());
+            }
+        }
     }
 
     /// A slot for the collection that was read last, if one is free.

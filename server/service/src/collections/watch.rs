@@ -129,7 +129,7 @@ impl Watch {
     ///
     /// Undelivered revisions were compacted or do not fit into memory, or this node is stopping. Each ends the watch.
     pub async fn next(&mut self) -> Result<WatchBatch, CollectionError> {
-        self.batch_grants = Vec::new();
+        self.release_batch();
         loop {
             let batch = match self.drain_buffer() {
                 Some(WatchBatch { revisions, up_to }) if revisions.is_empty() => {
@@ -146,6 +146,11 @@ impl Watch {
                 return Ok(batch);
             }
         }
+    }
+
+    /// Stops counting the last batch, which the caller has dropped or counts itself.
+    pub fn release_batch(&mut self) {
+        self.batch_grants = Vec::new();
     }
 
     /// Drains the buffer, subscribing to the hub if necessary. Returns `None` if the watch is behind the hub.
@@ -169,8 +174,7 @@ impl Watch {
         let read = self.collections.history(&self.name, self.cursor.after(), self.include_previous).await?;
         let revisions: Vec<_> = read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
         let bytes = revisions.iter().map(RevisionEvents::size_bytes).sum();
-        let grant =
-            self.mailbox.account.reserve(Class::Responses, bytes).map_err(HandleError::over_budget)?;
+        let grant = self.mailbox.account.reserve(Class::Events, bytes).map_err(HandleError::over_budget)?;
         self.batch_grants = vec![grant.attach_to(Bytes::new())];
         Ok(WatchBatch { revisions, ..read })
     }

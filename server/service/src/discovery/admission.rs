@@ -120,5 +120,5 @@ impl Room {
 }
 
 fn refused(report: Diagnostic) -> CollectionError {
-    HandleError::Refused(Box::new(report)).into()
+    HandleError::over_budget(report).into()
 }
