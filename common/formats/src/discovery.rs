@@ -9,6 +9,7 @@ mod details;
 pub mod instance;
 pub mod records;
 pub mod registry;
+pub mod representatives;
 pub mod table;
 pub mod usage;
 

@@ -25,6 +25,14 @@ impl<I: Iterator<Item: Serialize> + Clone> Serialize for List<I> {
     }
 }
 
+/// The approximate size of the part of the catalog from which a response is rendered.
+pub(crate) fn size_bytes(selection: &Selection, view: &View) -> usize {
+    match facet(&selection.scope) {
+        Some(facet) => view.instances_with(Some(&facet)).iter().map(|i| i.size_bytes()).sum(),
+        None => view.size_bytes(selection.service()),
+    }
+}
+
 pub(crate) fn render(
     selection: &Selection,
     view: &View,
@@ -74,15 +82,15 @@ pub(crate) fn render(
 /// Every watcher of the catalog asks for this after each change, so it builds no instances.
 fn tags_by_service<'a>(view: &'a View, params: &Params) -> BTreeMap<&'a str, BTreeSet<&'a String>> {
     let mut services: BTreeMap<&str, BTreeSet<&String>> = BTreeMap::new();
-    for (name, service) in view.snapshot.services().filter(|_| params.node_meta.is_empty()) {
-        services
-            .entry(name)
-            .or_default()
-            .extend(service.entries().flat_map(|entry| &entry.stored.record.tags));
+    for entry in view.snapshot.one_per_tags.iter().filter(|_| params.node_meta.is_empty()) {
+        services.entry(&entry.service).or_default().extend(&entry.stored.record.tags);
     }
-    for instance in
-        view.registry.instances().filter(|i| !i.needs_entry() && has_node_meta(&i.machine, params))
-    {
+    let registered: Vec<_> = if params.node_meta.is_empty() {
+        view.registry.one_per_tags.iter().collect()
+    } else {
+        view.registry.instances().filter(|i| !i.needs_entry() && has_node_meta(&i.machine, params)).collect()
+    };
+    for instance in registered {
         services.entry(&instance.service().name).or_default().extend(&instance.service().tags);
     }
     services
@@ -97,6 +105,7 @@ fn has_node_meta(machine: &Machine, params: &Params) -> bool {
 fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Instance>> {
     let mut instances = match &selection.scope {
         _ if selection.form == Form::ServiceTags => Vec::new(),
+        Scope::All if selection.form == Form::Nodes => view.one_per_machine(),
         Scope::All | Scope::State(_) | Scope::Node(_) => {
             view.instances_with(facet(&selection.scope).as_ref())
         }

@@ -153,7 +153,7 @@ async fn answer_from_catalog(
     selection.authorize(caller)?;
     let (view, index) = read::read(api, caller, selection, params).await?;
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
-    read::await_turn(api, view.size_bytes(selection.service())).await?;
+    read::await_turn(api, catalog::size_bytes(selection, &view)).await?;
     let mut response = catalog::render(selection, &view, &api.info().settings.discovery.datacenter, params)?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
     response::add_catalog_headers(&mut response, view.age, params);

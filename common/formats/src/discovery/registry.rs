@@ -13,6 +13,7 @@ use super::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, Marker, NodeRecord, ProbeRecord, Report, ServiceRecord, Status,
     decode, encode, truncate_output,
 };
+use super::representatives::Representatives;
 use super::table::{Space, Table, record_bytes};
 use super::usage::Usage;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -63,6 +64,10 @@ pub struct Registry {
     pub instance_usage: Usage,
     /// The size of all keys with the prefix of reports, valid or not.
     pub report_usage: Usage,
+    /// One instance for each name and list of tags. Reports that need an entry are left out.
+    pub one_per_tags: Representatives<Instance>,
+    /// Likewise, one for each machine.
+    pub one_per_machine: Representatives<Instance>,
     reports: Table<Report>,
     /// The id of an instance or a node, with the ID of each of its checks.
     check_ids: RedBlackTreeSetSync<(Id, String)>,
@@ -92,6 +97,8 @@ impl Registry {
             runners: Table::new(),
             instance_usage: Usage::default(),
             report_usage: Usage::default(),
+            one_per_tags: Representatives::default(),
+            one_per_machine: Representatives::default(),
             reports: Table::new(),
             check_ids: RedBlackTreeSetSync::new_sync(),
             machines: RedBlackTreeMapSync::new_sync(),
@@ -347,19 +354,29 @@ impl Registry {
         self.list(&stored.record.name, (Origin::Http, id.clone()), Some(instance));
     }
 
+    fn index(&mut self, position: &(Origin, Id), instance: &Arc<Instance>, is_present: bool) {
+        for facet in failures(&instance.checks).chain([Facet::Node(instance.machine.name.clone())]) {
+            if is_present {
+                self.by_facet.insert_mut((facet, position.clone()), Arc::clone(instance));
+            } else {
+                self.by_facet.remove_mut(&(facet, position.clone()));
+            }
+        }
+        let id = (instance.origin == Origin::Http, &position.1.node, &position.1.local);
+        let value = (is_present && !instance.needs_entry()).then_some(instance);
+        self.one_per_tags.set((&instance.service().name, &instance.service().tags), id, value);
+        self.one_per_machine.set(&instance.machine.name, id, value);
+    }
+
     /// Adds, replaces or removes an instance of a service.
     fn list(&mut self, name: &str, position: (Origin, Id), instance: Option<Instance>) {
         let name = name.to_ascii_lowercase();
         let mut group = self.groups.get(&name).cloned().unwrap_or_default();
-        let keys = |instance: &Instance| {
-            let facets = failures(&instance.checks).chain([Facet::Node(instance.machine.name.clone())]);
-            Vec::from_iter(facets.map(|facet| (facet, position.clone())))
-        };
-        for key in group.instances.get(&position).into_iter().flat_map(|old| keys(old)) {
-            self.by_facet.remove_mut(&key);
+        if let Some(old) = group.instances.get(&position) {
+            self.index(&position, old, false);
         }
         if let Some(instance) = instance.map(Arc::new) {
-            keys(&instance).into_iter().for_each(|key| self.by_facet.insert_mut(key, Arc::clone(&instance)));
+            self.index(&position, &instance, true);
             group.instances.insert_mut(position, instance);
         } else {
             group.instances.remove_mut(&position);
@@ -501,6 +518,10 @@ mod tests {
             prop_assert!(loaded.instances().filter(|i| is_critical(&i.checks)).eq(followed.instances_with(&critical)));
             let failing = loaded.machines(None).into_iter().filter(|machine| is_critical(&machine.checks));
             prop_assert!(failing.eq(followed.machines(Some(&critical))));
+            let machines: BTreeSet<_> = loaded.instances().filter(|i| !i.needs_entry()).map(|i| &i.machine.name).collect();
+            prop_assert_eq!(followed.one_per_machine.iter().count(), machines.len());
+            let names: BTreeSet<_> = loaded.instances().filter(|i| !i.needs_entry()).map(|i| &i.service().name).collect();
+            prop_assert_eq!(BTreeSet::from_iter(followed.one_per_tags.iter().map(|i| &i.service().name)), names);
             prop_assert_eq!(loaded.size_bytes(), followed.size_bytes());
             prop_assert_eq!((loaded.instance_usage, loaded.report_usage), (followed.instance_usage, followed.report_usage));
         }

@@ -10,6 +10,7 @@
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
 use formats::discovery::instance::Instance;
+use formats::discovery::representatives::Representatives;
 use formats::discovery::table::Stored;
 use formats::discovery::{Details, instance_of};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -85,6 +86,9 @@ impl Service {
 /// All services at one revision of the collection.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
+    /// One entry for each name and list of tags.
+    pub one_per_tags: Representatives<Entry>,
+    pub(super) one_per_ip: Representatives<Entry>,
     revision: u64,
     services: RedBlackTreeMapSync<String, Service>,
     by_ip: RedBlackTreeMapSync<(IpAddr, String), Arc<Entry>>,
@@ -103,6 +107,8 @@ impl Snapshot {
     /// An empty snapshot that holds `bytes_max` and its reserve.
     pub fn new(revision: u64, bytes_max: usize) -> Snapshot {
         Snapshot {
+            one_per_tags: Representatives::default(),
+            one_per_ip: Representatives::default(),
             revision,
             services: RedBlackTreeMapSync::new_sync(),
             by_ip: RedBlackTreeMapSync::new_sync(),
@@ -207,6 +213,8 @@ impl Snapshot {
         if let Some(old) = service.instances.get(&position) {
             service.size_bytes -= old.stored.size_bytes;
             self.size_bytes -= old.stored.size_bytes;
+            self.one_per_tags.set((name, &old.stored.record.tags), key, None);
+            self.one_per_ip.set(address.ip(), key, None);
             service.instances.remove_mut(&position);
             self.by_ip.remove_mut(&ip_position);
         } else if new.is_none() {
@@ -217,6 +225,8 @@ impl Snapshot {
             let [own, total] = [service.size_bytes, self.size_bytes].map(|sum| sum + entry.stored.size_bytes);
             if total <= self.bytes_max || total + own <= self.bytes_max + self.bytes_max / 2 {
                 (service.size_bytes, self.size_bytes) = (own, total);
+                self.one_per_tags.set((name, &entry.stored.record.tags), key, Some(&entry));
+                self.one_per_ip.set(address.ip(), key, Some(&entry));
                 self.by_ip.insert_mut(ip_position, Arc::clone(&entry));
                 service.instances.insert_mut(position, entry);
             } else if self.incomplete.size() < INCOMPLETE_NAMES_MAX {

@@ -101,6 +101,12 @@ impl View {
         merge(entries.map(Entry::instance), self.registry.instances_of(&lowercase))
     }
 
+    /// At least one instance of each machine that has any.
+    pub fn one_per_machine(&self) -> Vec<Arc<Instance>> {
+        let entries = self.snapshot.one_per_ip.iter().map(|entry| Arc::new(entry.instance()));
+        entries.chain(self.registry.one_per_machine.iter().cloned()).collect()
+    }
+
     /// The instances with a facet, or all. A failing report may be replaced by its healthy entry.
     pub fn instances_with(&self, facet: Option<&Facet>) -> Vec<Arc<Instance>> {
         let registered =
