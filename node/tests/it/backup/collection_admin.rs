@@ -132,3 +132,35 @@ fn an_administrator_of_one_collection_can_operate_on_no_other() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_quota_or_node_is_a_finding_until_keys_are_deleted() {
+    let node = launch::node_with(&["--max-memory", "32MiB"]);
+    let kv = connect(&node).await;
+    let expect = |finding: &str, is_shown: bool| {
+        wait_for(finding, || {
+            let status = run(&["status", &endpoint(&node)]).1.to_string();
+            if status.contains(finding) == is_shown { Ok(()) } else { Err(status) }
+        });
+    };
+    done(&node, &["collection", "quota", "jobs", "1KiB"]);
+    kv.collection("jobs").put("a", &noise(1, 2000)).await.unwrap();
+    expect(r#"the quota is reached in \"jobs\""#, true);
+    done(&node, &["del", "a", "--collection", "jobs"]);
+    expect("the quota is reached", false);
+
+    let (value, mut keys) = (noise(1, 400_000), 0);
+    while kv.put(&format!("k{keys}"), value.clone()).await.is_ok() {
+        keys += 1;
+    }
+    expect(&format!("memory is full at {}", node.ip()), true);
+    let metrics = node.http("GET", "/metrics", &[], "").body;
+    let metric =
+        |name: &str| metrics.lines().find_map(|l| l.strip_prefix(name)?.trim().parse::<u64>().ok()).unwrap();
+    assert!(metric("kvnode_memory_data_free_bytes") < 1 << 20);
+    assert!(metric(r#"kvnode_memory_class_bytes{class="data"}"#) >= keys * 400_000);
+    for number in 0..10 {
+        kv.delete(&format!("k{number}")).await.unwrap();
+    }
+    expect("memory is full", false);
+}
