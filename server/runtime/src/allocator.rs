@@ -17,14 +17,17 @@ const SLOW_ALLOCATIONS: usize = 100;
 const SLOW_ALLOCATION_BYTES: usize = 2 << 10;
 /// Free memory is returned from this far below the limit, which leaves room for two of the largest values.
 const MARGIN_BYTES_MAX: usize = 32 << 20;
-/// How often at most a thread reads the resident size, and the inverse of the share of its time that it may spend on returning memory.
+/// How often at most an idle thread reads the resident size, and the inverse of the share of its time that it may spend on returning memory.
 const TRIM_INTERVAL: Duration = Duration::from_millis(10);
 const TRIM_PAUSE_FACTOR: u32 = 10;
 
-static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+/// It is 0 unless the process is one node.
+static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(0);
+static MEASURED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    static NEXT_TRIM: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// The earliest times for the next trim: around a large block, and otherwise.
+    static NEXT_TRIM: Cell<[Option<Instant>; 2]> = const { Cell::new([None; 2]) };
 }
 
 /// Sets the memory limit of the process.
@@ -42,18 +45,35 @@ pub fn reclaim_freed_blocks() {
 
 /// Returns the current thread's free memory to the system, if the process is near its limit.
 pub fn trim() {
-    let began = Instant::now();
-    if !IS_RESIDENT_SIZE_CHEAP || Some(began) < NEXT_TRIM.get() {
+    trim_after(NEXT_TRIM.get()[1]);
+}
+
+/// Like [`trim`], before a large block is allocated or after one was freed. It may take half of the thread's time.
+pub(crate) fn trim_soon() {
+    trim_after(NEXT_TRIM.get()[0]);
+}
+
+/// The resident size, if it was measured since the last call.
+pub(crate) fn take_resident_bytes() -> Option<usize> {
+    usize::try_from(MEASURED_BYTES.swap(0, Ordering::Relaxed)).ok().filter(|bytes| *bytes > 0)
+}
+
+fn trim_after(earliest: Option<Instant>) {
+    let (began, threshold) = (Instant::now(), TRIM_ABOVE_BYTES.load(Ordering::Relaxed));
+    if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(began) < earliest {
         return;
     }
-    let room_bytes = TRIM_ABOVE_BYTES.load(Ordering::Relaxed).saturating_sub(resident_bytes().unwrap_or(0));
-    if room_bytes == 0 {
+    let mut bytes = resident_bytes().unwrap_or(0);
+    if bytes >= threshold {
         // mimalloc collects everything before it lets an allocation fail.
         let mut block = Vec::<u8>::new();
         _ = block.try_reserve_exact(usize::MAX / 2);
         black_box(block);
+        bytes = resident_bytes().unwrap_or(0);
     }
+    MEASURED_BYTES.store(bytes, Ordering::Relaxed);
     // A node hardly grows faster than a byte in a nanosecond.
-    let pause = Duration::from_nanos(room_bytes).max(began.elapsed() * TRIM_PAUSE_FACTOR);
-    NEXT_TRIM.set(began.checked_add(pause.max(TRIM_INTERVAL)));
+    let (safe_for, cost) = (Duration::from_nanos(threshold.saturating_sub(bytes)), began.elapsed());
+    let pauses = [cost * 2, TRIM_INTERVAL.max(cost * TRIM_PAUSE_FACTOR)];
+    NEXT_TRIM.set(pauses.map(|pause| began.checked_add(pause.max(safe_for))));
 }

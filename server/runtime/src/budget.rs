@@ -120,6 +120,8 @@ pub struct Budget {
     /// These two change only under the lock of `holders`.
     classes: [AtomicUsize; Class::ALL.len()],
     overdrawn_bytes: AtomicUsize,
+    /// The resident memory that no grant explains: the data, the program, and what the allocator keeps.
+    ungranted_bytes: AtomicUsize,
     holders: Mutex<FxHashMap<Holder, usize>>,
     connections: AtomicUsize,
     slots: SlotPools,
@@ -135,6 +137,10 @@ impl Budget {
     #[inline]
     pub fn limits(&self) -> &Limits {
         self.limits.get().unwrap_or(&Limits::NONE)
+    }
+
+    pub(crate) fn set_resident_bytes(&self, bytes: usize) {
+        self.ungranted_bytes.store(bytes.saturating_sub(self.held()), Ordering::Relaxed);
     }
 
     /// Takes the core's usage. Returns the granted bytes that its writes have to leave room for.
@@ -188,15 +194,30 @@ impl Budget {
         bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
     }
 
-    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
+    /// The capacity for a call that holds `own_bytes`. While other calls hold much, it is only what the resident memory leaves of the
+    /// limit, but at least a third. So overhead reduces concurrency, but not the size of a call.
+    fn capacity_for(&self, class: Class, own_bytes: usize) -> usize {
+        let (capacity, messages) = (self.capacity(), [Class::Requests, Class::Responses]);
+        if !messages.contains(&class)
+            || messages.map(|class| self.held_by(class)).iter().sum::<usize>()
+                <= own_bytes + OVERDRAFT_BYTES_MAX
+        {
+            return capacity;
+        }
+        let ungranted_bytes = self.ungranted_bytes.load(Ordering::Relaxed);
+        self.limits().memory_bytes.saturating_sub(ungranted_bytes).clamp(capacity / 3, capacity)
+    }
+
+    /// Adds bytes if every holder's share of `capacity` or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
     fn take(
         &self,
         holders: Holders,
         class: Class,
         bytes: usize,
+        capacity: usize,
         is_forced: bool,
     ) -> Result<usize, Diagnostic> {
-        let (capacity, all) = (self.capacity(), &mut *self.holders.lock());
+        let all = &mut *self.holders.lock();
         let (held, holders) = (self.held(), holders.into_iter().flatten());
         let own = |holder| all.get(&holder).copied().unwrap_or(0);
         let share = |holder: Holder| {

@@ -7,7 +7,7 @@
 //! 1. A small call pays for an addition, not for a thread switch.
 //! 2. A call has a thread only while it has a slot of [`Work::Conversion`], and never while it waits for something else.
 
-use crate::allocator::{reclaim_freed_blocks, trim};
+use crate::allocator::{reclaim_freed_blocks, trim_soon};
 use crate::budget::{Account, Work};
 use core::cell::Cell;
 use core::future::poll_fn;
@@ -135,7 +135,7 @@ pub async fn convert<T: Send + 'static>(
     let task = runtime.spawn_blocking(move || {
         reclaim_freed_blocks();
         let output = work();
-        trim();
+        trim_soon();
         drop(slot);
         output
     });

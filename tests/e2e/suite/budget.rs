@@ -158,6 +158,13 @@ async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<
         .iter()
         .flat_map(|row| ["largest requests", "unread responses", "waiters"].map(|kind| (row, kind)))
     {
+        // A node answers on a closed HTTP/1 connection for another ten seconds.
+        let sockets = format!("/proc/{}/fd", ring.pids()[0]);
+        for _ in 0..150 {
+            if std::fs::read_dir(&sockets)?.count() > 100 {
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
         // This resets the peak.
         ring.pids().iter().try_for_each(|pid| std::fs::write(format!("/proc/{pid}/clear_refs"), "5"))?;
         let load = async {

@@ -139,7 +139,7 @@ async fn a_full_quota_or_node_is_a_finding_until_keys_are_deleted() {
     let kv = connect(&node).await;
     let expect = |finding: &str, is_shown: bool| {
         wait_for(finding, || {
-            let status = run(&["status", &endpoint(&node)]).1.to_string();
+            let status = super::run(&["status", &endpoint(&node)]).1.to_string();
             if status.contains(finding) == is_shown { Ok(()) } else { Err(status) }
         });
     };

@@ -2,7 +2,7 @@
 
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
 use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
-use crate::{json_scan, value_trees};
+use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use bytes::Bytes;
 use core::pin::pin;
@@ -18,6 +18,8 @@ use store::Key;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
+/// A grant that changes by this much stands for a large block.
+const TRIM_BYTES_MIN: usize = 1 << 20;
 /// The state of an open call, and a small request and response.
 pub(super) const CALL_BYTES: usize = 2 << 10;
 /// Calls that every connection may have open, however little memory is left.
@@ -145,8 +147,14 @@ impl Call {
     ) -> Result<(), Diagnostic> {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
         if new > old {
-            state.overdrawn +=
-                self.origin.budget.take(self.holders(state.tenant, class), class, new - old, is_forced)?;
+            let capacity = self.origin.budget.capacity_for(class, state.counted.iter().sum());
+            state.overdrawn += self.origin.budget.take(
+                self.holders(state.tenant, class),
+                class,
+                new - old,
+                capacity,
+                is_forced,
+            )?;
         } else if new < old {
             self.origin.budget.release(
                 self.holders(state.tenant, class),
@@ -156,6 +164,9 @@ impl Call {
             );
         }
         state.counted[class.index()] = state.counted[class.index()] - old + new;
+        if new.abs_diff(old) >= TRIM_BYTES_MIN {
+            allocator::trim_soon();
+        }
         Ok(())
     }
 
@@ -214,8 +225,10 @@ impl Account {
             for class in Class::ALL.iter().filter(|class| state.counted[class.index()] > 0) {
                 let bytes = state.counted[class.index()];
                 self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
-                state.overdrawn +=
-                    self.budget().take(call.holders(state.tenant, *class), *class, bytes, true).unwrap_or(0);
+                state.overdrawn += self
+                    .budget()
+                    .take(call.holders(state.tenant, *class), *class, bytes, self.budget().capacity(), true)
+                    .unwrap_or(0);
             }
         }
         Some(state.tenant)

@@ -43,6 +43,17 @@ fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
 }
 
 #[test]
+fn resident_overhead_reduces_concurrency_but_not_the_size_of_a_call() {
+    let budget = budget_of(96 * MIB);
+    for (resident, share) in [(32 * MIB, 48 * MIB), (200 * MIB, 24 * MIB)] {
+        budget.set_resident_bytes(resident);
+        assert!(call(&budget, "jobs").reserve(Class::Requests, 70 * MIB).is_ok());
+        let grants = Vec::from_iter(from_fn(|| call(&budget, "jobs").reserve(Class::Responses, MIB).ok()));
+        assert_eq!(grants.len() * MIB, share);
+    }
+}
+
+#[test]
 fn a_user_gains_little_from_many_collections_or_from_the_permissions_of_the_node() {
     let budget = budget_of(64 * MIB);
     let of_user = |number: u32| {
