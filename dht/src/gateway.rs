@@ -510,7 +510,7 @@ impl Gateway {
         let op_ids: Vec<u64> = self.pending.iter().flatten().map(|o| o.id).collect();
         for op_id in op_ids {
             let now = ctx.now;
-            let Some(result) = self.get(op_id).map(|o| o.timeout_result(now.since(o.began))) else {
+            let Some(result) = self.get(op_id).map(|o| o.timeout_result(ctx, now.since(o.began))) else {
                 continue;
             };
             self.complete(ctx, op_id, result);
@@ -566,7 +566,7 @@ impl Gateway {
             let Some(o) = self.get(op_id) else { continue };
             let waited = now.since(o.began);
             if waited >= o.timeout {
-                let result = o.timeout_result(waited);
+                let result = o.timeout_result(ctx, waited);
                 self.complete(ctx, op_id, result);
             } else if o.wake_at <= now {
                 if o.unanswered.contains(&o.attempt) {

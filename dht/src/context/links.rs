@@ -166,6 +166,10 @@ impl Links {
         self.arriving.contains_key(&(id, lane))
     }
 
+    pub(crate) fn is_reply_arriving(&self, id: NodeId) -> bool {
+        self.arriving.range((id, Lane::Replies(0))..=(id, Lane::Replies(u32::MAX))).next().is_some()
+    }
+
     /// Records that a partition's next entry for a follower waits for room.
     pub(crate) fn defer(&mut self, id: NodeId, partition: PartitionId, entry_bytes: usize) {
         if let Some(link) = self.all.get_mut(&id)

@@ -53,7 +53,7 @@ pub(super) struct PendingOperation {
 
 impl PendingOperation {
     /// The result if the gateway stops waiting now.
-    pub(super) fn timeout_result(&self, waited: Duration) -> OperationResult {
+    pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
         let is_reading = matches!(
             self.operation,
             GatewayOp::Read(_)
@@ -64,7 +64,9 @@ impl PendingOperation {
                 | GatewayOp::FollowerRead(..)
                 | GatewayOp::Backup(..)
         );
-        if self.unanswered.is_empty() && self.is_overloaded {
+        let waits_behind_replies =
+            || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
+        if self.unanswered.is_empty() && self.is_overloaded || is_reading && waits_behind_replies() {
             OperationResult::Rejected(Rejection::Overloaded)
         } else if self.unanswered.is_empty() || is_reading {
             OperationResult::Unavailable(waited)
