@@ -12,6 +12,7 @@ use bytes::Bytes;
 use messages::bounded::DecodeBudget;
 use messages::storage::WalRecord;
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
+use postcard::ser_flavors::Flavor;
 use prost::Message;
 use ring::to_u64;
 use ring::{NodeId, PartitionId};
@@ -61,12 +62,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// The chunks of a batch that are kept in encoded form. A checkpoint may add twice the size of the other records.
 const BUFFERED_CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// The approximate memory that writing these records takes: the entries and a few chunks, and a copy of the largest record.
+/// The approximate memory that writing these records takes.
 pub fn buffered_bytes(records: &[WalRecord]) -> usize {
-    let chunk_bytes =
-        |record: &WalRecord| if let WalRecord::Chunk { chunk, .. } = record { chunk.size_bytes() } else { 0 };
-    let largest = records.iter().map(|record| entry_bytes(record) + chunk_bytes(record)).max();
-    records.iter().map(entry_bytes).sum::<usize>() + largest.unwrap_or(0)
+    records.iter().map(|record| entry_bytes(record) + ENTRY_OVERHEAD_BYTES).sum()
 }
 
 fn entry_bytes(record: &WalRecord) -> usize {
@@ -77,31 +75,58 @@ fn entry_bytes(record: &WalRecord) -> usize {
 /// Encodes the records of a batch.
 pub fn encode(records: &[WalRecord]) -> EncodedBatch {
     let (mut encoded, deferred) = encode_start(records);
-    deferred.into_iter().for_each(|(chunk, _)| encoded.chunks.extend(encode_chunk(chunk)));
+    deferred.into_iter().for_each(|(chunk, _)| stream_payload(chunk, |part| encoded.chunks.extend(part)));
     encoded
 }
 
-pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Vec<u8> {
-    append_payload(chunk, Vec::with_capacity(chunk.size_bytes() + ENTRY_OVERHEAD_BYTES))
+/// Passes the encoding of a command or a chunk to `write`, in parts.
+pub(crate) fn stream_payload(value: &impl Serialize, write: impl FnMut(&[u8])) {
+    postcard::serialize_with_flavor(value, Sink(write))
+        .expect("the core's types have lengths that are known in advance");
 }
 
-/// Encodes the records of a batch, and its first chunks. The other chunks are returned with their sizes, to be encoded one at a time.
+struct Sink<F>(F);
+
+impl<F: FnMut(&[u8])> Flavor for Sink<F> {
+    type Output = ();
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        (self.0)(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
+/// Encodes the records of a batch, and its first chunks. The other chunks are returned with their sizes, to be streamed.
 pub(crate) fn encode_start(records: &[WalRecord]) -> (EncodedBatch, Vec<(&SnapshotChunk, u64)>) {
     let (mut encoded, mut deferred) = (EncodedBatch::default(), Vec::new());
     // A buffer that grows exists twice.
-    encoded.records.reserve(records.iter().map(|record| entry_bytes(record) + ENTRY_OVERHEAD_BYTES).sum());
+    encoded.records.reserve(buffered_bytes(records));
     for record in records {
         let (partition, kind) = match record {
             WalRecord::Node(node) => (0, Kind::Node(Box::new(node::encode(node)))),
             WalRecord::Log { partition, update } => (partition.0, Kind::Log(encode_update(update))),
             WalRecord::Chunk { partition, stream, chunk } => {
-                let data = encode_chunk(chunk);
-                let (bytes, checksum) = (to_u64(data.len()), crc32fast::hash(&data));
-                if deferred.is_empty() && encoded.chunks.len() + data.len() <= BUFFERED_CHUNK_BYTES_MAX {
-                    encoded.chunks.extend(data);
+                let (start, mut bytes, mut hasher) = (encoded.chunks.len(), 0, crc32fast::Hasher::new());
+                let mut measure = |part: &[u8]| {
+                    bytes += to_u64(part.len());
+                    hasher.update(part);
+                };
+                if deferred.is_empty() && start + chunk.size_bytes() <= BUFFERED_CHUNK_BYTES_MAX {
+                    stream_payload(chunk, |part| encoded.chunks.extend(part));
+                    measure(&encoded.chunks[start..]);
                 } else {
+                    stream_payload(chunk, measure);
                     deferred.push((chunk, bytes));
                 }
+                let checksum = hasher.finalize();
                 (partition.0, Kind::Chunk(schema::Chunk { stream: *stream, bytes, checksum }))
             }
             WalRecord::Checkpoint { partition, stream, snapshot, update } => {
@@ -159,10 +184,6 @@ pub fn decode(mut records: Bytes, mut chunks: &[u8]) -> Result<DecodedBatch, Dec
     Ok(decoded)
 }
 
-fn append_payload(value: &impl Serialize, bytes: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("the core's types have lengths that are known in advance")
-}
-
 fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     // Only the nesting is limited: whatever the node has stored must be read again.
     match DecodeBudget::new(usize::MAX).decode(bytes).map_err(DecodeError::Payload)? {
@@ -180,14 +201,15 @@ fn decode_ballot(ballot: schema::Ballot) -> Ballot {
 }
 
 fn encode_update(update: &LogUpdate<Command>) -> schema::LogUpdate {
-    let entries = update.entries.iter().map(|(accepted_by, entry)| schema::Entry {
-        accepted_by: (*accepted_by != update.promised).then(|| encode_ballot(*accepted_by)),
-        created_by: (entry.created_by != *accepted_by).then(|| encode_ballot(entry.created_by)),
-        payload: append_payload(
-            &entry.command,
-            Vec::with_capacity(entry.size_bytes() + ENTRY_OVERHEAD_BYTES),
-        )
-        .into(),
+    let entries = update.entries.iter().map(|(accepted_by, entry)| {
+        let fields = schema::EntryFields {
+            accepted_by: (*accepted_by != update.promised).then(|| encode_ballot(*accepted_by)),
+            created_by: (entry.created_by != *accepted_by).then(|| encode_ballot(entry.created_by)),
+            ..Default::default()
+        };
+        let mut bytes = 0;
+        stream_payload(&entry.command, |part| bytes += part.len());
+        schema::Entry { fields, source: Some((Arc::clone(entry), bytes)) }
     });
     schema::LogUpdate {
         promised: encode_ballot(update.promised),
@@ -201,7 +223,7 @@ fn encode_update(update: &LogUpdate<Command>) -> schema::LogUpdate {
 
 fn decode_update(update: schema::LogUpdate) -> Result<LogUpdate<Command>, DecodeError> {
     let promised = decode_ballot(update.promised);
-    let entries = update.entries.into_iter().map(|entry| {
+    let entries = update.entries.into_iter().map(|schema::Entry { fields: entry, .. }| {
         let accepted_by = entry.accepted_by.map_or(promised, decode_ballot);
         let created_by = entry.created_by.map_or(accepted_by, decode_ballot);
         Ok((accepted_by, Arc::new(Entry { created_by, command: decode_payload(&entry.payload)? })))

@@ -97,18 +97,18 @@ pub(crate) fn write_seal(file: &OpenFile, offset: u64) -> Result<(), Error> {
     file.write_at(offset, &sector)
 }
 
+/// Writes a frame with the bytes that `content` passes to its argument.
 pub(crate) fn write_batch(
     file: &OpenFile,
     mut offset: u64,
     header: &BatchHeader,
-    parts: impl Iterator<Item = Vec<u8>>,
+    content: impl FnOnce(&mut dyn FnMut(&[u8])),
 ) -> Result<(), Error> {
-    let mut buffer = header.encode(BATCH_STAMP);
-    for bytes in parts {
-        let mut rest = &bytes[..];
-        while !rest.is_empty() {
+    let (mut buffer, mut written) = (header.encode(BATCH_STAMP), Ok(()));
+    content(&mut |mut rest| {
+        while !rest.is_empty() && written.is_ok() {
             if buffer.len() == IO_BYTES_MAX {
-                file.write_at(offset, &buffer)?;
+                written = file.write_at(offset, &buffer);
                 offset += to_u64(buffer.len());
                 buffer.clear();
             }
@@ -119,7 +119,8 @@ pub(crate) fn write_batch(
             buffer.put_slice(part);
             rest = later;
         }
-    }
+    });
+    written?;
     buffer.resize(buffer.len().next_multiple_of(SECTOR_BYTES), 0);
     file.write_at(offset, &buffer)
 }

@@ -215,9 +215,11 @@ impl Wal {
         if self.offset + frame_bytes + SECTOR > self.active.bytes {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
-        let deferred = deferred.into_iter().map(|(chunk, _)| codec::encode_chunk(chunk));
-        let parts = [encoded.records, encoded.chunks].into_iter().chain(deferred);
-        frame::write_batch(&self.file, self.offset, &header, parts)?;
+        frame::write_batch(&self.file, self.offset, &header, |write| {
+            write(&encoded.records);
+            write(&encoded.chunks);
+            deferred.into_iter().for_each(|(chunk, _)| codec::stream_payload(chunk, &mut *write));
+        })?;
         self.refused = None;
         self.offset += frame_bytes;
         self.active.last_batch = batch.number;

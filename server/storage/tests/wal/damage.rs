@@ -88,6 +88,13 @@ fn every_overwritten_sector_is_detected_or_harmless() {
 }
 
 #[test]
+fn chunks_that_are_streamed_are_read_like_buffered_ones() {
+    let records = [10, 3 << 20, 10].map(|bytes| chunk_record(7, vec![1; bytes])).into();
+    let batches = [WriteBatch { number: 1, retain_from: 0, records }];
+    assert_eq!(outcome(&disk_with(&batches, 8192), &batches), Outcome::Harmless);
+}
+
+#[test]
 fn a_damaged_chunk_costs_only_that_chunk() {
     let records = vec![chunk_record(7, vec![1; 2000]), chunk_record(8, vec![2; 10]), log_record(vec![3])];
     let batches = [WriteBatch { number: 1, retain_from: 0, records }, BATCHES[1].clone()];
