@@ -166,8 +166,10 @@ impl Links {
         self.arriving.contains_key(&(id, lane))
     }
 
+    /// A fragment does not name the lane of a reply, which then counts as [`Lane::Other`].
     pub(crate) fn is_reply_arriving(&self, id: NodeId) -> bool {
-        self.arriving.range((id, Lane::Replies(0))..=(id, Lane::Replies(u32::MAX))).next().is_some()
+        self.is_arriving(id, Lane::Other)
+            || self.arriving.range((id, Lane::Replies(0))..=(id, Lane::Replies(u32::MAX))).next().is_some()
     }
 
     /// Records that a partition's next entry for a follower waits for room.

@@ -8,7 +8,7 @@ use crate::offload::{convert_if_large, is_large};
 use bytes::{Buf, Bytes, BytesMut};
 use core::time::Duration;
 use messages::api::AddressReport;
-use messages::link::LinkEvent;
+use messages::link::{Lane, LinkEvent};
 use proto::peer::{DecodedFrame, PeerWireError, decode_frame_within};
 use ring::NodeRef;
 use std::io;
@@ -135,6 +135,10 @@ impl Receiver<'_> {
         let packed = Bytes::from(frame.packed);
         self.decode(packed.clone(), Some(header)).await?;
         drop(packed);
+        if frame.permit.is_some() && header.lane() == Lane::Other {
+            // More replies may wait behind this one, however quickly each arrives.
+            (self.on_input)(PeerInput::Link(self.sender, LinkEvent::Arriving(Lane::Other)));
+        }
         // One read can hold many compressed frames, and only the core accounts for their messages.
         self.deliver();
         Ok(())
