@@ -36,6 +36,7 @@ use service::Api;
 use service::error::{closed, explain};
 use service::info::ServerInfo;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::time::Instant;
 
 /// Calls of a batch that have not started after this time are not executed.
@@ -50,6 +51,8 @@ pub(crate) struct Server {
     node: Node,
     /// Shared by all callers.
     latencies: Arc<Latencies>,
+    /// Set if the value of a single operation does not fit into memory, which the HTTP status reports.
+    is_refused: AtomicBool,
 }
 
 impl Server {
@@ -57,6 +60,7 @@ impl Server {
         Server {
             node: Node { handle: api.handle().clone(), info: api.info_shared() },
             latencies: Arc::default(),
+            is_refused: false.into(),
         }
     }
 
@@ -68,7 +72,7 @@ impl Server {
     pub(crate) fn for_call(&self, account: Account, caller: Caller) -> Server {
         let node =
             Node { handle: self.node.handle.for_call(account, caller), info: Arc::clone(&self.node.info) };
-        Server { node, latencies: Arc::clone(&self.latencies) }
+        Server { node, latencies: Arc::clone(&self.latencies), is_refused: false.into() }
     }
 
     /// Executes the calls of a body sequentially.

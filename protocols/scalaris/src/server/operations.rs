@@ -11,6 +11,7 @@ use crate::json::Json;
 use crate::outcome::outcome_json;
 use crate::token::token_of_log;
 use crate::value::json_bytes;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use runtime::budget::Class;
 use service::limits::VALUES_BYTES_MAX;
@@ -22,8 +23,9 @@ impl Server {
         let began = Instant::now();
         let outcome = self.node.executor().operation(key, operation).await?;
         self.record_latency(began);
-        let _text =
-            self.node.handle.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes))?;
+        let text =
+            self.node.handle.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes));
+        let _text = text.inspect_err(|_| self.is_refused.store(true, Ordering::Relaxed))?;
         outcome_json(&outcome).map_err(unrepresentable_error)
     }
 

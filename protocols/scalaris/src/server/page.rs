@@ -5,6 +5,7 @@ use crate::body::ContentKind;
 use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Error, Item};
 use crate::json::Json;
+use core::sync::atomic::Ordering;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Version, header};
 use http_server::body::{BodyError, ClientBody};
@@ -64,7 +65,11 @@ impl Server {
             return closing(StatusCode::PAYLOAD_TOO_LARGE);
         }
         match body.read_to_end(limit).await {
-            Ok(body) => respond(StatusCode::OK, self.answer_body(page, kind, &body).await),
+            Ok(body) => {
+                let text = self.answer_body(page, kind, &body).await;
+                let is_refused = self.is_refused.load(Ordering::Relaxed);
+                respond(if is_refused { StatusCode::INSUFFICIENT_STORAGE } else { StatusCode::OK }, text)
+            }
             Err(BodyError::TooLong(_)) => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Err(BodyError::Broken(_)) => closing(StatusCode::BAD_REQUEST),
             Err(BodyError::Late) => closing(StatusCode::REQUEST_TIMEOUT),
