@@ -15,7 +15,7 @@ use tracing_appender::non_blocking::WorkerGuard;
 
 /// How long a node's tasks may take to stop before it is restarted.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
-/// Enough for the conversions that the budget admits, and for the name lookups of health checks.
+/// Enough for the node's own conversions, and for the name lookups of health checks.
 const BLOCKING_THREADS_MAX: usize = 64;
 /// How long flushing the log may take.
 const LOG_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -94,6 +94,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
+        runtime.spawn(allocator::trim_workers());
         let ended = runtime.block_on(run::run(setup));
         match ended {
             // Release all of the old node's ports, connections and memory.

@@ -39,6 +39,10 @@ const SMALL_HOLDER_BYTES: usize = 256 << 10;
 /// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
 const OVERDRAFT_DIVISOR: usize = 64;
 const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
+/// Overhead does not stop a call that has come this far, or all calls of a burst would fail halfway.
+const LARGE_CALL_BYTES: usize = 4 << 20;
+/// The program alone would fill most of a lower limit.
+const RESIDENT_LIMIT_BYTES_MIN: usize = 96 << 20;
 
 /// What the limits of all classes derive from.
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +85,13 @@ enum Holder {
     Watchers(Tenant),
     Tenant(Tenant),
     User(u64),
+}
+
+/// What a call holds in all classes, and the most that it has held.
+#[derive(Clone, Copy, Debug, Default)]
+struct CallSize {
+    bytes: usize,
+    peak_bytes: usize,
 }
 
 /// The holders of one grant, from the narrowest to the widest.
@@ -194,35 +205,42 @@ impl Budget {
         bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
     }
 
-    /// The capacity for a call that holds `own_bytes`. While other calls hold much, it is only what the resident memory leaves of the
-    /// limit, but at least a third. So overhead reduces concurrency, but not the size of a call.
-    fn capacity_for(&self, class: Class, own_bytes: usize) -> usize {
+    /// The capacity for a call. While other calls of its user or tenant hold much, it is only what the resident memory leaves of the
+    /// limit, but at least a third. So overhead reduces their concurrency, but neither the size of a call nor what is left for others.
+    fn capacity_for(&self, class: Class, call: CallSize, holder_bytes: usize) -> usize {
         let (capacity, messages) = (self.capacity(), [Class::Requests, Class::Responses]);
+        let message_bytes = holder_bytes.min(messages.iter().map(|class| self.held_by(*class)).sum());
         if !messages.contains(&class)
-            || messages.map(|class| self.held_by(class)).iter().sum::<usize>()
-                <= own_bytes + OVERDRAFT_BYTES_MAX
+            || message_bytes <= call.bytes + LARGE_CALL_BYTES
+            || call.peak_bytes >= LARGE_CALL_BYTES
         {
             return capacity;
         }
         let ungranted_bytes = self.ungranted_bytes.load(Ordering::Relaxed);
-        self.limits().memory_bytes.saturating_sub(ungranted_bytes).clamp(capacity / 3, capacity)
+        self.limits()
+            .memory_bytes
+            .max(RESIDENT_LIMIT_BYTES_MIN)
+            .saturating_sub(ungranted_bytes)
+            .clamp(capacity / 3, capacity)
     }
 
-    /// Adds bytes if every holder's share of `capacity` or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
+    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
     fn take(
         &self,
         holders: Holders,
         class: Class,
         bytes: usize,
-        capacity: usize,
+        call: CallSize,
         is_forced: bool,
     ) -> Result<usize, Diagnostic> {
         let all = &mut *self.holders.lock();
         let (held, holders) = (self.held(), holders.into_iter().flatten());
         let own = |holder| all.get(&holder).copied().unwrap_or(0);
+        let capacity = self.capacity_for(class, call, holders.clone().map(own).max().unwrap_or(0));
         let share = |holder: Holder| {
+            // A request is one message, in however many steps it is decoded.
             holder.share(
-                own(holder),
+                own(holder).saturating_sub(if class == Class::Requests { call.bytes } else { 0 }),
                 capacity.saturating_sub(held - own(holder)),
                 self.limits().reserve_bytes(),
             )

@@ -16,10 +16,11 @@ use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use messages::Reply;
 use messages::collections::QueryResult;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::Wake;
+use std::thread::available_parallelism;
 use store::{EditResult, Value};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -30,6 +31,15 @@ pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 /// Idle time after which a blocking thread exits. Memory that it allocated and other threads freed stays
 /// resident until it allocates again or exits.
 pub const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
+
+pub(crate) static THREADS_MAX: LazyLock<usize> =
+    LazyLock::new(|| available_parallelism().map_or(2, |cores| cores.get().clamp(2, 16)));
+/// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start more, each with its own heap.
+static CLIENT_THREADS: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut pool = Builder::new_current_thread();
+    pool.max_blocking_threads(*THREADS_MAX).thread_keep_alive(THREAD_KEEP_ALIVE);
+    pool.build().expect("a runtime without drivers opens nothing")
+});
 
 /// What the call that is being polled has to convert, as far as that is known.
 #[derive(Clone, Copy)]
@@ -121,7 +131,7 @@ pub fn is_expensive(reply: &Reply) -> bool {
     is_large(value_bytes(reply)) || conversion_bytes(reply) > INLINE_PARSE_BYTES_MAX
 }
 
-/// Runs `work` on a blocking thread of `runtime`, when it is the account's turn.
+/// Runs `work` on a blocking thread in the context of `runtime`, when it is the account's turn.
 pub async fn convert<T: Send + 'static>(
     account: &Account,
     runtime: &Handle,
@@ -132,7 +142,10 @@ pub async fn convert<T: Send + 'static>(
         return work();
     }
     let slot = account.wait_for(Work::Conversion, false).await;
-    let task = runtime.spawn_blocking(move || {
+    let (pool, context) =
+        (if account.is_client() { CLIENT_THREADS.handle() } else { runtime }, runtime.clone());
+    let task = pool.spawn_blocking(move || {
+        let _context = context.enter();
         reclaim_freed_blocks();
         let output = work();
         trim_soon();
@@ -180,7 +193,7 @@ impl Wake for Wakeup {
     }
 }
 
-/// Runs a call on the current thread until it has more than `inline_bytes_max` to convert, and then on blocking threads of `runtime`.
+/// Runs a call on the current thread until it has more than `inline_bytes_max` to convert, and then on blocking threads.
 pub async fn run_call<T: Send + 'static>(
     account: Account,
     runtime: Handle,

@@ -211,7 +211,12 @@ impl Writer {
         let mut checked = (Instant::now(), self.position);
         loop {
             match queue.recv_timeout(SPACE_INTERVAL_IDLE) {
-                Ok(batch) => self.append(&batch)?,
+                Ok(batch) => {
+                    self.append(&batch)?;
+                    if crate::offload::is_large(storage::codec::buffered_bytes(&batch.records)) {
+                        crate::allocator::trim_soon();
+                    }
+                }
                 Err(RecvTimeoutError::Timeout) => self.check_files()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }

@@ -91,8 +91,15 @@ async fn snapshots_that_are_not_read_leave_memory_for_other_tenants() {
         }
         snapshots.push(snapshot);
     }
-    assert!(refused > 0);
     assert_others_have_room(&node, before_mib).await;
+    // A stream that finds room for its first chunk is refused at a later one.
+    while refused == 0 {
+        match timeout(TIMEOUT, snapshots.last_mut().unwrap().message()).await.unwrap() {
+            Ok(Some(_)) => {}
+            Err(status) if status.code() == Code::ResourceExhausted => refused += 1,
+            ended => panic!("the last stream was not refused: {ended:?}"),
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -127,7 +127,8 @@ impl Frames {
         let admitted = if length > bytes_max {
             Err(too_large("it has", length, bytes_max))
         } else {
-            call.account.hold(Class::Requests, length).map_err(ApiError::from)
+            // The decoder holds the value. The other copy is the one that the core sends.
+            call.account.hold(Class::Requests, 2 * length).map_err(ApiError::from)
         };
         let is_kept = admitted.is_ok() && envelope.call.is_some();
         let mut frame = Vec::with_capacity(if is_kept { length } else { 0 });

@@ -1,7 +1,7 @@
 //! What one call, and one connection, have taken from the budget.
 
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
-use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use super::{Budget, CallSize, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use bytes::Bytes;
@@ -110,6 +110,7 @@ struct Call {
 #[derive(Debug, Default)]
 struct CallState {
     tenant: Tenant,
+    size: CallSize,
     /// What the budget counts for this account, by class.
     counted: [usize; Class::ALL.len()],
     /// The part of that which came from the overdraft. It is released first.
@@ -147,12 +148,11 @@ impl Call {
     ) -> Result<(), Diagnostic> {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
         if new > old {
-            let capacity = self.origin.budget.capacity_for(class, state.counted.iter().sum());
             state.overdrawn += self.origin.budget.take(
                 self.holders(state.tenant, class),
                 class,
                 new - old,
-                capacity,
+                state.size,
                 is_forced,
             )?;
         } else if new < old {
@@ -164,8 +164,13 @@ impl Call {
             );
         }
         state.counted[class.index()] = state.counted[class.index()] - old + new;
+        let bytes = state.counted.iter().sum();
+        state.size = CallSize { bytes, peak_bytes: state.size.peak_bytes.max(bytes) };
         if new.abs_diff(old) >= TRIM_BYTES_MIN {
             allocator::trim_soon();
+        } else if new > old {
+            // A busy thread never parks.
+            allocator::trim();
         }
         Ok(())
     }
@@ -210,6 +215,10 @@ impl Account {
         Connection::new(&budget).begin_call()
     }
 
+    pub(crate) fn is_client(&self) -> bool {
+        self.0.origin.is_client
+    }
+
     /// The budget that it draws on.
     pub fn budget(&self) -> &Arc<Budget> {
         &self.0.origin.budget
@@ -227,7 +236,7 @@ impl Account {
                 self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
                 state.overdrawn += self
                     .budget()
-                    .take(call.holders(state.tenant, *class), *class, bytes, self.budget().capacity(), true)
+                    .take(call.holders(state.tenant, *class), *class, bytes, state.size, true)
                     .unwrap_or(0);
             }
         }

@@ -50,6 +50,7 @@ fn resident_overhead_reduces_concurrency_but_not_the_size_of_a_call() {
         assert!(call(&budget, "jobs").reserve(Class::Requests, 70 * MIB).is_ok());
         let grants = Vec::from_iter(from_fn(|| call(&budget, "jobs").reserve(Class::Responses, MIB).ok()));
         assert_eq!(grants.len() * MIB, share);
+        assert!(call(&budget, "other").reserve(Class::Requests, 30 * MIB).is_ok());
     }
 }
 
