@@ -102,3 +102,12 @@ pub(crate) fn decode_text(path: &Path, bytes: &[u8]) -> Result<String, Diagnosti
         Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), e.fix())
     })
 }
+
+/// An error in how a command was called.
+pub(super) fn usage(
+    message: impl Into<String>,
+    cause: impl Into<String>,
+    fix: impl Into<String>,
+) -> Diagnostic {
+    Diagnostic::new(errors::USAGE, message, cause, fix)
+}

@@ -3,7 +3,7 @@
 //! In the first form, a key cannot contain whitespace and a value cannot start with it. The second form is
 //! JSON, and can express any key and value.
 
-use crate::usage_error::usage;
+use crate::input::usage;
 use crate::value_types::text_as_bytes;
 use client::{Condition, Data, Detail, Error, Operation, Value};
 use errors::Diagnostic;

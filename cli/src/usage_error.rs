@@ -8,15 +8,6 @@ use errors::text::shell_word;
 use errors::{Diagnostic, Exit};
 use std::ffi::OsString;
 
-/// An error in how a command was called.
-pub(super) fn usage(
-    message: impl Into<String>,
-    cause: impl Into<String>,
-    fix: impl Into<String>,
-) -> Diagnostic {
-    Diagnostic::new(errors::USAGE, message, cause, fix)
-}
-
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;
 const DRASTIC_COMMANDS: [&str; 4] = ["leave", "remove", "salvage", "dissolve"];

@@ -1,8 +1,8 @@
 //! Opens and verifies the file that a command names.
 
 use super::report;
+use crate::input::usage;
 use crate::output::Format;
-use crate::usage_error::usage;
 use backup::{FileError, Header, Reader, Summary};
 use errors::Diagnostic;
 use std::fs::File;

@@ -4,7 +4,7 @@
 //! etcd's API, which is also the only way to write them.
 
 use crate::client_error::diagnose;
-use crate::usage_error::usage;
+use crate::input::usage;
 use client::{Client, Error, Page, Range, Span, Value};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};

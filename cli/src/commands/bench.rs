@@ -1,9 +1,9 @@
 //! `bench`: the command-line front end of `loadgen`.
 
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
-use crate::usage_error::usage;
 use clap::Args;
 use client::Client;
 use errors::Diagnostic;

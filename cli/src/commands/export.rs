@@ -10,10 +10,10 @@ mod sink;
 
 use crate::bulk::reader::Reader;
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::transfer::{Layout, Record};
-use crate::usage_error::usage;
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
 use client::{Client, Error};

@@ -4,6 +4,7 @@ mod collection;
 mod prefix;
 
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::input::{self, decode_text, read_file};
 use crate::keys::pages::Selection;
 use crate::keys::show::{time_text, ttl_text, with_ttl};
@@ -11,7 +12,6 @@ use crate::keys::{hint, listing};
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, is_piped, print, rows, written};
 use crate::stale::StaleFlags;
-use crate::usage_error::usage;
 use crate::value_types::{text_as_bytes, with_type_hint};
 use clap::Args;
 use client::{Client, Condition, Data, Entry, Error, Stale, Ttl, Value};

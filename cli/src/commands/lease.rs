@@ -2,10 +2,10 @@
 
 use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
+use crate::input::usage;
 use crate::keys::show::{key_line, lease_text, time_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, rows};
-use crate::usage_error::usage;
 use clap::{Args, Subcommand};
 use client::v1::{self, LeasesRequest, RevokeRequest};
 use client::{Client, Error};

@@ -1,6 +1,7 @@
 //! `ls`: the keys with a prefix, or the collections.
 
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::keys::listing;
 use crate::keys::pages::Selection;
 use crate::keys::show::key_line;
@@ -8,7 +9,6 @@ use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, is_piped, print, rows, size_cell};
 use crate::stale::StaleFlags;
-use crate::usage_error::usage;
 use clap::Args;
 use client::{Client, Summary};
 use errors::{Diagnostic, Exit};

@@ -8,8 +8,8 @@ mod thresholds;
 
 use crate::child::{Forward, Progress, Running};
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::options::ClientOptions;
-use crate::usage_error::usage;
 use clap::{Args, value_parser};
 use client::Error;
 use docker::Engine;

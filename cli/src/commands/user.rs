@@ -3,8 +3,8 @@
 mod permissions;
 
 use crate::confirm::{confirm, has_terminal};
+use crate::input::usage;
 use crate::output::{Output, columns, rows};
-use crate::usage_error::usage;
 use auth::grant::{Access, Grant, grant_command};
 use auth::users_file::{ANONYMOUS, UserEntry, UsersFile, generate_token, hash_of};
 use clap::{Args, Subcommand};

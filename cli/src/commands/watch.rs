@@ -1,10 +1,10 @@
 //! `watch`: the changes to a collection.
 
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::keys::show::{item_json, key_line, value_line};
 use crate::options::ClientOptions;
 use crate::output::{Format, print_now, print_stderr};
-use crate::usage_error::usage;
 use clap::Args;
 use client::{Revision, Span};
 use errors::{Diagnostic, Exit};

@@ -321,7 +321,9 @@ impl Dashboard {
 /// Reads a request body within the size and time limits.
 async fn read_body(body: &mut ClientBody, limit: usize) -> Result<Bytes, Diagnostic> {
     body.read_to_end(limit).await.map_err(|error| match error {
-        BodyError::Late | BodyError::Broken(_) => malformed_request(error.to_string(), "retry the request"),
+        BodyError::Late(_) | BodyError::Broken(_) => {
+            malformed_request(error.to_string(), "retry the request")
+        }
         BodyError::TooLong(_) | BodyError::OverBudget(_) => error.into(),
     })
 }

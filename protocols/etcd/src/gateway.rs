@@ -141,7 +141,7 @@ impl JsonGateway {
                 bytes_max = LOGIN_BYTES_MAX;
             }
             let body = request.body_mut().read_to_end(bytes_max).await.map_err(|error| match error {
-                BodyError::Late => Status::deadline_exceeded("timed out reading the request body"),
+                BodyError::Late(_) => Status::deadline_exceeded("timed out reading the request body"),
                 BodyError::TooLong(_) | BodyError::Broken(_) => Status::invalid_argument(error.to_string()),
                 BodyError::OverBudget(_) => error.into(),
             });

@@ -11,9 +11,9 @@
 mod head;
 mod shared_socket;
 
-use crate::endpoint::{CompletedCall, JsonRpcDispatch, closing_refusal};
 use crate::fast_path::FastPathCall;
 use crate::server::Server;
+use crate::server::endpoint::{CompletedCall, JsonRpcDispatch, closing_refusal};
 use auth::Caller;
 use bytes::{Buf, BytesMut};
 use core::cell::Cell;

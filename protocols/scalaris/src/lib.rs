@@ -10,7 +10,6 @@ pub mod api;
 pub mod body;
 pub mod call;
 pub mod call_error;
-mod endpoint;
 pub mod envelope;
 pub mod erlang;
 pub mod error;

@@ -1,9 +1,9 @@
 //! Registers the API with the client port.
 
 use crate::call::Page;
-use crate::endpoint::refusal;
 use crate::http1_fast_path::JsonRpcConnection;
 use crate::server::Server;
+use crate::server::denial;
 use auth::Caller;
 use errors::Diagnostic;
 use futures_util::future::LocalBoxFuture;
@@ -44,7 +44,7 @@ impl Protocol for ScalarisProtocol {
     }
 
     fn error_response(&self, _path: &str, report: &Diagnostic) -> Response<Body> {
-        refusal(report).map(text_body)
+        denial(report).map(text_body)
     }
 
     /// A fragmented request may be missed; the slow path serves it.

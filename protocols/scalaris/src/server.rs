@@ -11,13 +11,14 @@
 
 mod benchmark;
 mod cluster;
+pub(crate) mod endpoint;
 mod fast_path;
 mod operations;
 mod page;
 mod range;
 mod vm;
 
-pub(crate) use page::{are_quick, refusal};
+pub(crate) use page::{are_quick, denial};
 
 use crate::api::latencies::Latencies;
 use crate::api::operation::Outcome;

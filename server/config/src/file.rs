@@ -1,8 +1,9 @@
 //! The TOML configuration file, in the encodings that common editors save.
 
 use super::{FileValues, Origin, SETTINGS, Setting, suggestion};
+use crate::parse::unreadable;
 use errors::text::{decode, look_alike_hint, trimmed};
-use errors::{Diagnostic, FILE_KEY_UNKNOWN, FILE_UNREADABLE};
+use errors::{Diagnostic, FILE_KEY_UNKNOWN};
 use std::path::Path;
 
 /// Reads and parses the file at `path`. One of Scalaris' may also yield a warning.
@@ -57,10 +58,6 @@ pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic>
         );
     }
     Ok(values)
-}
-
-pub(super) fn unreadable(path: &str, cause: String, fix: &str) -> Diagnostic {
-    Diagnostic::new(FILE_UNREADABLE, format!("cannot use the configuration file {path}"), cause, fix)
 }
 
 /// Suggests a key for an unknown one, which may be the name of the setting's environment variable.
@@ -133,7 +130,7 @@ mod tests {
         assert!(read(&path).expect_err("refused").fix.contains("\"listen\""));
         std::fs::write(&path, "log = \"info\"\nlisten = \n").unwrap();
         let bad = read(&path).expect_err("refused");
-        assert!(bad.code == FILE_UNREADABLE && bad.cause.starts_with("line 2: "), "{bad}");
+        assert!(bad.code == errors::FILE_UNREADABLE && bad.cause.starts_with("line 2: "), "{bad}");
         std::fs::remove_file(&path).unwrap();
     }
 

@@ -213,6 +213,15 @@ pub(super) fn ring_name(text: &str) -> Result<Option<String>, String> {
     Ok(Some(text.to_owned()).filter(|name| !name.is_empty()))
 }
 
+pub(super) fn unreadable(path: &str, cause: String, fix: &str) -> errors::Diagnostic {
+    errors::Diagnostic::new(
+        errors::FILE_UNREADABLE,
+        format!("cannot use the configuration file {path}"),
+        cause,
+        fix,
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 mod terms;
 
 use super::{CLIENT_PORT, FileValues, Origin, PEER_PORT};
-use crate::file::unreadable;
+use crate::parse::unreadable;
 use errors::Diagnostic;
 use errors::text::decode;
 use std::collections::BTreeMap;

@@ -7,14 +7,13 @@ mod discard;
 
 pub use discard::drain_request;
 
-use crate::BoxError;
+pub use crate::body_error::BodyError;
 use crate::request_stream::RequestStream;
 use bytes::Bytes;
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use errors::{Diagnostic, duration_text, size_text};
 use http::Request;
 use http::header::CONTENT_LENGTH;
 use hyper::body::{Body as _, Incoming};
@@ -27,49 +26,6 @@ use tokio::time::{Instant, timeout_at};
 const TIME_MAX: Duration = Duration::from_secs(60);
 /// The time that each byte adds to that: what it takes at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
-
-/// Why a body was not read. Nothing was applied.
-#[derive(Debug, thiserror::Error)]
-pub enum BodyError {
-    /// It is longer than this limit.
-    #[error("the limit on this body is {}", size_text(u64::try_from(*.0).unwrap_or(u64::MAX)))]
-    TooLong(usize),
-    /// It arrives too slowly.
-    #[error("the body did not arrive within {}", duration_text(TIME_MAX))]
-    Late,
-    /// The connection or the stream has failed.
-    #[error("the body cannot be read: {0}")]
-    Broken(BoxError),
-    /// There is no memory for it.
-    #[error("{}", .0.message)]
-    OverBudget(Diagnostic),
-}
-
-impl From<BodyError> for Diagnostic {
-    fn from(error: BodyError) -> Diagnostic {
-        let (code, message, fix) = match error {
-            BodyError::OverBudget(report) => return report,
-            BodyError::TooLong(_) => (
-                errors::VALUE_TOO_LONG,
-                "the request is too long; nothing was applied",
-                "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
-            ),
-            BodyError::Late | BodyError::Broken(_) => {
-                (errors::REQUEST_MALFORMED, "the request is incomplete; nothing was applied", "send it again")
-            }
-        };
-        Diagnostic::new(code, message, error.to_string(), fix)
-    }
-}
-
-impl From<BodyError> for tonic::Status {
-    fn from(error: BodyError) -> tonic::Status {
-        if let BodyError::Broken(error) = error {
-            return tonic::Status::from_error(error);
-        }
-        proto::error::ApiError::from(Diagnostic::from(error)).into()
-    }
-}
 
 /// The body of a client's request.
 pub struct ClientBody {
@@ -120,7 +76,7 @@ impl ClientBody {
             bytes.extend_from_slice(&core::mem::take(&mut data));
             self.set_prepaid(bytes.capacity() - bytes.len());
             let next = timeout_at(began + time_max(bytes.len()), poll_fn(|context| self.poll_data(context)));
-            let Some(next) = next.await.map_err(|_| BodyError::Late)? else { break };
+            let Some(next) = next.await.map_err(|_| BodyError::Late(TIME_MAX))? else { break };
             data = next?;
         }
         offload::charge(bytes.len()).await;

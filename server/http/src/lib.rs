@@ -8,6 +8,7 @@ mod accounted_body;
 mod admission;
 mod authority;
 pub mod body;
+mod body_error;
 pub mod client_identity;
 mod deadline;
 mod frames;

@@ -7,7 +7,7 @@
 //! 1. Unread bytes count against the memory budget. A body that does not fit ends with an error.
 //! 2. The flow-control window reopens only for bytes that the call has read.
 
-use crate::body::BodyError;
+use crate::body_error::BodyError;
 use crate::frames::PAYLOAD_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 use core::future::poll_fn;

@@ -18,7 +18,7 @@ use messages::Reply;
 use messages::collections::QueryResult;
 use std::sync::{Arc, LazyLock};
 use std::task::Wake;
-use std::thread::available_parallelism;
+
 use store::{EditResult, Value};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
@@ -32,12 +32,10 @@ pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 /// resident until it allocates again or exits.
 pub const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
 
-pub(crate) static THREADS_MAX: LazyLock<usize> =
-    LazyLock::new(|| available_parallelism().map_or(2, |cores| cores.get().clamp(2, 16)));
 /// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start more, each with its own heap.
 static CLIENT_THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut pool = Builder::new_current_thread();
-    pool.max_blocking_threads(*THREADS_MAX).thread_keep_alive(THREAD_KEEP_ALIVE);
+    pool.max_blocking_threads(Work::Conversion.slots_max()).thread_keep_alive(THREAD_KEEP_ALIVE);
     pool.build().expect("a runtime without drivers opens nothing")
 });
 

@@ -25,7 +25,7 @@ pub use slots::needs_slot;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
 
-use crate::discovery::Catalog;
+pub(crate) use access::{Admission, Admitted};
 use auth::Caller;
 use core::time::Duration;
 use hub::WatchHubs;
@@ -136,7 +136,7 @@ pub struct Collections {
     /// Collects the ages of the pages of one stale read.
     oldest: Option<Arc<OldestAge>>,
     /// Admits the edits of the registry. The handles that only the node uses have none.
-    pub(crate) catalog: Option<Arc<Catalog>>,
+    pub(crate) catalog: Option<Arc<dyn Admission>>,
 }
 
 impl Collections {

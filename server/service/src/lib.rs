@@ -61,7 +61,7 @@ impl Api {
         let handle = handle.for_call(Account::of_node(&info.budget), handle.caller().clone());
         let mut collections = Collections::new(handle.clone());
         let catalog = Arc::new(Catalog::new(collections.clone()));
-        collections.catalog = Some(Arc::clone(&catalog));
+        collections.catalog = Some(Arc::<Catalog>::clone(&catalog));
         Api { catalog, collections, handle, info, full_quotas: Arc::default() }
     }
 

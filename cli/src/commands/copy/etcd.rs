@@ -20,9 +20,9 @@ mod mirror;
 mod pager;
 
 use super::rings;
+use crate::input::usage;
 use crate::options::ClientOptions;
 use crate::output::{Output, print_stderr, rows_of};
-use crate::usage_error::usage;
 use clap::Args;
 use connection::{Connection, Login};
 use diagnostics::diverged;

@@ -1,8 +1,8 @@
 //! Connects to the ring at either end of a copy.
 
 use crate::client_error::diagnose;
+use crate::input::usage;
 use crate::options::ClientOptions;
-use crate::usage_error::usage;
 use client::{Client, Error};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::RangeRequest;

@@ -1,7 +1,7 @@
 //! The flags that name permissions, and how `user set`, `grant` and `revoke` change a user's.
 
+use crate::input::usage;
 use crate::output::Output;
-use crate::usage_error::usage;
 use auth::grant::{Access, Grant, grant_command};
 use auth::users_file::UserEntry;
 use clap::builder::NonEmptyStringValueParser;

@@ -8,8 +8,8 @@
 //! 2. The callback never blocks: bytes that the socket does not accept immediately are left to the task.
 
 use super::head::ResponseHeadWriter;
-use crate::endpoint::CompletedCall;
 use crate::server::Server;
+use crate::server::endpoint::CompletedCall;
 use core::cell::{Cell, RefCell};
 use core::future::poll_fn;
 use core::pin::Pin;

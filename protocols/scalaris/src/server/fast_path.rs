@@ -5,10 +5,10 @@
 use super::Server;
 use crate::api::executor::{read_outcome, write_outcome};
 use crate::api::latencies::unix_seconds;
-use crate::endpoint::CompletedCall;
 use crate::envelope::{self, Error};
 use crate::error::unrepresentable_error;
 use crate::outcome::outcome_json;
+use crate::server::endpoint::CompletedCall;
 
 impl Server {
     /// Returns the JSON response for the core's `reply`, and records `took` as the latency.

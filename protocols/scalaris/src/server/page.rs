@@ -72,8 +72,8 @@ impl Server {
             }
             Err(BodyError::TooLong(_)) => closing(StatusCode::PAYLOAD_TOO_LARGE),
             Err(BodyError::Broken(_)) => closing(StatusCode::BAD_REQUEST),
-            Err(BodyError::Late) => closing(StatusCode::REQUEST_TIMEOUT),
-            Err(BodyError::OverBudget(report)) => crate::endpoint::refusal(&report),
+            Err(BodyError::Late(_)) => closing(StatusCode::REQUEST_TIMEOUT),
+            Err(BodyError::OverBudget(report)) => denial(&report),
         }
     }
 }
@@ -111,7 +111,7 @@ fn is_quick(item: &Item) -> bool {
 }
 
 /// The response to an unauthenticated or unauthorized caller.
-pub(crate) fn refusal(code: StatusCode, error: Error) -> Response<String> {
+fn refusal(code: StatusCode, error: Error) -> Response<String> {
     let answer = envelope::answer(Json::Null, Err(error));
     respond(code, envelope::body_of(Some(answer)))
 }
@@ -127,4 +127,9 @@ fn respond(code: StatusCode, body: impl Into<String>) -> Response<String> {
     *response.status_mut() = code;
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response
+}
+
+/// The response to a caller that is not authorized, or for whose call there is no memory.
+pub(crate) fn denial(report: &errors::Diagnostic) -> Response<String> {
+    refusal(StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN), report.clone().into())
 }

@@ -1,7 +1,10 @@
 //! The table of everything that the budget bounds. A test generates its part of `docs/reference/limits.md` from it.
 
-use crate::offload::THREADS_MAX;
 use errors::{Code, Diagnostic, Outcome, REQUEST_MEMORY_EXHAUSTED, RESPONSE_MEMORY_EXHAUSTED};
+use std::sync::LazyLock;
+use std::thread::available_parallelism;
+
+static CORES: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(1, usize::from));
 
 /// A use of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -98,6 +101,10 @@ pub(super) struct WorkRow {
 }
 
 impl Work {
+    pub(crate) fn slots_max(self) -> usize {
+        self.row(usize::MAX).node_slots
+    }
+
     pub(super) fn row(self, memory_bytes: usize) -> WorkRow {
         let scaled = |mib_each: usize, min, max| (memory_bytes / (mib_each << 20)).clamp(min, max);
 
@@ -109,7 +116,7 @@ impl Work {
             Work::Listing => ("listings of plain keys", 4, scaled(32, 4, 8)),
             Work::Lookup => ("DNS queries that wait for a quorum", 512, 1024),
             Work::Viewer => ("open dashboards", 64, 128),
-            Work::Conversion => ("conversions of large values", 8, scaled(128, 2, *THREADS_MAX)),
+            Work::Conversion => ("conversions of large values", 8, scaled(128, 2, CORES.clamp(2, 16))),
         };
         WorkRow { name, tenant_slots, node_slots }
     }

@@ -9,16 +9,29 @@
 //! 3. A caller with permission for the whole collection causes no additional read, except in the registry.
 
 use super::{CollectionError, Collections, query_result};
-use crate::discovery::admission::admit_edit;
 use auth::denial::foreign_lease;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use formats::discovery::records::REGISTRY;
+use futures_util::future::BoxFuture;
 use messages::collections::{CollectionListing, Query, QueryData, QueryResult};
 use messages::{Reply, Request};
 use runtime::handle::{HandleError, NodeHandle};
+use std::sync::Arc;
 use store::collection::KeyRange;
 use store::{CollectionEdit, Key, LeaseId};
+
+/// Decides whether a client's edit fits into the service registry.
+pub(crate) trait Admission: core::fmt::Debug + Send + Sync {
+    fn admit<'a>(
+        self: Arc<Self>,
+        node: &'a Collections,
+        caller: &'a Caller,
+        edit: &'a CollectionEdit,
+    ) -> Admitted<'a>;
+}
+
+pub(crate) type Admitted<'a> = BoxFuture<'a, Result<(), CollectionError>>;
 
 fn refused(report: Diagnostic) -> HandleError {
     HandleError::Refused(Box::new(report))
@@ -87,8 +100,8 @@ impl Collections {
             && !edit.is_allowed_when_full()
             && let Some(catalog) = &self.catalog
         {
-            // Boxed, so that the edits of other collections stay small.
-            Box::pin(admit_edit(&self.on_behalf_of(Caller::default()), self.handle.caller(), catalog, &edit))
+            Arc::clone(catalog)
+                .admit(&self.on_behalf_of(Caller::default()), self.handle.caller(), &edit)
                 .await?;
         }
         let request = Request::Edit { collection: collection.clone(), edit };

@@ -5,7 +5,7 @@
 //! 2. A user that may write only some services takes no more space than it leaves free.
 
 use super::Catalog;
-use crate::collections::{CollectionError, Collections};
+use crate::collections::{Admission, Admitted, CollectionError, Collections};
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use formats::discovery::COLLECTION;
@@ -34,8 +34,18 @@ pub async fn admit_registration(
     room.admit(caller, &registry.instance_usage, 0)
 }
 
-/// Checks that a client's direct edit of the registry fits.
-pub(crate) async fn admit_edit(
+impl Admission for Catalog {
+    fn admit<'a>(
+        self: Arc<Self>,
+        node: &'a Collections,
+        caller: &'a Caller,
+        edit: &'a CollectionEdit,
+    ) -> Admitted<'a> {
+        Box::pin(async move { admit_edit(node, caller, &self, edit).await })
+    }
+}
+
+async fn admit_edit(
     node: &Collections,
     caller: &Caller,
     catalog: &Arc<Catalog>,

@@ -8,7 +8,7 @@
 
 use super::connection::{ALL, Connection, kv};
 use super::diagnostics::{diverged, key_text};
-use crate::usage_error::usage;
+use crate::input::usage;
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request as Op;

@@ -4,7 +4,7 @@
 
 use super::connection::Connection;
 use crate::client_error::diagnose;
-use crate::usage_error::usage;
+use crate::input::usage;
 use client::v1::LeasesRequest;
 use client::{Client, Error};
 use errors::{Diagnostic, key_text};

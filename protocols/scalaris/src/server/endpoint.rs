@@ -9,7 +9,6 @@ use auth::Caller;
 use core::time::Duration;
 use errors::Diagnostic;
 use futures_util::future::LocalBoxFuture;
-use http::{Response, StatusCode};
 use messages::{Reply, Request};
 use runtime::budget::{Account, Class};
 use runtime::offload::{self, INLINE_PARSE_BYTES_MAX, LARGE_BYTES};
@@ -97,15 +96,9 @@ impl Server {
 
 /// A refusal as the text of an HTTP/1.1 response that closes its connection.
 pub(crate) fn closing_refusal(report: &Diagnostic) -> String {
-    let (head, body) = refusal(report).into_parts();
+    let (head, body) = super::denial(report).into_parts();
     let (status, length) = (head.status, body.len());
     format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     )
-}
-
-/// The response to a caller that is not authorized, or for whose call there is no memory.
-pub(crate) fn refusal(report: &Diagnostic) -> Response<String> {
-    let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::FORBIDDEN);
-    crate::server::refusal(code, report.clone().into())
 }
