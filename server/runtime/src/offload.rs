@@ -18,7 +18,6 @@ use messages::Reply;
 use messages::collections::QueryResult;
 use std::sync::{Arc, LazyLock};
 use std::task::Wake;
-
 use store::{EditResult, Value};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
