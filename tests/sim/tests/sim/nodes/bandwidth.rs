@@ -207,7 +207,7 @@ fn a_read_that_waits_behind_other_replies_does_not_blame_the_quorum() {
     let mut h = ring_with_keys();
     let key = &keys_led_by(&h, 1)[0];
     store(&mut h, 1, key, &value(4 * MIB));
-    h.limit_rate(&[1, 3], &[2], 20 * MBIT);
+    h.limit_rate(&[1, 3], &[2], 8 * MBIT);
     let ids = [(); 10].map(|()| h.submit(2, get(key)));
     let replies = ids.map(|id| h.reply(id).unwrap());
     let failures: Vec<_> = replies.iter().filter(|reply| !matches!(reply, Reply::Value { .. })).collect();
