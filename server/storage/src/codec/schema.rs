@@ -67,10 +67,13 @@ pub(super) struct Entry {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct EntryFields {
+    /// Absent if it equals the update's `promised`.
     #[prost(message, optional, tag = "1")]
     pub accepted_by: Option<Ballot>,
+    /// Absent if it equals `accepted_by`.
     #[prost(message, optional, tag = "2")]
     pub created_by: Option<Ballot>,
+    /// An `EntryPayload` as in peer protocol 2.
     #[prost(bytes = "bytes", tag = "3")]
     pub payload: Bytes,
 }
@@ -107,6 +110,7 @@ impl Message for Entry {
     }
 }
 
+/// Describes the next bytes of the batch's chunk section: a `SnapshotChunk` as in peer protocol 2.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Chunk {
     #[prost(uint64, tag = "1")]
