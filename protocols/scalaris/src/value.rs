@@ -87,7 +87,12 @@ pub fn value_of_typed(json: &Json) -> Result<Value, CallError> {
 
 /// Parses an untyped value.
 pub fn value_of_json(json: &Json) -> Result<Value, CallError> {
-    Ok(Value::encode(&data_of_json(json, 0)?))
+    // A tree of `Data` and its encoding would be two more copies of a long string.
+    Ok(if let Json::String(text) = json {
+        Value::string(text)
+    } else {
+        Value::encode(&data_of_json(json, 0)?)
+    })
 }
 
 /// Serializes a stored value as a typed value.

@@ -60,7 +60,7 @@ impl Server {
             let body = body.to_vec();
             let answer = Box::pin(async move {
                 offload::charge(bytes).await;
-                this.answer_body(page, kind, &body).await
+                this.answer_body(page, kind, body.into()).await
             });
             Box::pin(offload::join(runtime.spawn(offload::run_call(
                 account,

@@ -5,6 +5,7 @@ use crate::body::ContentKind;
 use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Error, Item};
 use crate::json::Json;
+use bytes::Bytes;
 use core::sync::atomic::Ordering;
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, Version, header};
@@ -44,10 +45,11 @@ impl Server {
     }
 
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
-    pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: &[u8]) -> String {
-        let calls = envelope::calls_within(page, kind, body, &|bytes| {
+    pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: Bytes) -> String {
+        let calls = envelope::calls_within(page, kind, &body, &|bytes| {
             Ok(self.node.handle.account().hold(Class::Requests, bytes)?)
         });
+        drop(body);
         self.answer_calls(calls).await
     }
 
@@ -66,7 +68,7 @@ impl Server {
         }
         match body.read_to_end(limit).await {
             Ok(body) => {
-                let text = self.answer_body(page, kind, &body).await;
+                let text = self.answer_body(page, kind, body).await;
                 let is_refused = self.is_refused.load(Ordering::Relaxed);
                 respond(if is_refused { StatusCode::INSUFFICIENT_STORAGE } else { StatusCode::OK }, text)
             }
