@@ -314,7 +314,7 @@ async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
 fn extend_probation(settings: &mut Settings, own: SocketAddr) {
     // A container that is given no address at all is taken to be alone, and its clients should not wait.
     let expects_peers = !settings.join.is_empty() || matches!(settings.listen, Listen::Addr(_));
-    if settings.data_dir.is_none() && !settings.create && expects_peers && !own.ip().is_loopback() {
+    if settings.data_dir.is_none() && expects_peers && !own.ip().is_loopback() {
         settings.core.probation = settings.core.probation.max(DISTANT_PROBATION);
     }
 }

@@ -255,7 +255,7 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_CREATE"],
             "",
             "false",
-            "Bootstrap a ring unless a join address admits this node or an existing ring reclaims it within about a second; \
+            "Bootstrap a ring unless a join address admits this node or an existing ring reclaims it within a few seconds; \
              with --data-dir, only if the directory is empty, so do not leave it set",
         )
     },

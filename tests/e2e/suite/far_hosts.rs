@@ -26,10 +26,11 @@ fn with_far_ring(test: impl FnOnce(Ring) -> Res<()>) -> Res<()> {
     test(ring)
 }
 
+/// Not even `--create`, left on by mistake, makes it give up on its ring too early.
 pub(crate) fn first_node_without_join_addresses() -> Res<()> {
     with_far_ring(|mut ring| {
         ring.take(0)?.kill()?;
-        let node = ring.builder().spawn_joining(0, &[])?;
+        let node = ring.builder().clone().flags(&["--create"]).spawn_joining(0, &[])?;
         let value = until("a read", Duration::from_secs(60), || Grpc::new(&node.endpoint())?.value("key"))?;
         ensure(value.is_some(), || format!("it has created a second ring: {}", node.log()))
     })
