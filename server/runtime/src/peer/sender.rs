@@ -1,6 +1,6 @@
 //! The sending side of an established connection: moves messages from its queue to its socket while that has room.
 //!
-//! While nothing waits, small messages are encoded straight into the write buffer. Large ones are encoded on another
+//! While nothing waits, small messages are encoded straight into the write buffer. Large or compressed ones are encoded on another
 //! thread, and the other classes keep the socket busy meanwhile.
 
 use super::Peers;
@@ -20,6 +20,7 @@ use messages::{Message, Trace};
 use ring::{NodeId, NodeRef, Time};
 use std::io;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -61,14 +62,16 @@ pub(super) struct EncodedFrame {
 }
 
 impl EncodeJob {
+    fn is_large(&self) -> bool {
+        Class::by_size(self.batch.size_bytes) == Class::Large
+    }
+
     /// Waits for memory, and encodes on another thread.
     pub(super) async fn run(self, peers: Arc<Peers>) -> EncodedFrame {
-        let size_bytes = self.batch.size_bytes;
-        let permit = peers.outbound.acquire(size_bytes).await;
-        offload::convert_if_large(&peers.outbound.account.clone(), size_bytes, move || {
-            self.encode(&peers, Some(permit))
-        })
-        .await
+        let permit =
+            if self.is_large() { Some(peers.outbound.acquire(self.batch.size_bytes).await) } else { None };
+        let account = peers.outbound.account.clone();
+        offload::convert(&account, &Handle::current(), move || self.encode(&peers, permit)).await
     }
 
     fn encode(self, peers: &Peers, _permit: Option<FramePermit>) -> EncodedFrame {
@@ -289,8 +292,8 @@ impl Sender {
             return self.queue.advance(self.time(now), class, self.frames.len() - before, 0);
         }
         let job = EncodeJob { class, batch, peer: self.peer, has_fragments, compresses };
-        // A thread switch for each ordinary chunk would leave a fast link idle.
-        if Class::by_size(job.batch.size_bytes) == Class::Large {
+        // A thread switch for each ordinary chunk would leave a fast link idle. Compression would stall the core.
+        if compresses || job.is_large() {
             self.classes[class.index()] = ClassState::Encoding;
             self.jobs.push(job);
         } else {
