@@ -53,7 +53,7 @@ pub(crate) struct Settings {
     /// Leave etcd out
     #[arg(long)]
     no_etcd: bool,
-    /// Another build of kvnode, whose rings are loaded alternately with the first's
+    /// Another build of kvnode, whose rings are loaded together with the first's, so that both share the machine's noise
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
     /// Write the manual's charts into this folder
@@ -85,10 +85,12 @@ async fn round(scenario: &Scenario, settings: &Settings, systems: &Systems, repo
         Setup::AnyNode(nodes) => (nodes, false),
         Setup::Leader(nodes) => (nodes, true),
     };
-    for ring in systems.rings.iter().filter(|ring| ring.nodes.len() == usize::from(nodes)) {
-        if ring.system == BASELINE && work == BenchWorkload::ErlangWrite {
-            continue;
-        }
+    let mut rings = systems.rings.iter().filter(|ring| {
+        ring.nodes.len() == usize::from(nodes)
+            && (ring.system != BASELINE || work != BenchWorkload::ErlangWrite)
+    });
+    let load = async |ring: Option<&FilledRing>| {
+        let Some(ring) = ring else { return Res::Ok(None) };
         if work == BenchWorkload::Cas {
             // The JSON-RPC workloads leave strings, but compare-and-set expects bytes.
             preload(shape.keys, shape, &ring.target.servers).await?;
@@ -98,8 +100,10 @@ async fn round(scenario: &Scenario, settings: &Settings, systems: &Systems, repo
         } else {
             ring.target.measure(work, shape, time).await
         };
-        report.add(scenario.label, ring.system, figures.map_err(|e| failed(ring.system, e))?);
-    }
+        Ok(Some((ring.system, figures.map_err(|e| failed(ring.system, e))?)))
+    };
+    let (own, other) = tokio::try_join!(load(rings.next()), load(rings.next()))?;
+    own.into_iter().chain(other).for_each(|(system, figures)| report.add(scenario.label, system, figures));
     if let (Some(etcd), Some(equivalent)) = (&systems.etcd, scenario.on_etcd()) {
         let load = async |time| etcd_load::run(equivalent, shape, &etcd.servers, time).await;
         let figures = measure(&etcd.pids, work.operations(), time, load).await;

@@ -66,6 +66,9 @@ pub(crate) struct Settings {
     /// The time for leaders to move, before the parts far and idle measure
     #[arg(long, default_value_t = 10)]
     settle_seconds: u64,
+    /// Give the joining server only idle CPU time, so that it does not take the others', as on a host of its own
+    #[arg(long)]
+    idle_joiner: bool,
 }
 
 fn parse_link(text: &str) -> Res<Link> {
@@ -143,6 +146,9 @@ impl Bench<'_> {
         let before = probes::measure(&mut cluster, Call::Put, self.time())?;
         let (during, outcome) = probes::during(&mut cluster, Call::Put, |cluster| -> Res<_> {
             cluster.join()?;
+            if self.settings.idle_joiner {
+                cluster.make_joiner_idle()?;
+            }
             let began = Instant::now();
             let joined = until("the join", limit, || cluster.has_joined()).inspect_err(|e| eprintln!("{e}"));
             Ok((

@@ -5,11 +5,13 @@ use benches::closed_loop::{LoadResult, LoadShape, Servers};
 use benches::etcd_calls::preload;
 use benches::etcd_load::{self, EtcdWorkload};
 use benches::report::{median, rounded};
+use benches::usage::CpuClock;
 use benches::{durable_ring, etcd_cluster, runtime};
 use clap::value_parser;
 use harness::binary::scratch;
-use harness::{Etcd, Res, Ring};
+use harness::{Res, Ring};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -41,6 +43,29 @@ pub(crate) struct Settings {
     /// The connections that they share
     #[arg(long, default_value_t = 30, value_parser = value_parser!(u16).range(1..))]
     connections: u16,
+    /// Compare with this build of kvnode instead of etcd. Both rings are loaded at once, so that they share the machine's noise
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+}
+
+/// One of the two systems.
+struct Side {
+    name: &'static str,
+    noisy: Servers,
+    quiet: Vec<SocketAddr>,
+    pids: Vec<u32>,
+}
+
+impl Side {
+    async fn of_ring(name: &'static str, ring: &Ring, shape: LoadShape) -> Res<Side> {
+        let at = |port| ring.nodes().map(|node| SocketAddr::from((node.ip(), port))).collect::<Vec<_>>();
+        Ok(Side {
+            name,
+            noisy: etcd_load::fill(at(NOISY_PORT), shape).await?,
+            quiet: at(QUIET_PORT),
+            pids: ring.pids(),
+        })
+    }
 }
 
 /// Writes and reads a key in turn, at one server after the other. It has its own thread, so that the noisy clients do not delay it.
@@ -72,56 +97,46 @@ fn quiet_tenant(addrs: Vec<SocketAddr>, time: Duration) -> Res<LoadResult> {
     })
 }
 
-/// The noisy tenant's calls per second, the quiet tenant's median and p99 latency in ms, and its failed calls.
-async fn round(
-    work: EtcdWorkload,
-    shape: LoadShape,
-    noisy: &Servers,
-    quiet: &[SocketAddr],
-    time: Duration,
-) -> Res<[f64; 4]> {
-    let addrs = quiet.to_vec();
+/// The noisy tenant's calls per second and their CPU time in µs, the quiet tenant's median and p99 latency in ms, and its failed calls.
+async fn round(work: EtcdWorkload, shape: LoadShape, side: &Side, time: Duration) -> Res<[f64; 5]> {
+    let (addrs, clock) = (side.quiet.clone(), CpuClock::new()?);
+    let before = clock.cpu_time(&side.pids)?;
     let quiet = tokio::task::spawn_blocking(move || quiet_tenant(addrs, time));
-    let noise = etcd_load::run(work, shape, noisy, time + 2 * MARGIN).await;
+    let noise = etcd_load::run(work, shape, &side.noisy, time + 2 * MARGIN).await;
+    let cpu_us =
+        clock.cpu_time(&side.pids)?.saturating_sub(before).as_secs_f64() * 1e6 / f64::from(noise.done);
     if let Some(reason) = &noise.reason {
         eprintln!("{} calls of the noisy tenant failed, for example: {reason}", noise.failed);
     }
     let quiet = quiet.await.map_err(|e| e.to_string())??;
     let [p50_ms, p99_ms] = [500, 990].map(|per_mille| quiet.latency(per_mille).as_secs_f64() * 1e3);
-    Ok([noise.per_second(), p50_ms, p99_ms, f64::from(quiet.failed)])
+    Ok([noise.per_second(), cpu_us, p50_ms, p99_ms, f64::from(quiet.failed)])
 }
 
-async fn compare(settings: &Settings, ring: &Ring, members: &Etcd) -> Res<()> {
-    let shape = LoadShape {
-        clients: settings.clients.into(),
-        connections: settings.connections.into(),
-        keys: 10_000,
-    };
-    let at = |port| ring.nodes().map(|node| SocketAddr::from((node.ip(), port))).collect::<Vec<_>>();
-    let sides = [
-        ("kvnode", etcd_load::fill(at(NOISY_PORT), shape).await?, at(QUIET_PORT)),
-        ("etcd", etcd_load::fill(members.client_addrs(), shape).await?, members.client_addrs()),
-    ];
+async fn compare(settings: &Settings, shape: LoadShape, sides: [Side; 2]) -> Res<()> {
     println!(
-        "| noise | system | noisy calls/s | quiet p50, ms | quiet p99, ms | failed quiet calls |\n|---|---|--:|--:|--:|--:|"
+        "| noise | system | noisy calls/s | CPU per call, µs | quiet p50, ms | quiet p99, ms | failed quiet calls |"
     );
+    println!("|---|---|--:|--:|--:|--:|--:|");
     for (label, work) in NOISES {
-        let mut rounds = [Vec::new(), Vec::new()];
+        let mut rounds = Vec::new();
         for _ in 0..settings.rounds {
-            for ((_, noisy, quiet), rounds) in sides.iter().zip(&mut rounds) {
-                // Each noise finds small values, whatever the one before has written.
-                preload(noisy, 0..shape.keys, etcd_load::put).await?;
-                rounds.push(round(work, shape, noisy, quiet, Duration::from_secs(settings.seconds)).await?);
+            // Each noise finds small values, whatever the one before has written.
+            for side in &sides {
+                preload(&side.noisy, 0..shape.keys, etcd_load::put).await?;
             }
+            let [own, other] =
+                sides.each_ref().map(|side| round(work, shape, side, Duration::from_secs(settings.seconds)));
+            rounds.push(if settings.baseline.is_some() {
+                tokio::try_join!(own, other)?.into()
+            } else {
+                [own.await?, other.await?]
+            });
         }
-        for ((system, ..), rounds) in sides.iter().zip(&rounds) {
-            let medians =
-                [0, 1, 2].map(|column| rounded(median(rounds.iter().map(|round| round[column]).collect())));
-            println!(
-                "| {label} | {system} | {} | {} |",
-                medians.join(" | "),
-                rounds.iter().map(|round| round[3]).sum::<f64>()
-            );
+        for (index, side) in sides.iter().enumerate() {
+            let column = |column: usize| rounds.iter().map(move |round| round[index][column]);
+            let medians = [0, 1, 2, 3].map(|number| rounded(median(column(number).collect())));
+            println!("| {label} | {} | {} | {} |", side.name, medians.join(" | "), column(4).sum::<f64>());
         }
     }
     Ok(())
@@ -130,6 +145,22 @@ async fn compare(settings: &Settings, ring: &Ring, members: &Etcd) -> Res<()> {
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let (data, listeners) =
         (scratch("noisy-neighbour")?, format!("{{ip}}:{NOISY_PORT}=noisy,{{ip}}:{QUIET_PORT}=quiet"));
-    let ring = durable_ring(&data, &[("KVNODE_ETCD_LISTEN", &listeners)])?;
-    runtime()?.block_on(compare(settings, &ring, &etcd_cluster(&data)?))
+    let shape = LoadShape {
+        clients: settings.clients.into(),
+        connections: settings.connections.into(),
+        keys: 10_000,
+    };
+    let (env, runtime) = ([("KVNODE_ETCD_LISTEN", listeners.as_str())], runtime()?);
+    let ring = durable_ring(&data, &env)?;
+    let own = runtime.block_on(Side::of_ring("kvnode", &ring, shape))?;
+    let (baseline, etcd);
+    let other = if let Some(program) = &settings.baseline {
+        baseline = Ring::processes(3).program(program).env(&env).start_durable(&data)?;
+        runtime.block_on(Side::of_ring("baseline", &baseline, shape))?
+    } else {
+        etcd = etcd_cluster(&data)?;
+        let noisy = runtime.block_on(etcd_load::fill(etcd.client_addrs(), shape))?;
+        Side { name: "etcd", noisy, quiet: etcd.client_addrs(), pids: etcd.pids() }
+    };
+    runtime.block_on(compare(settings, shape, [own, other]))
 }

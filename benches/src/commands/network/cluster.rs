@@ -4,7 +4,7 @@ use super::values::Values;
 use benches::closed_loop::Servers;
 use benches::{etcd_calls, key_text};
 use harness::binary::empty_scratch;
-use harness::daemon::Daemon;
+use harness::daemon::{Daemon, output};
 use harness::etcd::EtcdPlan;
 use harness::machines::Machine;
 use harness::place::Place;
@@ -109,6 +109,18 @@ impl<'a> Cluster<'a> {
             until("both members know the third", STARTS_WITHIN, || self.serves(1))?;
         }
         self.start_next()
+    }
+
+    /// Moves all threads of the third server to the scheduling policy `SCHED_IDLE`.
+    pub(super) fn make_joiner_idle(&self) -> Res<()> {
+        output(Command::new("chrt").args([
+            "--idle",
+            "--all-tasks",
+            "--pid",
+            "0",
+            &self.servers[JOINER].pid().to_string(),
+        ]))
+        .map(drop)
     }
 
     /// Succeeds if the third server has all data, and any one server may fail.
