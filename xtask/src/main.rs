@@ -166,9 +166,13 @@ fn cargo_test(args: &str) -> Command {
 
 fn mixed_versions(commit: Option<&str>) -> Result {
     build_previous("release", commit)?;
+    let binary = binary_under_test(build_release)?;
+    // This also builds the chaos program. Its release build would compile the whole server once more.
+    run(&mut cargo_test("--workspace --no-run --test short"))?;
     for storage in ["memory", "durable"] {
         for args in [["--fault", "upgrade", "--rounds", "3"], ["--fault", "all", "--versions", "mixed"]] {
-            let mut chaos = release_run("kvnode-chaos", &args);
+            let mut chaos = command(target_dir().join("debug/kvnode-chaos"));
+            chaos.args(args).env("WIRE_TEST_BINARY", &binary);
             match run(chaos.args(["--storage", storage]).envs(previous_release(commit))) {
                 // The machine has made the other runs, so the release has no durable nodes.
                 Err(Error::Exit(CHAOS_SKIPPED)) if storage == "durable" => {}
