@@ -18,7 +18,7 @@ use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use proto::v1::set_quota_request::Quota;
 use ring::RingId;
-use runtime::budget::{Account, Class};
+use runtime::budget::{Account, Class, Grant};
 use runtime::{offload, task, value_trees};
 use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
@@ -28,6 +28,9 @@ use store::{CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, async_trait};
 
+/// How long, and how often, a watcher waits for the memory of a response.
+const MEMORY_PAUSE: Duration = Duration::from_millis(50);
+const MEMORY_PAUSES_MAX: u32 = 40;
 /// How often an idle watch reports its revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A watch ends if its node has not heard from the collection's leader for this long, so that the client fails over. The
@@ -294,11 +297,12 @@ impl GrpcApi {
             let count = next.revisions.len();
             for (number, revision) in (1..).zip(next.revisions) {
                 let Ok(place) = responses.reserve().await else { return gone() };
+                let grant = wait_for_memory(self.account(), revision.size_bytes()).await;
                 if number == count {
                     // Otherwise the largest value would need its memory twice.
                     watch.release_batch();
                 }
-                match encode_revision(self.account(), revision).await {
+                match encode_revision(self.account(), grant, revision).await {
                     Ok(encoded) => place.send(Ok(encoded)),
                     Err(report) => return report.into(),
                 }
@@ -307,8 +311,21 @@ impl GrpcApi {
     }
 }
 
-async fn encode_revision(account: &Account, revision: RevisionEvents) -> Result<Encoded, Diagnostic> {
-    let mut grant = account.reserve(Class::Responses, revision.size_bytes())?;
+/// Watchers that wake together each encode their own copy of an event, so they take turns. The grant is empty if none has come.
+async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
+    let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
+    while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {
+        tokio::time::sleep(MEMORY_PAUSE).await;
+    }
+    grant
+}
+
+async fn encode_revision(
+    account: &Account,
+    mut grant: Grant,
+    revision: RevisionEvents,
+) -> Result<Encoded, Diagnostic> {
+    grant.resize(revision.size_bytes())?;
     offload::convert_if_large(account, grant.bytes(), move || {
         grant.resize(grant.bytes() + value_trees::revision_bytes(&revision))?;
         let message = framed(&revision_to_wire(&revision));

@@ -186,8 +186,13 @@ async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<
             row.name
         );
         println!("{line}");
-        // The text of the largest value may need more than a nearly full node has left.
-        let is_reached = served.is_ok_and(|count| count > 0 || kind == "largest requests");
+        let served_min = match (row.name, kind) {
+            // They make four copies of the largest value, for which a nearly full node has no room.
+            ("JSON" | "dashboard", "largest requests") => 0,
+            (_, "waiters") if row.is_watch => 900,
+            _ => 1,
+        };
+        let is_reached = served.is_ok_and(|count| count >= served_min);
         if !is_reached || peaks.iter().any(|peak| *peak > LIMIT_MIB + EXCESS_MIB_MAX) {
             faults.push(format!("{}, {kind}", row.name));
         }
