@@ -8,7 +8,6 @@ use config::Settings;
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
 use runtime::allocator;
-use runtime::offload::THREAD_KEEP_ALIVE;
 use rustix::process::{Resource, getrlimit};
 use telemetry::logging::{self, LogFormat};
 use tracing_appender::non_blocking::WorkerGuard;
@@ -89,12 +88,11 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     }
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        runtime.max_blocking_threads(BLOCKING_THREADS_MAX).on_thread_park(allocator::trim);
-        let runtime = runtime.enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build().map_err(|e| {
+        runtime.max_blocking_threads(BLOCKING_THREADS_MAX);
+        let runtime = runtime.enable_all().build().map_err(|e| {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
-        runtime.spawn(allocator::trim_workers());
         let ended = runtime.block_on(run::run(setup));
         match ended {
             // Release all of the old node's ports, connections and memory.

@@ -37,13 +37,6 @@ impl Key {
         }
     }
 
-    /// Replaces the bytes of a long key with a copy that the current thread has allocated.
-    pub fn reallocate(&mut self) {
-        if let KeyRepr::Shared(bytes) = &mut self.0 {
-            *bytes = Arc::from(&**bytes);
-        }
-    }
-
     /// Whether this is an internal key, which clients cannot address.
     pub fn is_reserved(&self) -> bool {
         self.as_bytes().first() == Some(&RESERVED)

@@ -17,7 +17,6 @@ use core::time::Duration;
 use http::Request;
 use http::header::CONTENT_LENGTH;
 use hyper::body::{Body as _, Incoming};
-use runtime::allocator::reclaim_freed_blocks;
 use runtime::budget::{Account, Class};
 use runtime::offload;
 use tokio::time::{Instant, timeout_at};
@@ -65,7 +64,6 @@ impl ClientBody {
                 let capacity = needed.max(bytes.len() + bytes.len() / 2);
                 if offload::is_large(capacity) {
                     self.account.charge_to_uploads();
-                    reclaim_freed_blocks();
                 }
                 self.account
                     .hold(Class::Requests, capacity - bytes.capacity())

@@ -8,7 +8,6 @@ use errors::Diagnostic;
 use hyper::body::{Body as HttpBody, Frame};
 use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, Prefix};
-use runtime::allocator::reclaim_freed_blocks;
 use runtime::budget::{Class, Grant};
 use runtime::offload::{LARGE_BYTES, add_cost, is_large, needs_offload};
 use service::limits::TRANSACTION_BYTES_MAX;
@@ -54,7 +53,6 @@ impl GrpcRequestBody {
             self.buffer_bytes = self.buffer_bytes.max(length.min(bytes));
             if is_large(length) {
                 self.body.account.charge_to_uploads();
-                reclaim_freed_blocks();
             }
         });
         self.grant.resize(bytes.max(self.buffer_bytes))?;

@@ -21,7 +21,6 @@ mod clock;
 mod core_handle;
 mod fair_queue;
 mod io_loop;
-mod reallocation;
 mod thread;
 mod waiter;
 mod window;
@@ -233,11 +232,8 @@ impl EventLoop {
 
     /// Takes a request. The caller has just read the clock.
     fn submit(&self, submission: Submission, handler: ReplyHandler) {
-        let (Submission { mut request, tenant, parent, began, waited, timeout }, now) =
+        let (Submission { request, tenant, parent, began, waited, timeout }, now) =
             (submission, self.cached_now());
-        if !self.0.io_threads.borrow().is_empty() {
-            reallocation::reallocate(&mut request);
-        }
         self.0.admission.borrow_mut().record_requests(now, 1);
         let operation = operation_kind(&request);
         if operation.is_some_and(|kind| kind != OperationKind::Probe) {

@@ -47,7 +47,7 @@ pub struct ReplySender(oneshot::Sender<ChargedReply>, Grant);
 impl ReplySender {
     /// Charges a large reply until the caller takes it. A read that does not fit is refused, but a write's result is never dropped.
     pub fn send(self, reply: Reply) {
-        let (ReplySender(sender, mut grant), bytes) = (self, reply_bytes(&reply));
+        let (ReplySender(sender, mut grant), bytes) = (self, offload::reply_bytes(&reply));
         let is_write = matches!(
             reply,
             Reply::Changed { .. } | Reply::Refused { .. } | Reply::Edited(_) | Reply::Transacted(_)
@@ -61,10 +61,6 @@ impl ReplySender {
         // The caller may have stopped waiting.
         _ = sender.send(charged.map(|()| (reply, grant)));
     }
-}
-
-fn reply_bytes(reply: &Reply) -> usize {
-    offload::conversion_bytes(reply).max(offload::value_bytes(reply))
 }
 
 /// Why a request got no reply.
@@ -101,7 +97,7 @@ impl PendingReply {
         let charged = self.0.await.map_err(|_| HandleError::NotAnswered)?;
         let (reply, grant) = charged.map_err(HandleError::over_budget)?;
         // The caller will convert the reply, which may be slow.
-        offload::charge(reply_bytes(&reply)).await;
+        offload::charge(offload::reply_bytes(&reply)).await;
         drop(grant);
         self.1.hold_reply(&reply).map_err(HandleError::over_budget)?;
         Ok(reply)

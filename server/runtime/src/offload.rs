@@ -7,13 +7,12 @@
 //! 1. A small call pays for an addition, not for a thread switch.
 //! 2. A call has a thread only while it has a slot of [`Work::Conversion`], and never while it waits for something else.
 
-use crate::allocator::{reclaim_freed_blocks, trim_soon};
+use crate::allocator::trim_soon;
 use crate::budget::{Account, Work};
 use core::cell::Cell;
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
-use core::time::Duration;
 use messages::Reply;
 use messages::collections::QueryResult;
 use std::sync::{Arc, LazyLock};
@@ -27,14 +26,11 @@ use tokio::task::JoinHandle;
 pub const LARGE_BYTES: usize = 256 << 10;
 /// Lists, objects and numbers up to this size are parsed on the event loop's thread: about 1 ms of work.
 pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
-/// Idle time after which a blocking thread exits. Memory that it allocated and other threads freed stays
-/// resident until it allocates again or exits.
-pub const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(10);
 
-/// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start more, each with its own heap.
+/// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start more.
 static CLIENT_THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut pool = Builder::new_current_thread();
-    pool.max_blocking_threads(Work::Conversion.slots_max()).thread_keep_alive(THREAD_KEEP_ALIVE);
+    pool.max_blocking_threads(Work::Conversion.slots_max());
     pool.build().expect("a runtime without drivers opens nothing")
 });
 
@@ -78,16 +74,23 @@ pub async fn charge_repeated(n: usize) {
 /// The bytes of a core reply that need converting.
 pub fn conversion_bytes(reply: &Reply) -> usize {
     // Strings and bytes are copied without conversion.
-    let structured_bytes =
-        |v: &Value| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() };
+    sum_values(reply, |v| if matches!(v.type_name(), "string" | "bytes") { 0 } else { v.as_bytes().len() })
+}
+
+/// The bytes of all values in a core reply.
+pub(crate) fn reply_bytes(reply: &Reply) -> usize {
+    sum_values(reply, |value| value.as_bytes().len())
+}
+
+fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
     match reply {
         Reply::Value { value, .. } | Reply::Changed { value, .. } | Reply::Refused { value, .. } => {
-            value.as_ref().map_or(0, structured_bytes)
+            value.as_ref().map_or(0, bytes)
         }
-        Reply::Stale { read, .. } => conversion_bytes(read),
-        Reply::Transacted(done) => done.results.iter().map(conversion_bytes).sum(),
-        Reply::Scanned { keys: held, .. } => held.iter().map(|h| structured_bytes(&h.value)).sum(),
-        Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(structured_bytes).sum(),
+        Reply::Stale { read, .. } => sum_values(read, bytes),
+        Reply::Transacted(done) => done.results.iter().map(|result| sum_values(result, bytes)).sum(),
+        Reply::Scanned { keys: held, .. } => held.iter().map(|h| bytes(&h.value)).sum(),
+        Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(bytes).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
         Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok
@@ -143,7 +146,6 @@ pub async fn convert<T: Send + 'static>(
         (if account.is_client() { CLIENT_THREADS.handle() } else { runtime }, runtime.clone());
     let task = pool.spawn_blocking(move || {
         let _context = context.enter();
-        reclaim_freed_blocks();
         let output = work();
         trim_soon();
         drop(slot);
@@ -223,6 +225,7 @@ pub async fn run_call<T: Send + 'static>(
 mod tests {
     use super::*;
     use core::sync::atomic::{AtomicUsize, Ordering};
+    use core::time::Duration;
     use std::sync::mpsc;
     use tokio::task::JoinSet;
 

@@ -211,16 +211,10 @@ impl Writer {
         let mut checked = (Instant::now(), self.position);
         loop {
             match queue.recv_timeout(SPACE_INTERVAL_IDLE) {
-                Ok(batch) => {
-                    self.append(&batch)?;
-                    if crate::offload::is_large(storage::codec::buffered_bytes(&batch.records)) {
-                        crate::allocator::trim_soon();
-                    }
-                }
+                Ok(batch) => self.append(&batch)?,
                 Err(RecvTimeoutError::Timeout) => self.check_files()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            crate::allocator::trim();
             if let Ok(error) = self.maintenance_failures.try_recv() {
                 return Err(error.into());
             }

@@ -6,7 +6,7 @@
 use super::io_loop::{IoLoop, ReplyBacklog, ReplyBatch, ReplySender, RequestBatch};
 use super::waiter::ReplyHandler;
 use super::{AdmissionTicket, Clock, CoreHandle, EventLoop};
-use crate::{allocator, offload, task};
+use crate::{allocator, task};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -155,6 +155,5 @@ pub(super) fn local_runtime() -> io::Result<LocalRuntime> {
         .max_blocking_threads(PEER_CONVERSIONS_MAX)
         .on_thread_park(allocator::trim)
         .enable_all()
-        .thread_keep_alive(offload::THREAD_KEEP_ALIVE)
         .build_local(LocalOptions::default())
 }
