@@ -509,7 +509,8 @@ impl DhtNode {
     }
 
     fn begin_edit(&mut self, id: RequestId, collection: Key, edit: CollectionEdit) {
-        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit));
+        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit))
+            .or_else(|| limits::check_collection_level(self.ctx.peers.feature_level, &collection));
         let partition = self.ctx.partition(&collection);
         self.rates.count(&collection);
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
@@ -519,7 +520,9 @@ impl DhtNode {
         let invalid = limits::check_query(&self.ctx, &collection, &query);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
-        let is_follower_read = self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
+        // A follower read fails while the ring is restored, and the ring's own collection must not.
+        let is_follower_read = !collection.is_ring_collection()
+            && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
         let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
         self.begin_operation(id, invalid, partition, operation(collection, query));
     }

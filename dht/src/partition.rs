@@ -316,6 +316,11 @@ impl Partition {
                 PartitionOp::Backup(_)
                     | PartitionOp::OpenSession(_)
                     | PartitionOp::Execute(_, Action::Restore { .. })
+            )
+            && !matches!(
+                &op,
+                PartitionOp::Query(collection, _) | PartitionOp::Execute(_, Action::Edit { collection, .. })
+                    if collection.is_ring_collection()
             );
         // A backup's second read must get through to a partition that its hold has filled.
         let is_full =

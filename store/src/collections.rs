@@ -3,11 +3,12 @@
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 //! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
+//! 3. The ring's own collection is not counted either, and is not part of a backup's entries. A restore of the ring spares it.
 
 use crate::collection::{
     Collection, CollectionEdit, CollectionMetadata, EditResult, KeyHistoryChunk, LeaseId, StoreError,
 };
-use crate::key::{Key, RESERVED};
+use crate::key::{Key, RESERVED, RING_COLLECTION};
 use crate::record::Index;
 use crate::ttl::LeaseCheckpoint;
 use std::borrow::Cow;
@@ -16,6 +17,11 @@ use std::collections::BTreeMap;
 /// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
 pub(crate) fn staged_name(name: &Key) -> Key {
     Key::new(&[&[RESERVED], name.as_bytes()].concat())
+}
+
+/// Whether a collection holds the keys of clients.
+pub(crate) fn is_of_clients(name: &Key) -> bool {
+    !name.is_reserved() && !name.is_ring_collection()
 }
 
 /// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
@@ -29,7 +35,7 @@ struct Totals {
 
 impl Totals {
     fn add(&mut self, name: &Key, collection: &Collection) {
-        if !name.is_reserved() {
+        if is_of_clients(name) {
             self.keys += collection.len();
             self.leases += collection.lease_count();
         }
@@ -38,7 +44,7 @@ impl Totals {
     }
 
     fn subtract(&mut self, name: &Key, collection: &Collection) {
-        if !name.is_reserved() {
+        if is_of_clients(name) {
             self.keys -= collection.len();
             self.leases -= collection.lease_count();
         }
@@ -98,6 +104,11 @@ impl Collections {
     /// All collections, by name.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Collection)> {
         self.all.iter().take_while(|(name, _)| !name.is_reserved())
+    }
+
+    /// Like [`Collections::iter`], without the ring's own collection.
+    pub fn of_clients(&self) -> impl Iterator<Item = (&Key, &Collection)> {
+        self.iter().filter(|(name, _)| is_of_clients(name))
     }
 
     /// Whether there is no collection.
@@ -169,10 +180,12 @@ impl Collections {
         self.change(index, name, on_changed, |c| c.compact(first));
     }
 
-    /// Removes and returns all collections. New ones start at `revision`.
+    /// Removes and returns all collections except the ring's own. New ones start at `revision`.
     pub(crate) fn clear(&mut self, revision: Index) -> BTreeMap<Key, Collection> {
         let empty = Collections { dropped: revision, violation: self.violation, ..Collections::default() };
-        core::mem::replace(self, empty).all
+        let (mut removed, own) = (core::mem::replace(self, empty).all, Key::new(RING_COLLECTION));
+        self.replace(&own, removed.remove(&own));
+        removed
     }
 
     pub(crate) fn change<T>(

@@ -363,11 +363,17 @@ impl Action {
         }
     }
 
-    /// Whether a node accepts it even when its memory is full, because it adds no live data.
+    /// Whether it is an edit of the ring's own collection.
+    pub fn edits_ring_collection(&self) -> bool {
+        matches!(self, Action::Edit { collection, .. } if collection.is_ring_collection())
+    }
+
+    /// Whether a node accepts it even when its memory is full, because it adds no live data. The ring's own collection is bounded,
+    /// and revoking a credential must always work.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
             Action::Change { change, .. } => matches!(change, Change::Delete { .. }),
-            Action::Edit { edit, .. } => edit.is_allowed_when_full(),
+            Action::Edit { edit, .. } => edit.is_allowed_when_full() || self.edits_ring_collection(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => {
                 keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))
             }

@@ -10,6 +10,10 @@ use std::sync::Arc;
 /// The first byte of internal keys. It never occurs in UTF-8, so clients cannot address them.
 pub const RESERVED: u8 = 0xff;
 
+/// The name of the ring's own collection, which holds users and definitions. Its first byte never occurs in UTF-8, so clients
+/// cannot name it. It is written only from feature level 3 on.
+pub const RING_COLLECTION: &[u8] = b"\xfering";
+
 /// Keys up to this length are stored inline.
 const INLINE_MAX: usize = 22;
 
@@ -40,6 +44,12 @@ impl Key {
     /// Whether this is an internal key, which clients cannot address.
     pub fn is_reserved(&self) -> bool {
         self.as_bytes().first() == Some(&RESERVED)
+    }
+
+    /// Whether this is the name [`RING_COLLECTION`].
+    #[inline]
+    pub fn is_ring_collection(&self) -> bool {
+        self.as_bytes() == RING_COLLECTION
     }
 
     /// The key's bytes.

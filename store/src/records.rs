@@ -338,7 +338,7 @@ impl Records {
         match action {
             Action::Restore { id, step } => self.restore(index, *id, step),
             // It was proposed before the restore closed the partition. The gateway retries it in a new session.
-            _ if self.is_restoring() => CommandResult::Closed,
+            _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(index, collection, *above),
             Action::Administer { collection, step } => self.administer(index, collection, step),
             Action::Change { key, change, value_bytes_max } => {

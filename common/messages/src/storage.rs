@@ -17,8 +17,11 @@ use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use store::{Command, SnapshotChunk};
 
 /// The newest feature level that this release supports. Level 0 is that of peer protocol 2. Level 1 adds durable
-/// nodes and the placement by zones and memory limits, and level 2 the commands of peer protocol 4.
-pub const FEATURE_LEVEL_MAX: u32 = 2;
+/// nodes and the placement by zones and memory limits, and level 2 the commands of peer protocol 4. Level 3 needs peer
+/// protocol 5.
+pub const FEATURE_LEVEL_MAX: u32 = 3;
+/// The feature level from which the ring's own collection can be written.
+pub const RING_COLLECTION_LEVEL: u32 = 3;
 
 /// The records of one group commit.
 #[derive(Clone, Debug, PartialEq)]

@@ -68,7 +68,7 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
     let here =
         replicas.iter().filter(|p| p.log.is_leader() || p.log.is_member(&ctx.process) && is_leaderless(p));
     for (p, (name, collection)) in
-        here.flat_map(|p| p.records.collections().iter().map(move |named| (p, named)))
+        here.flat_map(|p| p.records.collections().of_clients().map(move |named| (p, named)))
     {
         if collection.is_empty() && collection.lease_count() == 0 && collection.quota_bytes().is_none() {
             continue;

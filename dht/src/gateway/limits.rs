@@ -5,6 +5,7 @@ use crate::context::Context;
 use messages::api::Failure;
 use messages::collections::Query;
 use messages::keys::KeyQuery;
+use messages::storage::RING_COLLECTION_LEVEL;
 use ring::PartitionId;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
@@ -46,6 +47,7 @@ pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option
         BackupEntry::Item { item, .. } => (&item.key, item.value.as_ref()),
     };
     check(config, entry.routing_key(), None)
+        .or(entry.routing_key().is_ring_collection().then_some(Failure::KeyReserved))
         .or_else(|| key_too_long(config, key))
         .or_else(|| value_too_long(config, value?.as_bytes().len()))
 }
@@ -72,6 +74,11 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
 /// The reason to reject a change that not every node of a ring at this feature level can apply.
 pub(crate) fn check_feature_level(level: u32, change: &Change) -> Option<Failure> {
     (level == 0 && matches!(change, Change::Patch { .. })).then_some(Failure::UpgradeNotFinished)
+}
+
+/// The reason to reject an edit of a collection that not every node of a ring at this feature level keeps apart from clients' data.
+pub(crate) fn check_collection_level(level: u32, collection: &Key) -> Option<Failure> {
+    (level < RING_COLLECTION_LEVEL && collection.is_ring_collection()).then_some(Failure::UpgradeNotFinished)
 }
 
 /// The partition of a query of plain keys, or the reason to reject it.

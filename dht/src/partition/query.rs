@@ -146,13 +146,13 @@ impl Partition {
 
     /// Answers the parked watches whose collection has changed.
     pub(super) fn notify_watches(&mut self, ctx: &mut Context) {
-        if self.records.is_restoring() {
-            return;
-        }
         let (collections, position) = (self.records.collections(), self.position());
         let chosen = position.chosen;
-        let has_changes =
-            |f: &mut ParkedWatch| f.sent <= chosen && collections.get(&f.collection).revision() > f.after;
+        let has_changes = |f: &mut ParkedWatch| {
+            f.sent <= chosen
+                && !self.records.is_closed(&f.collection)
+                && collections.get(&f.collection).revision() > f.after
+        };
         let ready: Vec<ParkedWatch> = self.pending.watches.extract_if(.., has_changes).collect();
         for f in ready {
             let collection = collections.get(&f.collection);

@@ -163,14 +163,15 @@ impl Partition {
                 return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
             }
             ReadTarget::Expiry(began) => return self.on_expiry_confirmed(ctx, began),
+            ReadTarget::Query(collection, query) if !self.records.is_closed(&collection) => {
+                return self.answer_query(ctx, caller, collection, *query);
+            }
+            ReadTarget::Query(..) => return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy)),
             _ if self.records.is_restoring() => {
                 return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             }
             ReadTarget::TxnStatus(tx) => {
                 return caller.respond(ctx, AttemptResult::TxnStatus(self.records.txn_status(&tx)));
-            }
-            ReadTarget::Query(collection, query) => {
-                return self.answer_query(ctx, caller, collection, *query);
             }
             ReadTarget::ReadIndex => return caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
             ReadTarget::Keys(query) => {

@@ -23,7 +23,14 @@ pub(crate) fn answer(
     age_max: Option<Duration>,
 ) -> StaleAnswer {
     let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process) && !p.is_stopped);
-    let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !p.records.is_restoring()) else {
+    let is_closed = |p: &Partition| {
+        if let StaleTarget::Page(name, ..) = target {
+            p.records.is_closed(name)
+        } else {
+            p.records.is_restoring()
+        }
+    };
+    let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !is_closed(p)) else {
         return StaleAnswer::NoReplica;
     };
     let age = p.age(ctx, oldest_write_lock(&p.records, target));

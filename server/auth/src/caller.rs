@@ -4,6 +4,7 @@
 //! 1. A caller without access to a key learns nothing about it: the error depends only on the request.
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
 //! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and its comparisons are reads.
+//! 4. Only the node itself has any permission in the ring's own collection.
 
 use super::denial;
 use super::permission::Permission;
@@ -86,6 +87,10 @@ impl Caller {
     /// Checks the caller's current permissions; long-lived streams must check again. The error names the missing
     /// permission.
     pub fn authorize(&self, permission: Permission<'_>) -> Result<(), Diagnostic> {
+        if permission.is_in_ring_collection() && !self.is_node() {
+            let (right, cause) = ("use the ring's own collection", "it is internal");
+            return Err(denial::may_not(self.name(), right, cause, "manage users with 'kvnode user'"));
+        }
         if let Principal::User { user, .. } = &self.0 {
             check(user, permission)?;
         }
@@ -99,6 +104,9 @@ impl Caller {
 
     /// Whether the caller has a permission now.
     pub fn may(&self, permission: Permission<'_>) -> bool {
+        if permission.is_in_ring_collection() {
+            return self.is_node();
+        }
         let Principal::User { user, .. } = &self.0 else { return true };
         user.entry().as_deref().is_some_and(|entry| is_granted(entry, permission))
     }
@@ -508,6 +516,28 @@ mod tests {
             .chain(others);
         for request in refused {
             assert!(u.authorize_request(&request).is_err(), "{request:?}");
+        }
+    }
+
+    #[test]
+    fn no_client_may_use_the_rings_own_collection() {
+        let collection = || Key::new(store::key::RING_COLLECTION);
+        let step = BackupRequest::Administer { collection: collection(), step: AdminStep::Delete };
+        let requests = [
+            Request::Query {
+                collection: collection(),
+                query: Query::Changes { after: 0, include_previous: false },
+            },
+            Request::Edit {
+                collection: collection(),
+                edit: CollectionEdit::Txn(Txn::unconditional(put("k", 0))),
+            },
+            Request::Backup(Box::new(step)),
+        ];
+        let all = caller(UserEntry { write: vec![String::new()], administer: true, ..UserEntry::default() });
+        for request in &requests {
+            assert!([&all, &Caller::UNAUTHENTICATED].iter().all(|c| c.authorize_request(request).is_err()));
+            assert!(Caller::default().authorize_request(request).is_ok());
         }
     }
 

@@ -25,6 +25,12 @@ pub enum Permission<'a> {
     Administer(&'static str),
 }
 
+impl Permission<'_> {
+    pub(crate) fn is_in_ring_collection(self) -> bool {
+        matches!(self, Permission::ReadIn(name, _) | Permission::WriteIn(name, _) if name.is_ring_collection())
+    }
+}
+
 impl fmt::Display for Permission<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = |key: &[u8]| format!("\"{}\"", key_text(&String::from_utf8_lossy(key)));

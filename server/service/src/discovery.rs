@@ -3,11 +3,10 @@
 pub mod access;
 pub mod admission;
 mod catalog;
-mod follower;
 mod snapshot;
 mod view;
 
+pub use crate::follower::STALE_AFTER;
 pub use catalog::{CATALOG_BYTES_MAX, Catalog, REGISTRY_BYTES_MAX};
-pub use follower::STALE_AFTER;
 pub use snapshot::{Entry, Service, Snapshot};
 pub use view::{Revisions, View};

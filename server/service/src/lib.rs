@@ -15,6 +15,7 @@ pub mod drain;
 mod durability;
 pub mod error;
 mod findings;
+mod follower;
 pub mod info;
 mod leaders;
 pub mod limits;
@@ -25,6 +26,7 @@ pub mod plain_keys;
 mod probe_key;
 pub mod readiness;
 mod removal;
+pub mod ring_collection;
 pub mod sampler;
 pub mod slot_ranges;
 mod transactions;
@@ -34,6 +36,7 @@ use auth::Caller;
 use collections::Collections;
 use discovery::Catalog;
 use info::ServerInfo;
+use ring_collection::RingCollection;
 use runtime::budget::{Account, Limits};
 use runtime::handle::NodeHandle;
 use std::sync::Arc;
@@ -44,6 +47,7 @@ pub struct Api {
     handle: NodeHandle,
     collections: Collections,
     catalog: Arc<Catalog>,
+    ring_collection: Arc<RingCollection>,
     info: Arc<ServerInfo>,
     /// The collections that have reached their quotas, for `status`.
     full_quotas: Arc<memory::FullQuotas>,
@@ -60,9 +64,10 @@ impl Api {
         });
         let handle = handle.for_call(Account::of_node(&info.budget), handle.caller().clone());
         let mut collections = Collections::new(handle.clone());
-        let catalog = Arc::new(Catalog::new(collections.clone()));
+        let catalog = Arc::new(Catalog::new(collections.clone(), info.peers.clone()));
+        let ring_collection = Arc::new(RingCollection::new(collections.clone(), info.peers.clone()));
         collections.catalog = Some(Arc::<Catalog>::clone(&catalog));
-        Api { catalog, collections, handle, info, full_quotas: Arc::default() }
+        Api { catalog, ring_collection, collections, handle, info, full_quotas: Arc::default() }
     }
 
     /// The ring's collections.
@@ -75,6 +80,11 @@ impl Api {
     #[inline]
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
+    }
+
+    /// The ring's own collection. It checks no permissions.
+    pub fn ring_collection(&self) -> &Arc<RingCollection> {
+        &self.ring_collection
     }
 
     /// A handle that acts with the permissions of `caller`, on the same account.
@@ -90,6 +100,7 @@ impl Api {
             handle,
             info: Arc::clone(&self.info),
             catalog: Arc::clone(&self.catalog),
+            ring_collection: Arc::clone(&self.ring_collection),
             full_quotas: Arc::clone(&self.full_quotas),
         }
     }

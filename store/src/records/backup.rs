@@ -12,6 +12,7 @@
 use super::Records;
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
 use crate::collection::{Collection, CollectionItem};
+use crate::collections::is_of_clients;
 use crate::key::Key;
 use crate::record::{Index, Record};
 use crate::transaction::{Decision, Intent, Lock, TxId};
@@ -85,7 +86,7 @@ impl Records {
         for key in locks.keys() {
             pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
         }
-        for (name, collection) in self.collections.iter() {
+        for (name, collection) in self.collections.of_clients() {
             for (lease, granted) in collection.leases() {
                 let entry = BackupEntry::Lease { collection: name.clone(), lease, ttl_s: granted.ttl_s };
                 pin.save(BackupPosition::Lease(name.clone(), lease), Some(entry));
@@ -159,7 +160,7 @@ impl Records {
         let has_items = !matches!(after, Some(BackupPosition::Quota(_)));
         let collections = self.collections.all.range::<Key, _>((from, Bound::Unbounded));
         let collections = collections.take_while(move |(name, _)| has_items && !name.is_reserved());
-        keys.chain(collections.flat_map(move |(name, collection)| {
+        keys.chain(collections.filter(|(name, _)| is_of_clients(name)).flat_map(move |(name, collection)| {
             let after = items_after.filter(|(first, _)| *first == name).map(|(_, key)| key);
             collection.items_after(after).map(|(key, item)| item_entry(name, key, item))
         }))
@@ -189,7 +190,7 @@ impl Records {
 
     /// Saves the former state of the keys that `revision` has just changed in a collection.
     pub(crate) fn save_items(&mut self, name: &Key, revision: Index) {
-        for pin in &mut self.pins {
+        for pin in self.pins.iter_mut().filter(|_| is_of_clients(name)) {
             let Some(collection) = self.collections.all.get(name) else { return };
             for (key, item) in collection.replaced_by(revision) {
                 let (position, entry) = item_entry(name, key, item);

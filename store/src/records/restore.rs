@@ -5,8 +5,10 @@
 //!
 //! Invariants:
 //! 1. The version offset never decreases.
-//! 2. Between `Begin` and `Finish`, only the steps of that restore change keys and leases.
+//! 2. Between `Begin` and `Finish`, only the steps of that restore change clients' keys and leases.
 //! 3. `Begin` discards no client's key or lease.
+//! 4. No step changes the ring's own collection, which stays open. Releases that would clear it never meet it, because it is
+//!    written only from feature level 3 on.
 //!
 //! Source: `docs/design/protocol.md`, "Backup and restore".
 
@@ -32,6 +34,11 @@ impl Records {
     /// Whether a restore is in progress, so that no client may see or change the partition.
     pub fn is_restoring(&self) -> bool {
         matches!(self.versioning.restore, RestoreState::Loading(_))
+    }
+
+    /// Whether a restore keeps this collection from being read or changed.
+    pub fn is_closed(&self, collection: &Key) -> bool {
+        self.is_restoring() && !collection.is_ring_collection()
     }
 
     /// Whether it has a client's key, lease or lock.

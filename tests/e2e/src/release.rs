@@ -5,7 +5,7 @@ use crate::binary::target_dir;
 use std::path::PathBuf;
 
 /// The feature level of a ring that the program under test has created, or whose upgrade it has finished.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// The variable that names the commit of the release to upgrade from.
 const RELEASE_VARIABLE: &str = "WIRE_TEST_PREVIOUS_RELEASE";

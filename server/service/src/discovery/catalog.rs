@@ -2,20 +2,22 @@
 //!
 //! It reads with the node's own permissions. Protocols authorize their callers.
 
-use super::follower::{Contents, Follower, STALE_AFTER};
 use super::snapshot::Snapshot;
 use super::view::View;
 use crate::collections::Collections;
+use crate::follower::{Contents, Follower, STALE_AFTER};
 use core::time::Duration;
 use formats::discovery::COLLECTION;
 use formats::discovery::records::REGISTRY;
 use formats::discovery::registry::Registry;
 use proto::error::ApiError;
+use runtime::peer::Peers;
 use runtime::task;
 use std::sync::{Arc, Once};
 use store::collection::CollectionItem;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+use tracing::warn;
 
 /// The most memory for the keys of `services`: about 130,000 of them without tags.
 pub const CATALOG_BYTES_MAX: usize = 64 << 20;
@@ -24,13 +26,21 @@ pub const REGISTRY_BYTES_MAX: usize = 512 << 20;
 /// How often a node without a copy looks whether the registry is in use.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+fn warn_too_large(collection: &str, bytes_max: usize) {
+    let fix = format!("remove instances or tags from the collection '{collection}'");
+    warn!(
+        fix,
+        "the services exceed {} MiB, so DNS omits some and Consul's API fails for those",
+        bytes_max >> 20
+    );
+}
+
 impl Contents for Snapshot {
-    const COLLECTION: &str = COLLECTION;
-    const BYTES_MAX: usize = CATALOG_BYTES_MAX;
+    const COLLECTION: &[u8] = COLLECTION.as_bytes();
     const DELAYS_REMOVALS: bool = true;
 
     fn new(revision: u64) -> Snapshot {
-        Snapshot::new(revision, Self::BYTES_MAX)
+        Snapshot::new(revision, CATALOG_BYTES_MAX)
     }
 
     fn revision(&self) -> u64 {
@@ -41,6 +51,10 @@ impl Contents for Snapshot {
         Snapshot::is_complete(self)
     }
 
+    fn warn_incomplete() {
+        warn_too_large(COLLECTION, CATALOG_BYTES_MAX);
+    }
+
     fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>) {
         self.advance(revision);
         items.into_iter().for_each(|item| self.apply(item));
@@ -48,12 +62,11 @@ impl Contents for Snapshot {
 }
 
 impl Contents for Registry {
-    const COLLECTION: &str = REGISTRY;
-    const BYTES_MAX: usize = REGISTRY_BYTES_MAX;
+    const COLLECTION: &[u8] = REGISTRY.as_bytes();
     const DELAYS_REMOVALS: bool = false;
 
     fn new(revision: u64) -> Registry {
-        Registry::new(revision, Self::BYTES_MAX)
+        Registry::new(revision, REGISTRY_BYTES_MAX)
     }
 
     fn revision(&self) -> u64 {
@@ -62,6 +75,10 @@ impl Contents for Registry {
 
     fn is_complete(&self) -> bool {
         Registry::is_complete(self)
+    }
+
+    fn warn_incomplete() {
+        warn_too_large(REGISTRY, REGISTRY_BYTES_MAX);
     }
 
     fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>) {
@@ -81,8 +98,9 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new(collections: Collections) -> Catalog {
-        let (entries, registry) = (Follower::new(collections.clone()), Follower::new(collections));
+    pub(crate) fn new(collections: Collections, peers: Option<Arc<Peers>>) -> Catalog {
+        let (entries, registry) =
+            (Follower::new(collections.clone(), peers.clone()), Follower::new(collections, peers));
         Catalog { entries, registry, started: Once::new(), runtime: Handle::try_current().ok() }
     }
 

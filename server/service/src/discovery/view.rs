@@ -3,8 +3,8 @@
 //! The two collections have separate revisions. Clients need one number that never goes backwards, so the *index* is their sum. Nodes can
 //! see the changes of the two in different orders, so equal indexes do not mean equal states: use [`View::has_seen`].
 
-use super::follower::STALE_AFTER;
 use super::snapshot::{Entry, Service, Snapshot};
+use crate::follower::STALE_AFTER;
 use core::time::Duration;
 use formats::discovery::instance::{Instance, Origin, merge};
 use formats::discovery::registry::{Facet, Registry};

@@ -1,15 +1,19 @@
 //! A restore is complete or invisible, can be repeated, and never issues a version twice.
 
 use super::support::{
-    ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, load,
-    populate, put_item, restore, revision, write_keys,
+    ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, hosts, load,
+    populate, put_item, restore, revision, ring, write_keys,
 };
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
-use messages::collections::Query;
-use messages::{Reply, Request};
+use messages::collections::{Query, QueryData, QueryResult};
+use messages::stale::StaleTarget;
+use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, get, put};
+use sim::process::Release;
 use std::sync::LazyLock;
 use store::backup::BackupEntry;
+use store::collection::{KeyRange, PageBudget, RangeQuery};
+use store::key::RING_COLLECTION;
 use store::restore::RestoreState;
 use store::{Key, StoreError, Value};
 
@@ -207,4 +211,64 @@ fn a_half_restored_ring_answers_no_stale_read() {
     for key in ["loaded", "missing"] {
         assert_no_stale_answer(&mut h, 2, key);
     }
+}
+
+fn put_own(key: &str) -> Request {
+    let Request::Edit { edit, .. } = put_item("", key) else { panic!() };
+    Request::Edit { collection: Key::new(RING_COLLECTION), edit }
+}
+
+/// The number of keys in the ring's own collection, by a linearizable and by a stale read.
+fn own_keys(h: &mut Hosts, host: u16) -> [usize; 2] {
+    let (collection, range) = (Key::new(RING_COLLECTION), RangeQuery::of(KeyRange::all()));
+    let budget = PageBudget { keys_max: 100, bytes_max: 1 << 20 };
+    let target = Box::new(StaleTarget::Page(collection.clone(), range.clone(), budget));
+    let reads = [
+        Request::Query { collection, query: Query::Page(range, budget) },
+        Request::ReadStale { target, staleness: Default::default() },
+    ];
+    reads.map(|read| {
+        let reply = h.call(host, read);
+        let Reply::Queried(result) = reply.without_age() else { panic!("{reply:?}") };
+        let Ok(QueryResult { data: QueryData::Page(page), .. }) = &**result else { panic!("{reply:?}") };
+        page.items.len()
+    })
+}
+
+#[test]
+fn the_rings_own_collection_is_no_data_of_clients_and_serves_throughout_a_restore() {
+    let mut h = empty_ring(2, 3, 3);
+    let after = revision(h.call(1, put_own("before")));
+    assert_eq!((h.status(1).keys, back_up(&mut h, 1)), (0, Ok(Vec::new())));
+    let listed = h.call(1, Request::ListCollections);
+    assert!(matches!(&listed, Reply::Collections(l) if l.collections.is_empty()), "{listed:?}");
+
+    let (first, _) = begin_restore(&mut h, 1, 1).expect("the ring counts as empty");
+    let query = Query::Changes { after, include_previous: false };
+    let watcher = h.submit(3, Request::Query { collection: Key::new(RING_COLLECTION), query });
+    revision(h.call(2, put_own("during")));
+    let seen = h.reply(watcher);
+    assert!(
+        matches!(&seen, Some(Reply::Queried(r)) if r.as_ref().as_ref().is_ok_and(|r| r.revision > after)),
+        "{seen:?}"
+    );
+    h.advance_ms(500);
+    ALL.into_iter().for_each(|host| assert_eq!(own_keys(&mut h, host), [2, 2]));
+    let forged = BackupEntry::Quota { collection: Key::new(RING_COLLECTION), quota_bytes: 1 };
+    assert_eq!(load(&mut h, 1, first, &[forged]), Err(BackupError::Failed(Failure::KeyReserved)));
+
+    restore(&mut h, 1, &BACKUP);
+    h.cut_all_power();
+    h.restart(&ALL);
+    h.advance_ms(2000);
+    assert_eq!((own_keys(&mut h, 2), back_up(&mut h, 3).as_ref()), ([2, 2], Ok(&*BACKUP)));
+}
+
+#[test]
+fn the_rings_own_collection_is_written_only_at_feature_level_3() {
+    let mut h = hosts();
+    h.install(&ALL, Release::V0_4);
+    let mut h = ring(h, 3);
+    assert_eq!(h.call(1, put_own("k")), Reply::Failed(Failure::UpgradeNotFinished));
+    assert_eq!(own_keys(&mut h, 1)[0], 0);
 }

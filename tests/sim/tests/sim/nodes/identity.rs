@@ -231,7 +231,7 @@ fn a_node_of_protocol_3_is_told_that_the_ring_is_too_new_and_never_becomes_a_mem
         ring.deliver_to(&mut old);
         [&mut ring, &mut old].into_iter().for_each(|n| n.advance_ms(50));
     }
-    assert_eq!(old.events.last(), Some(&Event::FeatureLevelUnsupported { level: 2 }));
+    assert_eq!(old.events.last(), Some(&Event::FeatureLevelUnsupported { level: 3 }));
     assert!(ring.events.contains(&Event::OldNodeRefused(old.me)));
     assert!(matches!(ring.request(Request::Members), Reply::Members(members) if members.len() == 1));
 }

@@ -1,7 +1,7 @@
 //! Keeps this node's copy of one collection up to date.
 //!
-//! One task loads the collection and then follows its changes. Another makes a linearizable read of the collection's revision twice a
-//! second. Once the copy has reached that revision, it is known to have been current when the read began, which gives its *age*.
+//! One task loads the collection and then follows its changes. Another makes a linearizable read of the collection's revision at short
+//! intervals. Once the copy has reached that revision, it is known to have been current when the read began, which gives its *age*.
 //! If there is no quorum to load from, the first copy and its age come from a stale read of any replica. That age is unknown if the
 //! replica was read from disk and has not reached a quorum since.
 //!
@@ -20,17 +20,17 @@ use messages::Failure;
 use messages::api::Phase;
 use parking_lot::Mutex;
 use proto::error::ApiError;
+use ring::RingId;
 use runtime::event_loop::PROBE_KEY;
+use runtime::peer::Peers;
 use std::sync::Arc;
 use store::collection::{CollectionItem, KeyRange, Projection, RangeQuery};
 use store::{Key, StoreError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::{debug, warn};
+use tracing::debug;
 
-/// The time between two reads that confirm the copy.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
-/// How many of those may overlap. In sequence, reads at a distant leader would let the copy age by twice their time.
+/// How many reads that confirm the copy may overlap. In sequence, reads at a distant leader would let the copy age by twice their time.
 const CONFIRMATIONS_MAX: usize = 3;
 /// The age at which the copy counts as stale. It is longer than an ordinary failover.
 pub const STALE_AFTER: Duration = Duration::from_secs(2);
@@ -41,22 +41,26 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 /// The least time between two grace periods, and between two attempts to complete a copy that did not fit.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
-/// The most keys of a stale read that starts the copy. The catalog admits fewer.
+/// The most keys of a stale read that starts the copy. The collections admit fewer.
 const SEED_KEYS_MAX: u64 = 400_000;
 /// The pause between two such reads, and the time that a quorum gets before a copy of unknown age is taken.
 const SEED_INTERVAL: Duration = Duration::from_secs(1);
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The form in which a collection is kept.
-pub(super) trait Contents: Clone {
-    const COLLECTION: &str;
-    const BYTES_MAX: usize;
+pub(crate) trait Contents: Clone {
+    const COLLECTION: &[u8];
     /// Whether [`RECOVERY_GRACE`] applies.
     const DELAYS_REMOVALS: bool;
+    /// The time between two reads that confirm the copy.
+    const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
     fn new(revision: u64) -> Self;
     fn revision(&self) -> u64;
+    /// Whether every key fitted. If not, the collection is loaded again from time to time.
     fn is_complete(&self) -> bool;
+    /// Called when a copy has been loaded that is not complete.
+    fn warn_incomplete() {}
     /// Moves to a revision, and applies these items of it.
     fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>);
 }
@@ -80,26 +84,32 @@ impl Freshness {
 
 /// A node's copy of one collection.
 #[derive(Debug)]
-pub(super) struct Follower<C> {
+pub(crate) struct Follower<C> {
     collections: Collections,
     name: Key,
     /// `None` until it is loaded, and while a copy from another history is replaced. It also notifies when the copy stops being stale.
     snapshot: watch::Sender<Option<Arc<C>>>,
     freshness: Mutex<Freshness>,
+    /// Tells which ring the node is in. `kvnode dissolve` changes that while the process runs.
+    peers: Option<Arc<Peers>>,
+    /// The ring of the last read.
+    ring: Mutex<Option<RingId>>,
 }
 
 impl<C: Contents> Follower<C> {
-    pub(super) fn new(collections: Collections) -> Follower<C> {
+    pub(crate) fn new(collections: Collections, peers: Option<Arc<Peers>>) -> Follower<C> {
         Follower {
             collections,
-            name: Key::new(C::COLLECTION.as_bytes()),
+            name: Key::new(C::COLLECTION),
             snapshot: watch::Sender::new(None),
             freshness: Mutex::default(),
+            peers,
+            ring: Mutex::default(),
         }
     }
 
     /// Keeps the copy until the node stops.
-    pub(super) async fn run(&self) {
+    pub(crate) async fn run(&self) {
         tokio::select! {
             () = self.replicate() => {}
             () = self.confirm_periodically() => {}
@@ -108,25 +118,25 @@ impl<C: Contents> Follower<C> {
     }
 
     /// The copy and its age, without any communication.
-    pub(super) fn last_known(&self) -> Option<(Arc<C>, Duration)> {
+    pub(crate) fn last_known(&self) -> Option<(Arc<C>, Duration)> {
         // In this order, the snapshot is at least as new as the confirmation.
         let age = self.freshness.lock().age()?;
         Some((self.snapshot.borrow().clone()?, age))
     }
 
     /// A linearizable read. It costs one small read at the leader.
-    pub(super) async fn sync(&self) -> Result<Arc<C>, ApiError> {
+    pub(crate) async fn sync(&self) -> Result<Arc<C>, ApiError> {
         let unavailable = CollectionError::Failure(Failure::Unavailable { waited: SYNC_TIMEOUT });
         let confirmed = timeout(SYNC_TIMEOUT, self.confirm()).await.unwrap_or(Err(unavailable));
         confirmed.map_err(|e| collection_error(&self.name, e))
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<C>>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<C>>> {
         self.snapshot.subscribe()
     }
 
     /// The collection's revision at its leader. Metrics count this read as a probe.
-    pub(super) async fn latest_revision(&self) -> Result<u64, CollectionError> {
+    pub(crate) async fn latest_revision(&self) -> Result<u64, CollectionError> {
         let probe = RangeQuery {
             projection: Projection::Count,
             ..RangeQuery::of(KeyRange::one(Key::new(PROBE_KEY)))
@@ -134,7 +144,7 @@ impl<C: Contents> Follower<C> {
         Ok(self.collections.page(&self.name, &probe).await?.revision)
     }
 
-    pub(super) async fn has_keys(&self) -> Result<bool, CollectionError> {
+    pub(crate) async fn has_keys(&self) -> Result<bool, CollectionError> {
         let first = RangeQuery { projection: Projection::Keys, limit: 1, ..RangeQuery::of(KeyRange::all()) };
         Ok(!self.collections.list(&self.name, &first).await?.items.is_empty())
     }
@@ -152,11 +162,17 @@ impl<C: Contents> Follower<C> {
         }
     }
 
+    /// Whether the node has moved to another ring since the last call.
+    fn has_changed_ring(&self) -> bool {
+        let Some(now) = self.peers.as_ref().and_then(|peers| peers.ring()) else { return false };
+        self.ring.lock().replace(now).is_some_and(|before| before != now)
+    }
+
     /// Reads the collection's revision at the leader, and waits until the copy has reached it.
     async fn confirm(&self) -> Result<Arc<C>, CollectionError> {
         let (began, known) = (Instant::now(), self.snapshot.borrow().as_ref().map_or(0, |s| s.revision()));
         let revision = self.latest_revision().await?;
-        if revision < known {
+        if self.has_changed_ring() || revision < known {
             // After a forced recovery, or in another ring. `replicate` loads the collection again.
             self.snapshot.send_replace(None);
         }
@@ -181,7 +197,7 @@ impl<C: Contents> Follower<C> {
         loop {
             let confirmed = tokio::select! {
                 () = sleep_until(next), if reads.len() < CONFIRMATIONS_MAX => {
-                    next = Instant::now() + CONFIRM_INTERVAL;
+                    next = Instant::now() + C::CONFIRM_INTERVAL;
                     reads.push(timeout(SYNC_TIMEOUT, self.confirm()));
                     continue;
                 }
@@ -210,7 +226,7 @@ impl<C: Contents> Follower<C> {
                         _ = changes.wait_for(Option::is_none) => {}
                     }
                 }
-                Err(error) => debug!(?error, "cannot load the service catalog"),
+                Err(error) => debug!(?error, collection = ?self.name, "cannot load a collection"),
             }
             sleep(ERROR_BACKOFF).await;
         }
@@ -249,6 +265,9 @@ impl<C: Contents> Follower<C> {
 
     /// Reads the whole collection at one revision, page by page.
     async fn load(&self) -> Result<C, CollectionError> {
+        if self.has_changed_ring() {
+            self.snapshot.send_replace(None);
+        }
         let mut range = RangeQuery::of(KeyRange::all());
         let mut page = self.collections.page(&self.name, &range).await?;
         let mut snapshot = C::new(page.revision);
@@ -260,12 +279,7 @@ impl<C: Contents> Follower<C> {
             page = self.collections.page(&self.name, &range).await?;
         }
         if !snapshot.is_complete() {
-            let fix = format!("remove instances or tags from the collection '{}'", C::COLLECTION);
-            warn!(
-                fix,
-                "the services exceed {} MiB, so DNS omits some and Consul's API fails for those",
-                C::BYTES_MAX >> 20
-            );
+            C::warn_incomplete();
         }
         Ok(snapshot)
     }
