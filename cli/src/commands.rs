@@ -86,7 +86,7 @@ pub(super) enum Command {
     Status(status::Status),
     /// List the members of the ring
     Members(cluster::Members),
-    /// Show which nodes hold each range of partitions
+    /// Show each node's position on the ring and its share of the replicas
     Ring(cluster::Ring),
     /// Show the partition and the replicas of a key
     Locate(locate::Locate),

@@ -1,14 +1,17 @@
 //! `members` and `ring`.
 
+mod shares;
+
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Output, columns, is_piped, rows, size_cell};
 use clap::Args;
 use errors::Diagnostic;
-use formats::status::{self, address_of, id_of, kind_name, state_name, version_text, zone_text};
+use formats::status::{self, address_of, id_of, kind_name, version_text, zone_text};
 use proto::v1;
-use std::collections::{BTreeMap, BTreeSet};
+use shares::{has_left, partitions_held, share_rows, state_text};
+use std::collections::BTreeMap;
 
 /// List the members of the ring.
 #[derive(Debug, Args)]
@@ -19,22 +22,12 @@ pub(crate) struct Members {
     links: bool,
 }
 
-/// Show which nodes hold each range of partitions.
+/// Show each node's position on the ring and its share of the replicas.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each line is a range of partitions, from FIRST to LAST, whose replica in one slot is on the same node. A pipe gets the offsets of the range instead.\n\nExamples:\n  kvnode ring\n  kvnode ring -o json"
+    after_help = "A terminal gets a line for each node. A pipe, -o table and -o json get a line for each range of partitions whose replica in one slot is on the same node.\n\nExamples:\n  kvnode ring\n  kvnode ring -o table\n  kvnode ring -o json"
 )]
 pub(crate) struct Ring {}
-
-/// The number of partitions of which each node has a replica, by node id; `None` if the node is too old to say.
-fn partitions_held(ring: &v1::RingResponse) -> Option<BTreeMap<String, usize>> {
-    // In a small ring, a node fills several slots of a partition.
-    let mut held: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
-    for p in &ring.pieces {
-        held.entry(id_of(p.owner.as_ref())).or_default().extend(p.first_partition?..=p.last_partition?);
-    }
-    Some(held.into_iter().map(|(id, partitions)| (id, partitions.len())).collect())
-}
 
 fn member_rows(
     members: &[v1::Member],
@@ -49,7 +42,7 @@ fn member_rows(
             if m.is_self { format!("{id} *") } else { id },
             address_of(m.node.as_ref()),
             or_dash(m.client_address.clone()),
-            if m.is_absent { "absent".to_owned() } else { state_name(m.state) },
+            state_text(m),
             m.keys.to_string(),
             size(m.bytes),
             format!("{} ms", m.heard_ago_milliseconds),
@@ -129,7 +122,9 @@ impl Members {
             (columns(&links), link_rows(&members, exact))
         } else {
             let held = partitions_held(&client.ring().await.map_err(diagnose)?);
-            let mut plain = columns(&member_rows(&members, held.as_ref(), size_cell));
+            let shown: Vec<v1::Member> =
+                members.iter().filter(|m| is_piped() || m.is_self || !has_left(m)).cloned().collect();
+            let mut plain = columns(&member_rows(&shown, held.as_ref(), size_cell));
             // In a pipe, each line is a member.
             if links.len() > 1 && !is_piped() {
                 plain = format!("{plain}\n{}", columns(&links));
@@ -164,7 +159,12 @@ impl Ring {
             &["SLOT", "FIRST", "LAST", "NODE", "OVERLAY", "STATE"],
             ring.pieces.iter().map(row).collect(),
         );
-        let mut output = Output::new(columns(&table), status::ring(&ring), table);
+        let plain = if is_piped() {
+            columns(&table)
+        } else {
+            columns(&share_rows(&client.members().await.map_err(diagnose)?, &ring))
+        };
+        let mut output = Output::new(plain, status::ring(&ring), table);
         output.warnings.extend(outage::warning(&client).await);
         Ok(output)
     }

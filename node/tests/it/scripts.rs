@@ -41,7 +41,8 @@ fn a_terminal_gets_rounded_sizes_and_partitions() {
     for (line, part) in [
         ("status", " of 1GiB "),
         ("members", "PARTITIONS  KIND"),
-        ("ring", "FIRST  LAST"),
+        ("ring", "PARTITIONS  SHARE"),
+        ("ring -o table", "FIRST  LAST"),
         ("locate k", "PARTITION"),
     ] {
         let (_, screen) = on_terminal(&format!("{line} --endpoint {}", node.ip()), "");
