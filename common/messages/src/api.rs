@@ -13,8 +13,9 @@ pub use availability::AvailabilityStatus;
 pub use links::{LinkStatus, TransferStatus};
 pub use ring::members::{Degradation, Impairment};
 pub use status::{
-    DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats, NodeStatus,
-    PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport, ZoneStatus,
+    ChordNeighbours, DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats,
+    NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport,
+    ZoneStatus,
 };
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};

@@ -13,7 +13,7 @@
 use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::Phase;
+use messages::api::{ChordNeighbours, Phase};
 use messages::message::Message;
 use rand_core::RngCore;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
@@ -186,6 +186,15 @@ impl Routing {
         let peers =
             self.chord.iter().flat_map(|chord| chord.successors().iter().copied().chain(chord.fingers()));
         peers.map(|peer| peer.node.id).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The successor list and the finger table, for reports.
+    pub(crate) fn tables(&self, ctx: &Context) -> ChordNeighbours {
+        let successors = self.chord.iter().flat_map(Chord::successors).map(|peer| peer.node.id).collect();
+        let mut fingers: Vec<NodeId> =
+            self.chord.iter().flat_map(Chord::fingers).map(|peer| peer.node.id).collect();
+        fingers.dedup();
+        ChordNeighbours { successors_max: ctx.config.successors, successors, fingers }
     }
 
     /// The Chord neighbours, for debugging a failed simulator run.

@@ -215,6 +215,7 @@ impl DhtNode {
             snapshots_outgoing: self.snapshot_sender.count(),
             snapshots_incoming: self.snapshots.incoming_count(),
             partitions_misplaced: self.rebalancer.pending_count(),
+            chord: self.routing.tables(ctx),
         }
     }
 

@@ -313,3 +313,41 @@ fn metrics_keep_the_collections_with_a_quota_and_the_largest_and_count_the_rest(
             .is_some_and(|r| r > 0.0)
     });
 }
+
+/// The data of the first event of this name.
+fn event(node: &Node, path: &str, name: &str) -> Json {
+    let (events, _) = harness::http::events(node.client_addr(), path, &[name]).unwrap();
+    serde_json::from_str(&events[0]).unwrap()
+}
+
+#[test]
+fn the_picture_gets_shares_leaders_successors_and_all_members_transfers() {
+    let nodes: [Node; 4] = launch::ring();
+    let node = &nodes[0];
+    let mut members = event(node, "/events", "state")["members"].as_array().unwrap().clone();
+    members.sort_by_key(|m| m["end"].to_string());
+    let own = members.iter().position(|m| m["is_self"] == true).unwrap();
+    members.rotate_left(own);
+    let clockwise: Json = members[1..].iter().map(|m| m["node"].clone()).collect();
+    let chord = launch::wait_for("Chord has converged, and every partition has a leader", || {
+        let chord = event(node, "/events?chord", "chord");
+        let is_led = chord["leaders"].as_array().unwrap().iter().all(|i| i.as_u64().is_some_and(|i| i < 4));
+        let held: Vec<u64> =
+            chord["holders"].as_array().unwrap().iter().map(|h| h["partitions"].as_u64().unwrap()).collect();
+        let is_placed = held.len() == 4
+            && held.iter().sum::<u64>()
+                == 3 * u64::try_from(chord["leaders"].as_array().unwrap().len()).unwrap();
+        if is_led && is_placed && chord["successors"] == clockwise {
+            Ok(chord)
+        } else {
+            Err(chord.to_string())
+        }
+    });
+    assert_eq!(chord["fingers"], json!([]));
+    assert!(event(node, "/events", "ring")["pieces"].is_array(), "programs still get the ranges");
+    launch::wait("every member has told its transfers", || {
+        let survey: Json =
+            serde_json::from_str(&node.http("GET", "/ui/api/transfers", &[], "").body).unwrap();
+        survey == json!({ "transfers": [], "members_unknown": 0 })
+    });
+}

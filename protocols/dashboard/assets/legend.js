@@ -1,32 +1,45 @@
-// What the ring's picture shows besides ownership, as a legend that also says it in words.
+// The legend of the ring's picture, which also says in words what happens in it.
 
-import { h, plural } from "./dom.js";
+import { brief } from "./chord.js";
+import { bytes, h, plural } from "./dom.js";
 
-/** The colours of zones, which differ from those of the first nodes. */
-const ZONE_COLOURS = [3, 5, 6, 4, 11, 7, 9, 8, 10];
+/** The most entries of one kind. */
+const LISTED_MAX = 6;
 
-/** The number of each zone's colour, by name. */
-export function zoneColours(members) {
-  const zones = [...new Set(members.map((m) => m.zone).filter(Boolean))].sort();
-  return new Map(zones.map((zone, i) => [zone, ZONE_COLOURS[i % ZONE_COLOURS.length]]));
+const capped = (items, what) => (items.length > LISTED_MAX ? [...items.slice(0, LISTED_MAX), ["", `and ${plural(items.length - LISTED_MAX, `more ${what}`)}`]] : items);
+
+/** One entry for each receiver. */
+function transferItems(nodes, transfers) {
+  return nodes.flatMap((n) => {
+    const incoming = transfers.filter((t) => t.to === n.node), sum = (field) => incoming.reduce((all, t) => all + t[field], 0);
+    const isOutrun = incoming.some((t) => t.is_outrun);
+    const words = `${brief(n.overlay_address)} is receiving ${plural(sum("partitions"), "partition")}, ${bytes(sum("remaining_bytes"))} left`;
+    return incoming.length ? [[isOutrun ? "outrun" : "transfer", isOutrun ? `${words}; writes are faster` : words]] : [];
+  });
 }
 
-export const impairmentText = (member) => member.impairment.replace("_", " ");
+/** The entries as [class, words]. @type {(nodes: import("./chord.js").RingNode[], availability: object, survey: object) => string[][]} */
+export function entries(nodes, { impaired, relayed_links: links }, { transfers, members_unknown: unknown }) {
+  const zones = new Map(nodes.filter((n) => n.zone).map((n) => [n.zone, n.colour])), down = nodes.filter((n) => n.tone === "down").length;
+  return [
+    ...capped([...zones.keys()].sort().map((zone) => [`disc ${zones.get(zone)}`, `zone ${zone}`]), "zone"),
+    ["disc self", "this node"],
+    ...(down ? [["disc down", `${plural(down, "node")} down`]] : []),
+    ...capped(impaired.map((m) => ["disc troubled", `${brief(m.overlay_address)} is impaired: ${m.impairment.replace("_", " ")}`]), "node"),
+    ...capped(links.map(([a, b]) => ["broken", `broken link, relayed: ${brief(a.overlay_address)} – ${brief(b.overlay_address)}`]), "broken link"),
+    ...capped(transferItems(nodes, transfers), "receiver"),
+    ...(unknown ? [["", `transfers from ${plural(unknown, "other node")} are not shown`]] : []),
+  ];
+}
 
-/** The legend, and a function that brings it up to date. */
-export function legend() {
-  const element = h("ul", { class: "legend", id: "legend", "aria-label": "Legend" });
+/** A list of entries, and a function that brings it up to date. @type {(label: string) => {element: Element, update: (items: string[][]) => void}} */
+export function legend(label) {
+  const element = h("ul", { class: "legend", "aria-label": label });
   let shown = "";
-  function update(zones, { impaired, relayed_links: links }, lostRanges) {
-    const items = [
-      ...[...zones].map(([zone, colour]) => [`k${colour}`, `zone ${zone}`]),
-      ...(lostRanges ? [["lost", `${plural(lostRanges, "range")} without a live owner`]] : []),
-      ...impaired.map((m) => ["impaired", `${m.overlay_address} is impaired: ${impairmentText(m)}`]),
-      ...links.map(([a, b]) => ["relayed", `the link between ${a.overlay_address} and ${b.overlay_address} is relayed`]),
-    ];
+  function update(items) {
     if (JSON.stringify(items) === shown) return;
     shown = JSON.stringify(items);
-    element.replaceChildren(...items.map(([cls, words]) => h("li", {}, h("i", { class: cls }), words)));
+    element.replaceChildren(...items.map(([cls, words]) => h("li", {}, cls && h("i", { class: cls }), words)));
   }
   return { element, update };
 }

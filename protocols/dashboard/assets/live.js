@@ -1,6 +1,6 @@
 // What the node tells: the latest of everything, and whoever wants to hear of it.
 
-export const live = { state: null, ring: null, feed: [], isConnected: false };
+export const live = { state: null, chord: null, feed: [], isConnected: false };
 
 const listeners = new Set();
 
@@ -43,7 +43,7 @@ function expectState() {
 
 function connect() {
   expectState();
-  const opened = new EventSource("events");
+  const opened = new EventSource("events?chord");
   source = opened;
   opened.addEventListener("state", (e) => {
     // The members of a large ring come less often than the rest.
@@ -52,9 +52,9 @@ function connect() {
     expectState();
     tell("state");
   });
-  opened.addEventListener("ring", (e) => {
-    live.ring = JSON.parse(e.data);
-    tell("ring");
+  opened.addEventListener("chord", (e) => {
+    live.chord = JSON.parse(e.data);
+    tell("chord");
   });
   opened.addEventListener("feed", (e) => {
     const known = live.feed.length ? live.feed[live.feed.length - 1].number : 0;

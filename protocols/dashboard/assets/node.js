@@ -1,9 +1,9 @@
 // Node: what this node holds and does, its peers, its settings, and the way out.
 
 import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, plural, scroll, span, stateCell, table, text } from "./dom.js";
+import { current, percent, shares } from "./chord.js";
 import { colour, live, watch } from "./live.js";
 import { log } from "./log.js";
-import { arcsOf } from "./picture.js";
 import { panel } from "./view.js";
 
 const readable = (value) => (typeof value === "number" ? count(value) : value);
@@ -84,6 +84,7 @@ export function node() {
     ["Node", (x) => x.status.node], ["Overlay address", (x) => x.status.address],
     ["State", (x) => x.status.phase], ["Ring", (x) => x.status.ring || "none"],
     ["Version", (x) => x.status.version], ["Uptime", (x) => span(x.status.uptime_seconds)],
+    ["Share of the replicas", (x) => (live.chord ? percent(shares(live.chord).get(x.status.node)?.share ?? 0) : "–")],
     ["Keys stored", (x) => count(x.status.keys)], ["Leases stored", (x) => count(x.status.leases)],
     ["Left for data", ({ status: { memory: m } }) => `${bytes(m.data_bytes_free)} of ${bytes(m.data_bytes_max)}`],
     ["Memory in use", (x) => Object.entries(x.status.memory.classes).filter(([, n]) => n).map(([k, n]) => `${k} ${bytes(n)}`).join(", ") || "none"],
@@ -107,37 +108,21 @@ export function node() {
   const peers = table("Peers", [["Peer", "", "minmax(0, 1.3fr)"], ["Clients", "", "minmax(0, 1fr)"], ["State", "", "6rem"],
     ["Round trip", "num", "6rem"], ["Last seen", "num", "6rem"], ["Keys", "num", "5rem"], ["Data", "num", "6rem"]]);
   const sending = links();
-  const pieces = table("Ranges", [["Replica"], ["First offset"], ["Last offset"], ["Share", "num"]]);
-  const noPieces = h("p", { class: "empty" }, "This node owns no ranges.");
   const checks = table("Readiness", [["Check"], ["State"], ["Reason"]]);
   const settings = table("Settings", [["Setting"], ["Value"], ["Source"]]);
   const settingsView = panel(scroll(settings, "Settings"));
 
-  const ends = (offset) => ({ text: `${offset.slice(0, 12)}…`, cls: "mono", title: offset });
-
   function update(what) {
     const state = live.state;
     if (!state || what === "feed") return;
-    if (what !== "state" && live.ring) {
-      const own = live.ring.pieces.filter((p) => p.node === state.status.node);
-      const arcs = arcsOf({ ...live.ring, pieces: own });
-      noPieces.hidden = own.length > 0;
-      patchRows(pieces.body, own.map((p, i) => ({
-        key: `${p.slot} ${p.first_offset}`,
-        cells: [
-          `replica ${p.slot}`, ends(p.first_offset), ends(p.last_offset),
-          { text: `${((arcs[i].to - arcs[i].from) * 100).toFixed(2)} %`, cls: "num" },
-        ],
-      })));
-    }
     text(title, `Node ${state.status.address}`);
     who.update(state);
     work.update(state);
-    sending.update(state.members);
+    sending.update(current(state.members));
     patchRows(checks.body, state.ready.map((c) => ({
       key: c.name, cells: [c.name, { text: c.ok ? "ok" : "not ok", badge: c.ok ? "good" : "bad" }, { text: c.reason, cls: "wrap" }],
     })));
-    patchRows(peers.body, state.members.map((m) => ({
+    patchRows(peers.body, current(state.members).map((m) => ({
       key: m.node,
       cells: [
         { text: m.overlay_address + (m.is_self ? " (this node)" : ""), dot: colour(m.node) },
@@ -164,7 +149,6 @@ export function node() {
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "This node"), who.element),
     h("section", { class: "card" }, h("h2", {}, "Internals"), work.element)),
   h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall")), sending.element,
-  h("section", { class: "card" }, h("h2", {}, "Owned ranges"), scroll(pieces, "Ranges", " tall"), noPieces),
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Readiness"), scroll(checks, "Readiness")), drain()),
   tail.element, h("section", { class: "card" }, h("h2", {}, "Settings"), settingsView.element));
   return { element, close: () => { stop(); tail.close(); } };

@@ -1,56 +1,55 @@
 // The table of the ring's nodes: to be sorted, and gone through with the arrow keys.
 
-import { bytes, count, h, isGone, patchCell, patchedRows, scroll, stateCell, table } from "./dom.js";
-import { colour } from "./live.js";
-import { COLOURED_MAX, percent } from "./picture.js";
+import { brief, percent } from "./chord.js";
+import { bytes, count, h, isGone, micros, patchedRows, scroll, stateCell, table } from "./dom.js";
 
 // Addresses in the order of their numbers, .9 before .10.
 const inOrder = (address) => address.replace(/\d+/g, (digits) => digits.padStart(5, "0"));
-// The port that all have unless told otherwise says nothing.
-export const brief = (address) => address.replace(/:14195$/, "");
 const COLUMNS = [
-  ["Node", (m) => inOrder(m.overlay_address), "", "minmax(0, 1fr)"], ["State", (m) => m.state, "", "8rem"],
-  ["Share", (m) => m.share, "num", "4.2rem"], ["Keys", (m) => m.keys, "num", "4.2rem"], ["Data", (m) => m.bytes, "num", "5.2rem"],
-  ["Round trip", (m) => m.round_trip_microseconds ?? -1, "num", "5.6rem"],
+  ["Node", (m) => inOrder(m.overlay_address), "", "minmax(0, 1fr)"], ["State", (m) => m.state, "", "5.8rem"],
+  ["Share", (m) => m.share, "num", "4.6rem"], ["Keys", (m) => m.keys, "num", "4.2rem"], ["Data", (m) => m.bytes, "num", "5.2rem"],
+  ["Round trip", (m) => m.round_trip_microseconds ?? -1, "num", "5.7rem"],
 ];
 
-/** `look` says who is chosen, who its partners are, and each node's share; `choose` is called with a node or null, and `pin` with one that is clicked. */
-export function nodeTable(look, choose, pin) {
+/** `choose` is called with a node that is pointed at or null, and `pin` with one that is clicked. */
+export function nodeTable(choose, pin) {
   const t = table("Nodes of the ring", COLUMNS.map(([name, , ...rest]) => [name, ...rest]));
-  let members = [], sort = [0, 1], steps = null;
+  let members = [], sort = [0, 1], steps = null, chosen = null;
 
   [...t.head.children].forEach((th, i) => {
     const name = th.textContent;
     th.replaceChildren(h("button", {
-      type: "button", onclick: () => { sort = [i, sort[0] === i ? -sort[1] : 1]; list(members); },
+      type: "button", onclick: () => { sort = [i, sort[0] === i ? -sort[1] : 1]; list(members, chosen); },
     }, name));
   });
 
   const nameOf = (m) => {
-    const notes = [m.zone && `zone ${m.zone}`, m.is_self && "this node", look.partners.has(m.node) && "shares data"].filter(Boolean);
+    const notes = [m.zone, m.is_self && "this node"].filter(Boolean).join(", "), name = brief(m.overlay_address);
     return {
-      text: brief(m.overlay_address) + (notes.length ? ` (${notes.join(", ")})` : ""), title: `${m.overlay_address}, ${m.kind}, version ${m.is_old ? "old" : m.version || "unknown"}`,
-      dot: members.length > COLOURED_MAX ? undefined : colour(m.node),
+      text: name, mark: notes, make: () => h("span", {}, name, " ", h("span", { class: "soft small notes" }, notes)),
+      title: `${m.overlay_address}, ${m.kind}, version ${m.is_old ? "old" : m.version || "unknown"}`,
+      dot: m.colour,
     };
   };
 
   const rowOf = (m) => ({
     key: m.node,
-    cls: m.node === look.chosen ? "chosen" : "",
+    cls: m.node === chosen ? "chosen" : "",
     made: (tr) => { tr.tabIndex = -1; },
     cells: [
       nameOf(m),
       stateCell(m), { text: percent(m.share), cls: "num" },
       { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
-      { text: isGone(m) || m.is_self || m.round_trip_microseconds === null ? "–" : `${(m.round_trip_microseconds / 1000).toFixed(2)} ms`, cls: "num" },
+      { text: isGone(m) || m.is_self ? "–" : micros(m.round_trip_microseconds), cls: "num" },
     ],
   });
 
   /** Lists the members, a part of them at a time: a thousand rows at once would hold up the picture. */
-  function list(all) {
+  function list(all, node) {
     members = all;
+    chosen = node;
     const of = COLUMNS[sort[0]][1];
-    const sorted = all.map((m) => ({ ...m, share: look.shares.get(m.node) ?? 0 })).map((m) => ({ ...m, by: of(m) }));
+    const sorted = all.map((m) => ({ ...m, by: of(m) }));
     sorted.sort((a, b) => (a.by < b.by ? -sort[1] : a.by > b.by ? sort[1] : 0));
     [...t.head.children].forEach((th, i) => {
       th.setAttribute("aria-sort", i !== sort[0] ? "none" : sort[1] > 0 ? "ascending" : "descending");
@@ -66,16 +65,10 @@ export function nodeTable(look, choose, pin) {
     next();
   }
 
-  /** Shows who is pointed at, and the partners: `before` had that mark. The other rows of a large ring are left alone. */
-  function point(before) {
-    const changed = new Set([...before, ...look.partners]);
-    const byNode = new Map(members.filter((m) => changed.has(m.node)).map((m) => [m.node, m]));
-    for (const tr of t.body.children) {
-      const cls = tr.dataset.key === look.chosen ? "chosen" : "";
-      if (tr.className !== cls) tr.className = cls;
-      const m = byNode.get(tr.dataset.key);
-      if (m) patchCell(tr.children[0], nameOf(m));
-    }
+  /** Shows who is pointed at. */
+  function point(node) {
+    chosen = node;
+    for (const tr of t.body.children) tr.classList.toggle("chosen", tr.dataset.key === node);
   }
 
   const rowAt = (e) => e.target.closest("tbody tr");

@@ -1,212 +1,159 @@
-// The ring as a picture. Positions run clockwise from the top; each node's pieces are arcs on one circle.
+// The Chord ring as a picture. Positions run clockwise from the top, and each node is a disc whose area is its share.
+
+import { brief, percent } from "./chord.js";
+import { s } from "./dom.js";
+
+/** @typedef {import("./chord.js").RingNode} RingNode */
+/** @typedef {{kind: string, from: string | null, to: string}} Line Between two nodes, or from the key in the centre. */
 
 const FULL = 2 * Math.PI;
-const TOP = -Math.PI / 2;
-const SCALE = 2 ** 32;
+/** The size of a label's characters, in pixels. */
+const CHARACTER = 7.4, LINE = 15;
+/** Up to this many nodes have horizontal labels of several lines. More are named along their radius while there is room. */
+const FEW = 12;
+/** A narrower picture shows zones by colour alone. */
+const WIDE = 480;
+const LINE_KINDS = ["successor", "finger", "transfer", "outrun"];
 
-/** Above so many nodes, twelve colours would be a blur: one for all, and others for what is pointed at. */
-export const COLOURED_MAX = 60;
-/** What is pointed at is seen, however small it is: in parts of a radian. */
-const SEEN_MIN = 0.012;
+const clamp = (x, least, most) => Math.min(Math.max(x, least), most);
+const polar = (angle, distance) => [Math.sin(angle) * distance, -Math.cos(angle) * distance];
+const clipped = (words, most) => (words.length > most ? `${words.slice(0, most - 1)}…` : words);
 
-/** Up to this many nodes are named in the picture. */
-const LABELLED_MAX = 7;
-
-/** A part of the ring in words. */
-export const percent = (part) => `${(part * 100).toFixed(part > 0 && part < 0.01 ? 2 : 1)} %`;
-
-/** Where a position of 32 hexadecimal digits is on the circle, from 0 to 1: the first eight are finer than a pixel. */
-export const fraction = (hex) => parseInt(hex.slice(0, 8), 16) / SCALE;
-
-/** The arcs of all pieces: { from, to, node, live, slot } with from and to in parts of the circle. */
-export function arcsOf(ring) {
-  const r = ring.replication_factor;
-  return ring.pieces.map((p) => {
-    const lo = fraction(p.first_offset), hi = fraction(p.last_offset);
-    return {
-      from: p.slot / r + lo, to: p.slot / r + hi + 1 / SCALE, lo, hi, slot: p.slot, node: p.node, live: p.live,
-      address: p.overlay_address,
-    };
-  });
-}
-
-/** Nodes that hold another replica of something that `node` holds. */
-export function partnersOf(arcs, node) {
-  const own = arcs.filter((a) => a.node === node);
-  const found = new Set();
-  for (const a of arcs) {
-    if (a.node !== node && own.some((o) => o.slot !== a.slot && o.lo <= a.hi && a.lo <= o.hi)) found.add(a.node);
-  }
-  return found;
-}
-
-/** Draws onto a canvas. `look` has: arcs, states (by node), chosen, partners, marks, colour(node), scale(node),
- * zones, impaired and labels (by node), and links (pairs of nodes). */
-export function draw(canvas, look) {
-  const size = canvas.clientWidth;
-  const dots = window.devicePixelRatio || 1;
-  if (canvas.width !== Math.round(size * dots)) canvas.width = canvas.height = Math.round(size * dots);
-  const c = canvas.getContext("2d");
-  const style = getComputedStyle(document.documentElement);
-  const colourOf = (name) => style.getPropertyValue(name).trim();
-  const palette = Array.from({ length: 12 }, (_, i) => colourOf(`--c${i}`));
-  const [bad, note, soft, text, line, card] = ["--bad", "--note", "--soft", "--text", "--line", "--card"].map(colourOf);
-  c.setTransform(dots, 0, 0, dots, 0, 0);
-  c.clearRect(0, 0, size, size);
-  const middle = size / 2, outer = size * 0.385, width = size * 0.085;
-  const inner = outer - width;
-
-  const gap = look.arcs.length > 150 ? 0 : 0.004;
-  // What looks alike is one stroke: a thousand of them take a while.
-  const strokes = new Map();
-  const add = (radius, lineWidth, colour, alpha, isDashed, from, to) => {
-    const key = `${radius} ${colour} ${alpha} ${isDashed}`;
-    if (!strokes.has(key)) strokes.set(key, { radius, lineWidth, colour, alpha, isDashed, path: new Path2D() });
-    const { path } = strokes.get(key);
-    path.moveTo(middle + Math.cos(from) * radius, middle + Math.sin(from) * radius);
-    path.arc(middle, middle, radius, from, to);
-  };
-  for (const a of look.arcs) {
-    const isMuted = look.chosen && a.node !== look.chosen && !look.partners.has(a.node);
-    const thick = Math.max(1, Math.round(width * look.scale(a.node)));
-    const isPointedAt = look.chosen && !isMuted;
-    const from = TOP + a.from * FULL + gap;
-    const to = Math.max(TOP + a.to * FULL - gap, TOP + a.from * FULL + (isPointedAt ? SEEN_MIN : 0.0008));
-    const state = look.states.get(a.node);
-    const isWell = a.live && (state === "alive" || state === "leaving");
-    const colour = isWell ? palette[look.colour(a.node)] ?? soft : a.node === "-" ? line : bad;
-    const isImpaired = isWell && look.impaired.has(a.node);
-    if (isImpaired) add(inner + thick / 2, thick, colour, isMuted ? 0.08 : 0.35, false, from, to);
-    add(inner + thick / 2, thick, isImpaired ? note : colour, isMuted ? 0.16 : 1, !isWell || isImpaired, from, to);
-    const zone = look.zones.get(a.node);
-    if (zone !== undefined) add(inner - size * 0.013, size * 0.012, palette[zone], isMuted ? 0.16 : 1, false, from, to);
-    if (a.node === look.chosen) add(outer + size * 0.016, 2.5, text, 1, false, from, to);
-  }
-  for (const s of [...strokes.values()].sort((a, b) => a.alpha - b.alpha)) {
-    c.globalAlpha = s.alpha;
-    c.lineWidth = s.lineWidth;
-    c.strokeStyle = s.colour;
-    c.setLineDash(s.isDashed ? [size / 120, size / 160] : []);
-    c.stroke(s.path);
-  }
-  c.setLineDash([]);
-  c.globalAlpha = 1;
-
-  const r = look.replicas;
-  c.font = `${Math.max(11, size / 44)}px system-ui, "DejaVu Sans", sans-serif`;
-  c.textAlign = "center";
-  c.textBaseline = "middle";
-  for (let slot = 0; slot < r; slot += 1) {
-    const at = TOP + slot / r * FULL;
-    c.strokeStyle = soft;
-    c.lineWidth = 1;
-    c.beginPath();
-    c.moveTo(middle + Math.cos(at) * (inner - 6), middle + Math.sin(at) * (inner - 6));
-    c.lineTo(middle + Math.cos(at) * (outer + size * 0.035), middle + Math.sin(at) * (outer + size * 0.035));
-    c.stroke();
-    const half = at + FULL / r / 2;
-    c.fillStyle = soft;
-    const [dx, dy] = [Math.cos(half), Math.sin(half)];
-    c.textAlign = dx > 0.3 ? "left" : dx < -0.3 ? "right" : "center";
-    c.fillText(`replica ${slot}`, middle + dx * size * 0.412, middle + dy * size * (0.412 + 0.02 * Math.abs(dy)));
-  }
-
-  c.textAlign = "center";
-  const isLabelled = drawNodes(c, look, { size, radius: inner - size * 0.04, bad, note, soft, text, card });
-
-  const spots = look.marks.map((m) => {
-    const at = TOP + m.at * FULL;
-    return { ...m, x: middle + Math.cos(at) * (inner - size * 0.03), y: middle + Math.sin(at) * (inner - size * 0.03) };
-  });
-  const home = spots.find((s) => s.isHome);
-  const start = look.start === null ? null : {
-    x: middle + Math.cos(TOP + look.start * FULL) * inner, y: middle + Math.sin(TOP + look.start * FULL) * inner,
-  };
-  const stroke = (from, to, dash) => {
-    c.setLineDash(dash);
-    c.beginPath();
-    c.moveTo(from.x, from.y);
-    c.quadraticCurveTo(middle, middle, to.x, to.y);
-    c.stroke();
-    c.setLineDash([]);
-  };
-  c.strokeStyle = text;
-  c.lineWidth = 2;
-  if (home && start) stroke(start, home, []);
-  c.lineWidth = 1.5;
-  for (const spot of spots) {
-    if (home && spot !== home) stroke(home, spot, [6, 5]);
-  }
-  for (const spot of spots) {
-    c.fillStyle = spot.isHome ? text : card;
-    c.strokeStyle = text;
-    c.lineWidth = 2.5;
-    c.beginPath();
-    c.arc(spot.x, spot.y, size * 0.014 + 2, 0, FULL);
-    c.fill();
-    c.stroke();
-  }
-  if (!spots.length && !isLabelled) {
-    c.fillStyle = text;
-    c.font = `600 ${size / 19}px system-ui, "DejaVu Sans", sans-serif`;
-    c.fillText(look.title, middle, middle - size * 0.022);
-    c.fillStyle = soft;
-    c.font = `${Math.max(11, size / 38)}px system-ui, "DejaVu Sans", sans-serif`;
-    c.fillText(look.subtitle, middle, middle + size * 0.035);
-  }
-}
-
-/** Draws the relayed links, and names the nodes of a small ring, each at the middle of its longest arc. Returns whether it named any. */
-function drawNodes(c, look, { size, radius, bad, note, soft, text, card }) {
-  const longest = new Map();
-  for (const a of look.arcs) {
-    const other = longest.get(a.node);
-    if (look.labels.has(a.node) && (!other || a.to - a.from > other.to - other.from)) longest.set(a.node, a);
-  }
-  const place = (node, distance) => {
-    const a = longest.get(node), at = TOP + (a.from + a.to) / 2 * FULL;
-    return [size / 2 + Math.cos(at) * distance, size / 2 + Math.sin(at) * distance];
-  };
-  c.strokeStyle = c.fillStyle = note;
-  c.lineWidth = 2.5;
-  for (const ends of look.links.filter((ends) => ends.every((node) => longest.has(node)))) {
-    const points = ends.map((node) => place(node, radius));
-    c.setLineDash([2, 5]);
-    c.beginPath();
-    points.forEach((point) => c.lineTo(...point));
-    c.stroke();
-    c.setLineDash([]);
-    for (const point of points) {
-      c.beginPath();
-      c.arc(...point, 4, 0, FULL);
-      c.fill();
+/** The nodes' angles. Nodes that would cover each other are moved apart, in their order. @type {(nodes: RingNode[], gap: number) => number[]} */
+function angles(nodes, gap) {
+  const all = nodes.map((n) => n.at * FULL);
+  for (let round = 0, isCrowded = all.length > 1; isCrowded && round < 50; round += 1) {
+    isCrowded = false;
+    for (let i = 0; i < all.length; i += 1) {
+      const next = (i + 1) % all.length, lack = gap - (all[next] + (next ? 0 : FULL) - all[i]);
+      if (lack < gap / 50) continue;
+      all[i] -= lack / 2;
+      all[next] += lack / 2;
+      isCrowded = true;
     }
   }
-  if (longest.size > LABELLED_MAX || look.marks.length) return false;
-  const height = Math.max(11, size / 37), taken = [];
-  c.font = `${height}px system-ui, "DejaVu Sans", sans-serif`;
-  c.strokeStyle = card;
-  c.lineWidth = 4;
-  c.lineJoin = "round";
-  for (const node of longest.keys()) {
-    const [x, y] = place(node, radius - size * 0.085), lines = look.labels.get(node), width = c.measureText(lines[0]).width;
-    if (taken.some((other) => Math.abs(other.x - x) < width && Math.abs(other.y - y) < 2.4 * height)) continue;
-    taken.push({ x, y });
-    const isUp = ["alive", "leaving"].includes(look.states.get(node));
-    lines.forEach((words, i) => {
-      c.fillStyle = i === 0 ? text : !isUp ? bad : look.impaired.has(node) ? note : soft;
-      c.strokeText(words, x, y + (i - 0.5) * 1.2 * height);
-      c.fillText(words, x, y + (i - 0.5) * 1.2 * height);
-    });
-  }
-  return taken.length > 0;
+  return all;
 }
 
-/** The arc under a point of the canvas, if there is one. */
-export function arcAt(canvas, arcs, x, y) {
-  const size = canvas.clientWidth, dx = x - size / 2, dy = y - size / 2;
-  const distance = Math.hypot(dx, dy);
-  if (distance < size * 0.28 || distance > size * 0.41) return null;
-  const at = ((Math.atan2(dy, dx) - TOP) / FULL + 1) % 1;
-  return arcs.find((a) => a.from <= at && at < a.to) ?? null;
+/** Addresses of at most `most` characters. Longer ones lose the parts that all have in common first. @type {(nodes: RingNode[], most: number) => string[]} */
+function names(nodes, most) {
+  const full = nodes.map((n) => brief(n.overlay_address));
+  if (full.every((name) => name.length <= most)) return full;
+  let common = full[0].replace(/[^.:]*$/, "");
+  while (!full.every((name) => name.startsWith(common))) common = common.replace(/[^.:]*.$/, "");
+  return full.map((name) => name.slice(Math.max(0, common.length - 1))).map((name) => (name.length > most ? `…${name.slice(1 - most)}` : name));
+}
+
+/** Where everything goes in a picture of this width. @type {(nodes: RingNode[], width: number) => object} */
+function layout(nodes, width) {
+  const isFew = nodes.length <= FEW, most = Math.floor(clamp(width * (isFew ? 0.19 : 0.15) / CHARACTER, 9, 17));
+  const isNamed = isFew || nodes.length * (LINE + 4) < FULL * (width / 2 - most * CHARACTER);
+  const labels = !isNamed ? [] : names(nodes, most).map((name, i) => {
+    const n = nodes[i], second = n.tone !== "well" ? n.health : n.kind === "gateway" ? n.kind : percent(n.share);
+    return (isFew ? [name, width >= WIDE && n.zone, second] : [name]).filter(Boolean).map((words) => clipped(words, most));
+  });
+  const longest = Math.max(0, ...labels.flat().map((words) => words.length)) * CHARACTER;
+  const largest = clamp(width * 0.8 / nodes.length, 1.6, width / 26), margin = largest + 11;
+  const radius = Math.min(width / 2 - margin - longest, width * (isFew ? 0.36 : 0.47));
+  const share = Math.max(...nodes.map((n) => n.share)) || 1, fitting = Math.min(largest, Math.max(1.6, radius * 2.1 / nodes.length));
+  const gap = Math.min(0.5, 0.7 * FULL / nodes.length);
+  const spots = new Map(angles(nodes, gap).map((angle, i) => [nodes[i].node, {
+    angle, at: polar(angle, radius), label: labels[i], r: fitting * Math.max(nodes[i].tone === "well" ? 0.4 : 0.75, Math.sqrt(nodes[i].share / share)),
+  }]));
+  const height = isFew ? 2 * (radius + margin + Math.max(0, ...labels.map((lines) => lines.length)) * LINE) : width;
+  return { spots, radius, height, isFew, reach: radius + fitting + 9 };
+}
+
+function label({ angle, label: lines }, { isFew, reach }) {
+  const [x, y] = polar(angle, reach), [dx, dy] = polar(angle, 1);
+  if (!isFew) {
+    const turn = angle / FULL * 360 + (dx < 0 ? 90 : -90);
+    return s("text", { class: "radial", transform: `translate(${x} ${y}) rotate(${turn})`, "text-anchor": dx < 0 ? "end" : "start" }, s("tspan", {}, lines[0]));
+  }
+  const top = y + (dy * lines.length - lines.length + 1) * LINE / 2;
+  return s("text", { "text-anchor": dx > 0.2 ? "start" : dx < -0.2 ? "end" : "middle" }, lines.map((words, i) => s("tspan", { x, y: top + i * LINE }, words)));
+}
+
+const cross = ([x, y], arm) => s("path", { class: "cross", d: `M${x - arm} ${y - arm}l${2 * arm} ${2 * arm}m0 ${-2 * arm}l${-2 * arm} ${2 * arm}` });
+
+function disc(n, plan) {
+  const spot = plan.spots.get(n.node), [cx, cy] = spot.at, r = n.tone === "well" ? spot.r : Math.max(spot.r, 5);
+  return s("g", { class: `node ${n.tone}${n.is_self ? " self" : ""}`, "data-node": n.node },
+    n.tone === "troubled" && s("circle", { class: "warning", cx, cy, r: r + 3 }),
+    s("circle", { class: n.tone === "down" ? "hollow" : n.colour, cx, cy, r }),
+    n.tone === "down" ? cross(spot.at, r * 0.4) : n.is_self && s("circle", { class: "pip", cx, cy, r: r * 0.3 }), spot.label && label(spot, plan));
+}
+
+/** A line, which ends at the edge of its discs. The further apart they are, the closer it passes to the centre. */
+function curve({ kind, from, to }, { spots, radius }) {
+  const a = spots.get(from), b = spots.get(to);
+  if (!b || (from !== null && !a)) return [];
+  const edge = ({ at: [x, y], r }, [cx, cy]) => {
+    const part = (r + 3) / Math.hypot(cx - x, cy - y);
+    return [x + (cx - x) * part, y + (cy - y) * part];
+  };
+  if (!a) return [s("path", { class: kind, d: `M0 0L${edge(b, [0, 0])}` })];
+  const apart = (b.angle - a.angle + 3 * Math.PI) % FULL - Math.PI;
+  const via = polar(a.angle + apart / 2, radius * (0.72 - Math.min(1, Math.abs(apart) / 2.4) * (kind === "broken" ? 0.1 : 0.4)));
+  const [start, end] = [edge(a, via), edge(b, via)];
+  const path = s("path", { class: kind, d: `M${start}Q${via} ${end}`, "marker-end": LINE_KINDS.includes(kind) && `url(#to-${kind})` });
+  return kind === "broken" ? [path, cross([0, 1].map((i) => (start[i] + 2 * via[i] + end[i]) / 4), 6)] : [path];
+}
+
+const arrow = (kind) => s("marker", { id: `to-${kind}`, viewBox: "0 0 8 8", refX: 7, refY: 4, markerWidth: 9, markerHeight: 9, markerUnits: "userSpaceOnUse", orient: "auto" },
+  s("path", { class: kind, d: "M0 0L8 4L0 8z" }));
+
+/** A group that is rebuilt only when what it shows has changed, which keeps its animations running. */
+function layer(cls) {
+  const element = s("g", { class: cls });
+  let shown = "";
+  function show(what, make) {
+    const now = JSON.stringify(what);
+    if (now !== shown) element.replaceChildren(...make());
+    shown = now;
+  }
+  return { element, show };
+}
+
+/** The picture. `place` sets its nodes, `mark` what is drawn between them, and `nodeAt` finds the node near a pointer event. */
+export function picture() {
+  const [track, faults, routes, discs, marks] = ["track", "lines", "lines", "nodes", "marks"].map(layer);
+  const element = s("svg", { id: "picture", role: "img" }, s("defs", {}, LINE_KINDS.map(arrow)), [track, faults, routes, discs, marks].map((l) => l.element));
+  let plan = null, placed = "", version = 0;
+
+  /** @type {(nodes: RingNode[], width: number) => void} */
+  function place(nodes, width) {
+    const now = JSON.stringify([width, nodes.map((n) => [n.node, n.end, n.share, n.health, n.zone, n.colour])]);
+    if (now === placed) return;
+    placed = now;
+    version += 1;
+    plan = layout(nodes, width);
+    element.setAttribute("viewBox", `${-width / 2} ${-plan.height / 2} ${width} ${plan.height}`);
+    track.show(version, () => [s("circle", { r: plan.radius }), s("path", { d: `M0 ${-plan.radius - 6}v12` })]);
+    discs.show(version, () => nodes.map((n) => disc(n, plan)));
+  }
+
+  /** @type {(what: {events: Line[], lines: Line[], ringed: string[], centre: string[][]}) => void} */
+  function mark({ events, lines, ringed, centre }) {
+    faults.show([version, events], () => events.flatMap((line) => curve(line, plan)));
+    routes.show([version, lines], () => lines.flatMap((line) => curve(line, plan)));
+    marks.show([version, ringed, centre], () => [
+      ...ringed.flatMap((node) => plan.spots.get(node) ?? []).map(({ at: [cx, cy], r }) => s("circle", { cx, cy, r: r + 4 })),
+      ...(centre[0]?.[0] === "key" ? [s("rect", { x: -62, y: -15, width: 124, height: 30, rx: 15 })] : []),
+      ...centre.map(([cls, words], i) => s("text", { class: cls, y: (i - (centre.length - 1) / 2) * 22 }, words)),
+    ]);
+  }
+
+  /** @type {(event: PointerEvent) => string | null} */
+  function nodeAt(event) {
+    const box = element.getBoundingClientRect(), x = event.clientX - box.x - box.width / 2, y = event.clientY - box.y - box.height / 2;
+    let best = event.target.closest(".node")?.dataset.node ?? null, least = best ? 0 : 24;
+    for (const [node, { at }] of plan?.spots ?? []) {
+      const distance = Math.hypot(at[0] - x, at[1] - y);
+      if (distance < least) [best, least] = [node, distance];
+    }
+    return best;
+  }
+
+  return { element, place, mark, nodeAt };
 }

@@ -1,161 +1,140 @@
-// Ring: the picture, where a key is, and the table beside it.
+// Ring: the picture, where a key is, the chosen node's neighbours, and the table of nodes.
 
-import { ask, bytes, errorBox, h, plural } from "./dom.js";
-import { brief, nodeTable } from "./nodes.js";
-import { arcAt, arcsOf, COLOURED_MAX, draw, fraction, partnersOf, percent } from "./picture.js";
-import { impairmentText, legend, zoneColours } from "./legend.js";
-import { colour, live, watch } from "./live.js";
+import { brief, neighbours, percent, ringNodes } from "./chord.js";
+import { ask, bytes, count, errorBox, h, plural } from "./dom.js";
+import { entries, legend } from "./legend.js";
+import { live, watch } from "./live.js";
+import { nodeTable } from "./nodes.js";
+import { picture } from "./picture.js";
 import { remember } from "./route.js";
+import { labelled, poll, task, textInput } from "./view.js";
 
-const LOADS = { none: () => 1, keys: (m) => m.keys, bytes: (m) => m.bytes };
+const TRANSFERS_MS = 1000;
+const NO_TRANSFERS = { transfers: [], members_unknown: 0 };
 
+const nameOf = (n) => brief(n.overlay_address);
+
+/** The chosen node and its neighbours, as entries of a legend. */
+function neighbourEntries(node, { successors, fingers }) {
+  const list = (all) => all.map(nameOf).join(", ");
+  const about = ["chosen", `${nameOf(node)} at ${node.end.slice(0, 8)}… holds ${plural(node.partitions, "partition")} and leads ${count(node.leads)}`];
+  if (!successors.length) return [about];
+  return [about, ["successor", `Successors: ${list(successors)}`], ["finger", fingers.length ? `Fingers: ${list(fingers)}` : "No fingers beyond the successors"],
+    ["", node.is_self ? "These are this node's own tables." : "These are computed from the members' positions. The node's own dashboard shows its tables."]];
+}
+
+/** A located key's partition, its replicas without repetitions, and its leader if one is known. */
+function placeOf({ partition, replicas }) {
+  const holders = [...new Map(replicas.filter((r) => r.node !== "-").map((r) => [r.node, r])).values()];
+  return { partition, holders, leader: live.chord.holders[live.chord.leaders[partition]]?.node };
+}
+
+function placeEntries({ partition, holders, leader }, nodes) {
+  const entry = (r) => {
+    const n = nodes.find((x) => x.node === r.node), notes = [n?.zone && `zone ${n.zone}`, n?.tone !== "well" && (n?.health ?? "gone")].filter(Boolean);
+    return [r.node === leader ? "leader" : "replica", `${r.node === leader ? "Leader" : "Replica"} ${nameOf(r)}${notes.length ? ` (${notes.join(", ")})` : ""}`];
+  };
+  return [["", `Partition ${partition}${leader ? "" : " has no leader that this node knows of"}`], ...holders.map(entry).sort((a, b) => a[0].localeCompare(b[0]))];
+}
+
+/** @type {(params: Record<string, string>) => {element: Element, close: () => void}} */
 export function ring(params) {
-  const canvas = h("canvas", { role: "img", "aria-label": "The ring", id: "picture" });
-  const tip = h("div", { class: "tip", hidden: true });
-  const key = h("input", { id: "find", autocomplete: "off", spellcheck: "false", value: params.key });
-  const load = h("select", { id: "load" }, h("option", { value: "none" }, "nothing"),
-    h("option", { value: "keys" }, "keys"), h("option", { value: "bytes" }, "data"));
-  load.value = Object.hasOwn(LOADS, params.load) ? params.load : "bytes";
-  const explained = legend();
-  const found = h("div", { "aria-live": "polite" });
-  const note = h("p", { class: "soft small" }, "Each arc is a range of one replica, in the colour of its node. Select a node to see which others share its data.");
-  const look = { chosen: null, partners: new Set(), shares: new Map() };
-  const nodes = nodeTable(look, (node) => choose(node ?? pinned), pin);
-  let arcs = [], marks = [], isDrawing = false, willList = false, listed = null, pinned = params.node ?? null;
+  const drawing = picture(), tip = h("div", { class: "tip", hidden: true }), frame = h("div", { class: "picture" }, drawing.element, tip);
+  const key = textInput("find", { value: params.key }), failure = h("div");
+  const [explained, related, found] = ["Legend", "Chosen node", "Replicas of the key"].map(legend);
+  const table = nodeTable((node) => choose(node ?? pinned), pin);
+  const locating = task(), surveying = task();
+  let nodes = [], listed = [], located = null, survey = NO_TRANSFERS, pinned = params.node ?? null, chosen = pinned;
 
-  const members = () => live.state?.members ?? [];
-
-  /** Draws with the next frame, the first time at once; the table is filled after the picture. */
-  function paint({ began = performance.now(), isListing = false } = {}) {
-    willList ||= isListing;
-    if (isDrawing || !live.state || !live.ring || !canvas.isConnected) return;
-    isDrawing = true;
-    const go = () => {
-      isDrawing = false;
-      picture();
-      canvas.dataset.took = String(performance.now() - began);
-      // When the page was opened is 0 on this clock.
-      canvas.dataset.first ??= `${canvas.dataset.took} ${performance.now()}`;
-      if (!willList) return;
-      willList = false;
-      setTimeout(() => nodes.list(members()));
-      listed = members();
-    };
-    if (canvas.dataset.first) requestAnimationFrame(go);
-    else go();
+  function draw() {
+    if (!nodes.length || !frame.clientWidth) return;
+    const { status } = live.state, node = nodes.find((n) => n.node === chosen);
+    const near = node && neighbours(nodes, node, live.chord), place = located && placeOf(located);
+    const towards = (kind, all) => all.map((n) => ({ kind, from: chosen, to: n.node }));
+    drawing.place(nodes, frame.clientWidth);
+    drawing.mark({
+      events: [...status.availability.relayed_links.map(([a, b]) => ({ kind: "broken", from: a.node, to: b.node })),
+        ...survey.transfers.map(({ from, to, is_outrun: isOutrun }) => ({ kind: isOutrun ? "outrun" : "transfer", from, to }))],
+      lines: [...(near ? [...towards("successor", near.successors), ...towards("finger", near.fingers)] : []),
+        ...(place?.holders ?? []).map((r) => ({ kind: r.node === place.leader ? "leader" : "replica", from: null, to: r.node }))],
+      ringed: [chosen],
+      centre: place ? [["key", `partition ${place.partition}`]] : node || survey.transfers.length ? [] : summary(status),
+    });
+    drawing.element.setAttribute("aria-label", `The ring: ${status.sentence}. The table has the same information.`);
+    explained.update(entries(nodes, status.availability, survey));
+    related.update(node ? neighbourEntries(node, near) : []);
+    found.update(place ? placeEntries(place, nodes) : []);
   }
 
-  function picture() {
-    const { chosen, partners } = look;
-    const of = LOADS[load.value];
-    const loads = new Map(members().map((m) => [m.node, of(m)]));
-    const most = Math.max(0, ...loads.values());
-    const { availability } = live.state.status, zones = zoneColours(members());
-    const impaired = new Map(availability.impaired.map((m) => [m.node, impairmentText(m)]));
-    explained.update(zones, availability, live.ring.pieces.filter((p) => !p.live).length);
-    const self = members().find((m) => m.is_self);
-    const isLarge = members().length > COLOURED_MAX;
-    const own = arcs.find((a) => a.node === self?.node);
-    draw(canvas, {
-      arcs, replicas: live.ring.replication_factor, states: new Map(members().map((m) => [m.node, m.state])),
-      chosen, partners, marks, impaired,
-      zones: new Map(members().map((m) => [m.node, zones.get(m.zone)])),
-      links: availability.relayed_links.map((ends) => ends.map((end) => end.node)),
-      labels: new Map(members().map((m) => [m.node, [brief(m.overlay_address), impaired.get(m.node) ?? (m.state === "alive" ? bytes(m.bytes) : m.is_absent ? "absent" : m.state)]])),
-      // Where the request enters the ring, unless this node is the home itself.
-      start: own && marks.some((m) => m.isHome && m.node !== self.node) ? (own.from + own.to) / 2 : null,
-      colour: (node) => (isLarge ? (node === chosen ? 2 : partners.has(node) ? 1 : 0) : Number(colour(node).slice(1))),
-      scale: (node) => (!most ? 1 : 0.15 + 0.85 * (loads.get(node) ?? 0) / most),
-      title: plural(live.state.status.members_alive, "node"),
-      subtitle: plural(live.ring.pieces.length, "range"),
-    });
-    const label = `The ring: ${live.state.status.sentence}; ${plural(live.ring.pieces.length, "range")}. The table has the same information.`;
-    if (canvas.getAttribute("aria-label") !== label) canvas.setAttribute("aria-label", label);
+  function summary({ availability: { partitions_without_quorum: lost } }) {
+    const up = nodes.filter((n) => n.tone !== "down").length, all = plural(live.chord.leaders.length, "partition");
+    return [["title", `${up < nodes.length ? `${count(up)} of ` : ""}${plural(nodes.length, "node")}`],
+      ...(lost ? [["bad", `${count(lost)} of ${all}`], ["bad", "without a quorum"]] : [["", all]])];
   }
 
   function choose(node) {
-    if (node === look.chosen) return;
-    const before = look.partners;
-    look.chosen = node;
-    look.partners = node ? partnersOf(arcs, node) : new Set();
-    paint();
-    nodes.point(before);
+    if (node === chosen) return;
+    chosen = node;
+    table.point(node);
+    draw();
   }
 
   /** Keeps a node chosen when the pointer leaves it, or ends that. */
   function pin(node) {
     pinned = node === pinned ? null : node;
     remember({ node: pinned });
-    choose(node);
+    choose(pinned);
   }
 
   function update(what) {
-    const began = performance.now();
-    if ((what === "ring" || what === "all") && live.ring) {
-      arcs = arcsOf(live.ring);
-      look.chosen ??= pinned;
-      if (look.chosen) look.partners = partnersOf(arcs, look.chosen);
-      look.shares = new Map();
-      for (const a of arcs) look.shares.set(a.node, (look.shares.get(a.node) ?? 0) + a.to - a.from);
-      if (key.value) locate();
-    }
-    if (what === "feed") return;
+    if (!live.state || !live.chord || what === "feed") return;
     // The members of a large ring come less often than the rest.
-    paint({ began, isListing: what !== "state" || members() !== listed });
-  }
-
-  async function locate() {
-    const name = key.value;
-    const answer = name ? await ask("locate", { key: name }) : null;
-    if (name !== key.value) return;
-    if (!answer || answer.error) {
-      marks = [];
-      found.replaceChildren(...(answer ? [errorBox(answer.error)] : []));
-      return paint();
+    if (listed[0] !== live.state.members || listed[1] !== live.chord) {
+      listed = [live.state.members, live.chord];
+      nodes = ringNodes(...listed);
+      table.list(nodes, chosen);
     }
-    marks = answer.replicas.map((r) => ({ at: fraction(r.position), isHome: r.home, node: r.node }));
-    const home = answer.replicas.find((r) => r.home);
-    const self = members().find((m) => m.is_self);
-    const route = home.node === self?.node ? "This node is the key's preferred leader and contacts the replicas directly."
-      : `Route: this node → preferred leader ${home.overlay_address} → the replicas.`;
-    found.replaceChildren(h("p", {}, route),
-      h("p", { class: "soft small" }, "In the diagram, the filled dot is the preferred leader. The solid line leads to it, and dashed lines lead to the other replicas."), h("ul", { class: "small" }, answer.replicas.map((r) => h("li", {},
-      `replica ${r.slot}${r.home ? " (preferred leader)" : ""} at ${r.position.slice(0, 8)}… on ${r.overlay_address}`))));
-    paint();
+    if (what !== "state") locating.start(locate);
+    draw();
   }
 
-  canvas.addEventListener("pointermove", (e) => {
-    const arc = arcAt(canvas, arcs, e.offsetX, e.offsetY);
-    choose(arc?.node ?? pinned);
-    tip.hidden = !arc;
-    if (!arc) return;
-    const m = members().find((x) => x.node === arc.node);
-    tip.replaceChildren(h("strong", {}, arc.address), h("br"), `replica ${arc.slot}, ${percent(arc.to - arc.from)} of the ring`,
-      h("br"), m ? `${m.state}, ${plural(m.keys, "key")}, ${bytes(m.bytes)}${m.zone ? `, zone ${m.zone}` : ""}` : "unknown");
-    tip.style.left = `${Math.min(e.offsetX + 14, Math.max(0, canvas.clientWidth - tip.offsetWidth))}px`;
-    tip.style.top = `${e.offsetY + 14}px`;
+  async function locate(signal) {
+    const answer = key.value ? await ask("locate", { key: key.value }, signal) : {};
+    if (signal.aborted) return;
+    located = answer.replicas ? answer : null;
+    failure.replaceChildren(answer.error ? errorBox(answer.error) : "");
+    draw();
+  }
+
+  drawing.element.addEventListener("pointermove", (e) => {
+    const id = drawing.nodeAt(e), n = nodes.find((x) => x.node === id), box = frame.getBoundingClientRect();
+    choose(id ?? pinned);
+    tip.hidden = !n;
+    if (!n) return;
+    tip.replaceChildren(h("strong", {}, n.overlay_address), h("br"), `${n.health}${n.zone ? `, zone ${n.zone}` : ""}`,
+      h("br"), `${percent(n.share)}, ${plural(n.keys, "key")}, ${bytes(n.bytes)}`);
+    tip.style.left = `${Math.max(0, Math.min(e.clientX - box.x + 14, box.width - tip.offsetWidth))}px`;
+    tip.style.top = `${e.clientY - box.y + 14}px`;
   });
-  canvas.addEventListener("pointerleave", () => { tip.hidden = true; choose(pinned); });
-  canvas.addEventListener("click", (e) => pin(arcAt(canvas, arcs, e.offsetX, e.offsetY)?.node ?? null));
-  key.addEventListener("input", () => { remember({ key: key.value || undefined }); locate(); });
-  const repaint = () => paint();
-  load.addEventListener("change", () => { remember({ load: load.value }); paint(); });
-  window.addEventListener("resize", repaint);
-  const scheme = window.matchMedia("(prefers-color-scheme: dark)");
-  scheme.addEventListener("change", repaint);
+  drawing.element.addEventListener("pointerleave", () => { tip.hidden = true; choose(pinned); });
+  drawing.element.addEventListener("click", (e) => pin(drawing.nodeAt(e)));
+  key.addEventListener("input", () => { remember({ key: key.value || undefined }); locating.start(locate); });
+  // Drawing changes the frame's height, which an observer must not do in its own callback.
+  const resizing = new ResizeObserver(() => requestAnimationFrame(draw));
+  resizing.observe(frame);
+  surveying.start((signal) => poll(signal, () => (live.isConnected ? ask("transfers", undefined, signal) : NO_TRANSFERS), (answer) => {
+    survey = answer.error ? NO_TRANSFERS : answer;
+    draw();
+  }, TRANSFERS_MS));
 
   const stop = watch(update);
-  const element = h("div", {}, h("div", { class: "grid wide-left" },
-    h("section", { class: "card" }, h("h1", {}, "Ring"), note, h("div", { class: "picture" }, canvas, tip), explained.element),
-    h("div", {}, h("section", { class: "card stack" },
-      h("div", { class: "row" }, h("div", { class: "grow" }, h("label", { for: "find" }, "Locate a key or collection"), key),
-        h("div", {}, h("label", { for: "load" }, "Thickness shows"), load)), found),
-    h("section", { class: "card" }, h("h2", {}, "Nodes"),
-      nodes.element))));
+  const element = h("div", { class: "grid two", id: "ring" },
+    h("section", { class: "card" }, h("h1", {}, "Ring"),
+      h("p", { class: "soft small" }, "Each node is at its Chord position, and its area is its share of the replicas. Choose one to see its successors and fingers."),
+      frame, explained.element, h("div", { class: "lines-of" }, related.element)),
+    h("div", {}, h("section", { class: "card" }, labelled("Locate a key or collection", key), failure, h("div", { class: "lines-of", "aria-live": "polite" }, found.element)),
+      h("section", { class: "card" }, h("h2", {}, "Nodes"), table.element)));
   queueMicrotask(() => update("all"));
-  return {
-    element,
-    close: () => { stop(); window.removeEventListener("resize", repaint); scheme.removeEventListener("change", repaint); },
-  };
+  return { element, close: () => { stop(); resizing.disconnect(); locating.stop(); surveying.stop(); } };
 }
 ring.title = "Ring";

@@ -31,6 +31,7 @@ assets! {
     "/ui/overview.js" "overview.js" JS;
     "/ui/ring.js" "ring.js" JS;
     "/ui/picture.js" "picture.js" JS;
+    "/ui/chord.js" "chord.js" JS;
     "/ui/nodes.js" "nodes.js" JS;
     "/ui/keys.js" "keys.js" JS;
     "/ui/transact.js" "transact.js" JS;

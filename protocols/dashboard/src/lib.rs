@@ -11,6 +11,7 @@ mod assets;
 mod backup;
 mod bench;
 mod browse;
+mod chord;
 mod collections;
 mod expiry;
 mod fallback;
@@ -20,6 +21,7 @@ mod live;
 mod port;
 mod response;
 mod transact;
+mod transfers;
 mod values;
 
 pub use port::protocol;
@@ -47,6 +49,7 @@ use telemetry::metrics;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
+use transfers::Transfers;
 
 /// The path to which Scalaris' index page posts its forms.
 const FORMS_PATH: &str = "/index.yaws";
@@ -63,6 +66,7 @@ struct Dashboard {
     readiness: Readiness,
     shutdown: CancellationToken,
     bench: Bench,
+    transfers: Transfers,
 }
 
 impl Dashboard {
@@ -133,7 +137,7 @@ impl Dashboard {
         }
         match path.as_str() {
             "/events" => match self.api.handle().caller().authorize(Permission::Monitor) {
-                Ok(()) => self.events(),
+                Ok(()) => self.events(live::Placement::of_query(request.uri().query())),
                 Err(report) => Dashboard::error_response("/events", &report),
             },
             "/metrics" => {
@@ -170,11 +174,11 @@ impl Dashboard {
         response
     }
 
-    fn events(self: Arc<Self>) -> Response<Body> {
+    fn events(self: Arc<Self>, placement: live::Placement) -> Response<Body> {
         let Some(slot) = self.api.account().try_enter(Work::Viewer, false) else {
             return respond(503, "text/plain; charset=utf-8", "too many dashboards are open on this node\n");
         };
-        let mut response = Response::new(Body::new(live::start_stream(self, slot)));
+        let mut response = Response::new(Body::new(live::start_stream(self, placement, slot)));
         set_headers(&mut response, "text/event-stream");
         // Otherwise nginx buffers events until it has several kilobytes.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -232,6 +236,7 @@ impl Dashboard {
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
                 (200, self.api.info().recent.json(&me, &|key| caller.may_see_key(key)))
             }
+            "transfers" => into_response(self.transfers.json(&self.api).await),
             "log" => {
                 let after = query.and_then(|q| q.strip_prefix("after=")).and_then(|n| n.parse().ok());
                 (200, json!({ "lines": self.api.info().log.json(after.unwrap_or(0)) }))

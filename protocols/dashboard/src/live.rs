@@ -2,7 +2,7 @@
 //!
 //! Source: WHATWG HTML, "Server-sent events".
 
-use super::Dashboard;
+use super::{Dashboard, chord};
 use bytes::Bytes;
 use core::convert::Infallible;
 use core::pin::Pin;
@@ -11,6 +11,7 @@ use hyper::body::{Body, Frame};
 use runtime::budget::Slot;
 use runtime::task;
 use serde_json::Value as Json;
+use service::Api;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -26,6 +27,29 @@ const MEMBERS_ALWAYS_MAX: usize = 100;
 const STATES_PER_MEMBERS: u32 = 6;
 /// Backpressure: with this many events queued for a slow reader, no further state is computed.
 const QUEUED_EVENTS_MAX: usize = 8;
+
+/// The event with which a stream describes the placement.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Placement {
+    /// `ring`: every range of partitions, as the command line prints them. There are thousands.
+    Ranges,
+    /// `chord`: each node's share, which is what the pages ask for.
+    Shares,
+}
+
+impl Placement {
+    pub(super) fn of_query(query: Option<&str>) -> Placement {
+        if query == Some("chord") { Placement::Shares } else { Placement::Ranges }
+    }
+
+    /// The event's name and data.
+    async fn read(self, api: &Api) -> Option<(&'static str, Json)> {
+        Some(match self {
+            Placement::Ranges => ("ring", formats::status::ring(&api.ring().await.ok()?)),
+            Placement::Shares => ("chord", chord::summary(api).await?),
+        })
+    }
+}
 
 /// The response body of an event stream. It ends when its writer or its reader is dropped.
 #[derive(Debug)]
@@ -52,13 +76,13 @@ fn event(name: &str, data: &Json) -> Bytes {
 }
 
 /// Starts the event stream for one viewer.
-pub(super) fn start_stream(dashboard: Arc<Dashboard>, slot: Slot) -> SseBody {
+pub(super) fn start_stream(dashboard: Arc<Dashboard>, placement: Placement, slot: Slot) -> SseBody {
     let (out, pieces) = mpsc::channel(QUEUED_EVENTS_MAX);
     task::spawn(async move {
         let shutdown = dashboard.shutdown.clone();
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = feed(&dashboard, &out) => {}
+            () = feed(&dashboard, placement, &out) => {}
         }
     });
     SseBody { events: pieces, _slot: slot }
@@ -90,7 +114,7 @@ impl MemberThrottle {
     }
 }
 
-async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
+async fn feed(dashboard: &Dashboard, placement: Placement, out: &mpsc::Sender<Bytes>) {
     let send = |name, data: &Json| {
         let charged = dashboard.api.account().attach(event(name, data));
         async { out.send(charged.ok()?).await.ok() }
@@ -106,11 +130,11 @@ async fn feed(dashboard: &Dashboard, out: &mpsc::Sender<Bytes>) {
         if send("state", &state).await.is_none() {
             return;
         }
-        if let Ok(now) = dashboard.api.ring().await.map(|ring| formats::status::ring(&ring))
+        if let Some((name, now)) = placement.read(&dashboard.api).await
             && now != ring
         {
             ring = now;
-            if send("ring", &ring).await.is_none() {
+            if send(name, &ring).await.is_none() {
                 return;
             }
         }

@@ -2,6 +2,7 @@
 
 use crate::Dashboard;
 use crate::bench::Bench;
+use crate::transfers::Transfers;
 use auth::Caller;
 use core::future::ready;
 use errors::Diagnostic;
@@ -17,7 +18,8 @@ use tonic::body::Body;
 /// The dashboard and `/metrics` on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let ProtocolSetup { api, readiness, shutdown } = setup.clone();
-    let dashboard = Dashboard { api, readiness, shutdown, bench: Bench::default() };
+    let dashboard =
+        Dashboard { api, readiness, shutdown, bench: Bench::default(), transfers: Transfers::default() };
     Ok(Box::new(dashboard))
 }
 

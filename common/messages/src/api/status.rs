@@ -5,7 +5,7 @@ use crate::counters::{Rounds, Totals};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
 use ring::members::{Degradation, MemberInfo};
-use ring::{Extent, NodeRef, PartitionId, Position, RingId, Slot, Zone};
+use ring::{Extent, NodeId, NodeRef, PartitionId, Position, RingId, Slot, Zone};
 use std::net::SocketAddr;
 use store::{Key, Value};
 
@@ -189,7 +189,18 @@ pub struct ReplicaCounts {
     pub former: usize,
 }
 
-/// A node's statistics. [`Rounds`] and [`Totals`] count from its start; all other fields are gauges.
+/// The members that a node's Chord tables point to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChordNeighbours {
+    /// The length of a full successor list.
+    pub successors_max: usize,
+    /// The successor list, nearest first.
+    pub successors: Vec<NodeId>,
+    /// The fingers beyond the successor list, nearest first.
+    pub fingers: Vec<NodeId>,
+}
+
+/// A node's statistics. [`Rounds`] and [`Totals`] count from its start; all other fields describe the present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStats {
     /// Replicas by state.
@@ -218,6 +229,8 @@ pub struct NodeStats {
     pub snapshots_incoming: usize,
     /// Partitions led by this node that have not reached their target placement.
     pub partitions_misplaced: usize,
+    /// This node's successors and fingers.
+    pub chord: ChordNeighbours,
 }
 
 /// A replica of a key.

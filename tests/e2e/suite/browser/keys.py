@@ -129,7 +129,7 @@ def hostile(a, b):
     expect(b.locator("section.card pre.value").first).to_contain_text("onerror")
     go(b, "ring")
     b.fill("#find", HOSTILE)
-    expect(b.get_by_text(re.compile("preferred leader")).first).to_be_visible()
+    expect(b.get_by_text(re.compile("^Leader ")).first).to_be_visible()
     for tab in (a, b):
         assert tab.evaluate("window.owned") is None, "a hostile value ran a script"
         assert tab.locator("main img").count() == 0, "a hostile value became an element"

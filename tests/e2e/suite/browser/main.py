@@ -35,6 +35,7 @@ def main():
         pages.logged(context)
         pages.benchmark(context)
         ring.held_by_all(context)
+        ring.pictured(context)
         pages.alive(context)
         pages.by_keyboard(context)
         pages.look_at_all(browser)

@@ -56,18 +56,20 @@ def look_at_views(contexts, state, connection):
 def ring_picture(context):
     tab = watched(context, HOME, "ring")
     legend = tab.get_by_role("list", name="Legend").get_by_role("listitem")
-    expect(legend).to_have_text([re.compile("^zone ")] * 3)
+    expect(legend).to_have_text([re.compile("^zone ")] * 3 + ["this node"])
     status = json.loads(run("status", "-o", "json", node=2))
     shutil.rmtree(status["durability"]["disk"]["path"])
-    expect(legend.last).to_contain_text("is impaired: disk gone", timeout=30000)
+    expect(legend.filter(has_text="is impaired: disk gone")).to_have_count(1, timeout=30000)
     # Breaking one link needs root, so the page gets the node's own state with such a link added.
-    state = tab.evaluate("import('/ui/live.js').then(({ live }) => ({ state: live.state, ring: live.ring }))")
+    state = tab.evaluate("import('/ui/live.js').then(({ live }) => ({ state: live.state, chord: live.chord }))")
     state["state"]["status"]["availability"]["relayed_links"] = [state["state"]["members"][:2]]
     events = "retry: 50\n" + "".join(f"event: {name}\ndata: {json.dumps(data)}\n\n" for name, data in state.items())
     inspect(tab, "impaired-ring")
-    tab.route("**/events", lambda route: route.fulfill(content_type="text/event-stream", body=events))
+    tab.route(re.compile("/events"), lambda route: route.fulfill(content_type="text/event-stream", body=events))
     tab.reload()
-    expect(legend.last).to_contain_text("is relayed")
+    expect(legend.filter(has_text="broken link, relayed")).to_have_count(1)
+    expect(tab.locator("#picture .lines .broken")).to_have_count(1)
+    expect(tab.locator("#picture .node.troubled")).to_contain_text("disk gone")
     tab.close()
 
 

@@ -106,7 +106,7 @@ def look_at_all(browser):
                 expect(tab.get_by_role("table", name="Keys found")).to_be_visible()
             if page == "ring":
                 tab.fill("#find", "big")
-                expect(tab.get_by_text(re.compile("replica 2")).first).to_be_visible()
+                expect(tab.get_by_text(re.compile("^Leader "))).to_be_visible()
             findings += inspect(tab, f"{page}-{scheme}-{size}")
             tab.close()
         context.close()
@@ -142,7 +142,7 @@ def by_keyboard(context):
     tab.keyboard.press("ArrowDown")
     expect(rows.nth(1)).to_be_focused()
     expect(rows.nth(1)).to_have_class("chosen")
-    expect(rows.nth(0)).to_contain_text("shares data")
+    expect(tab.locator("#picture .lines .successor")).to_have_count(2)
     tab.keyboard.press("Tab")
     expect(rows.nth(2)).not_to_be_focused()
     tab.close()

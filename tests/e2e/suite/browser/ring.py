@@ -1,5 +1,6 @@
 """The ring in the dashboard: a thousand nodes, one that dies, one that is drained."""
 
+import json
 import math
 import os
 import re
@@ -7,8 +8,8 @@ import signal
 import subprocess
 import time
 
-from common import NOISE, go, large, look_up, nodes, program, screens, spare, watched
-from playwright.sync_api import expect
+from common import NOISE, go, large, look_up, nodes, program, run, screens, spare, watched
+from playwright.sync_api import BrowserContext, expect
 
 DRAW_MILLISECONDS_MAX = 200 * NOISE
 # While the pointer moves: half of the frames, and 95 of 100.
@@ -29,41 +30,60 @@ def held_by_all(context):
     print(f"each of three nodes is shown with all {own} keys")
 
 
+def pictured(context: BrowserContext) -> None:
+    """Each node once, its successors, a key's replicas and leader, and a transfer."""
+    tab = watched(context, nodes[0][0], "ring")
+    picture = tab.locator("#picture")
+    expect(picture.locator(".node.well")).to_contain_text(["33.3 %"] * 3)
+    picture.locator(".node.self circle").last.click()
+    expect(picture.locator(".lines .successor")).to_have_count(2)
+    expect(tab.get_by_role("list", name="Chosen node")).to_contain_text("this node's own tables")
+    tab.fill("#find", "big")
+    expect(picture.locator(".marks .key")).to_have_text(f"partition {json.loads(run('locate', 'big', '-o', 'json'))['partition']}")
+    expect(picture.locator(".lines .leader")).to_have_count(1)
+    expect(picture.locator(".lines .replica")).to_have_count(2)
+    # A real transfer ends too soon to be seen reliably.
+    sender, receiver = (m["node"] for m in json.loads(run("members", "-o", "json"))["members"][:2])
+    transfer = {"from": sender, "to": receiver, "partitions": 7, "remaining_bytes": 2048, "is_outrun": False}
+    tab.route("**/transfers", lambda route: route.fulfill(json={"transfers": [transfer], "members_unknown": 0}))
+    expect(picture.locator(".lines .transfer")).to_have_count(1)
+    expect(tab.get_by_role("list", name="Legend")).to_contain_text("is receiving 7 partitions, 2.0 KiB left")
+    tab.unroute("**/transfers")
+    expect(picture.locator(".lines .transfer")).to_have_count(0)
+    tab.close()
+    print("the picture: nodes, successors, a key's replicas and leader, a transfer")
+
+
 def large_ring(context):
     """The page of a node that sees 1 000 members, by its own stream of events."""
-    firsts, opened = [], []
-    for _ in range(3):
-        tab = watched(context, large, "ring")
-        expect(tab.get_by_role("table", name="Nodes of the ring").locator("tbody tr")).to_have_count(1000)
-        first, since = (float(n) for n in tab.evaluate("document.getElementById('picture').dataset.first").split())
-        firsts.append(first)
-        opened.append(since)
-        if len(firsts) < 3:
-            tab.close()
+    tab = watched(context, large, "ring")
+    expect(tab.get_by_role("table", name="Nodes of the ring").locator("tbody tr")).to_have_count(1000)
     canvas = tab.locator("#picture")
-    # From the ring and its members as text to the last stroke, a dozen times.
+    expect(canvas.locator(".node")).to_have_count(1000)
+    # From the ring and its members as text to the laid-out picture, a dozen times.
     took = tab.evaluate(
         """async () => {
         const { live } = await import('/ui/live.js');
-        const { arcsOf } = await import('/ui/picture.js');
-        const canvas = document.getElementById('picture');
-        const told = [JSON.stringify(live.ring), JSON.stringify(live.state)];
-        const times = [];
-        for (let i = 0; i < 12; i += 1) {
-          const began = performance.now();
-          arcsOf(JSON.parse(told[0]));
-          JSON.parse(told[1]);
-          const read = performance.now() - began;
-          delete canvas.dataset.took;
-          window.dispatchEvent(new Event('resize'));
-          while (!canvas.dataset.took) await new Promise(requestAnimationFrame);
-          times.push(read + Number(canvas.dataset.took));
-        }
-        return times;
+        const { ringNodes } = await import('/ui/chord.js');
+        const { picture } = await import('/ui/picture.js');
+        const told = [JSON.stringify(live.state), JSON.stringify(live.chord)];
+        return Array.from({ length: 12 }, () => {
+          const began = performance.now(), drawing = picture();
+          document.body.append(drawing.element);
+          drawing.place(ringNodes(JSON.parse(told[0]).members, JSON.parse(told[1])), 600);
+          drawing.element.getBBox();
+          drawing.element.remove();
+          return performance.now() - began;
+        });
       }"""
     )
+    # Beyond 14 successors, a thousand nodes leave room for six or seven fingers.
+    canvas.locator(".node:not(.self)").first.hover(force=True)
+    expect(canvas.locator(".lines .successor")).to_have_count(14)
+    assert 6 <= canvas.locator(".lines .finger").count() <= 7
+    expect(tab.get_by_role("list", name="Chosen node")).to_contain_text("computed from the members' positions")
     box = canvas.bounding_box()
-    middle, radius = (box["x"] + box["width"] / 2, box["y"] + box["height"] / 2), box["width"] * 0.34
+    middle, radius = (box["x"] + box["width"] / 2, box["y"] + box["height"] / 2), box["width"] * 0.47
     # Moving over the ring, and the events of some seconds: no frame may wait long.
     frames = tab.evaluate_handle(
         """() => { const all = []; let last = performance.now();
@@ -76,11 +96,9 @@ def large_ring(context):
         tab.wait_for_timeout(20)
     waits = sorted(frames.evaluate("all => all.slice(1)"))
     tab.screenshot(path=os.path.join(screens, "ring-1000.png"))
-    first, usual = sorted(firsts)[1], sorted(took)[len(took) // 2]
+    first, usual = took[0], sorted(took)[len(took) // 2]
     slow, half = waits[int(len(waits) * 0.95)], waits[len(waits) // 2]
-    several = lambda times: ", ".join(f"{t:.0f}" for t in times)
-    print(f"a ring of 1 000 nodes: drawn in {usual:.0f} ms, the first time in {several(firsts)} ms; "
-          f"from opening the page to the picture {several(opened)} ms; "
+    print(f"a ring of 1 000 nodes: drawn in {usual:.0f} ms, the first time in {first:.0f} ms; "
           f"frames while the pointer moves: half within {half:.0f} ms, 95 of 100 within {slow:.0f} ms")
     assert max(first, usual) < DRAW_MILLISECONDS_MAX, f"1 000 nodes took {first:.0f} ms at first and {usual:.0f} ms then"
     assert half < FRAME_MILLISECONDS_MAX[0], f"half of the frames waited {half:.0f} ms"
@@ -97,6 +115,7 @@ def one_dies(context):
     seen = time.monotonic() - began
     tab.screenshot(path=os.path.join(screens, "overview-node-dead.png"), full_page=True)
     go(tab, "ring")
+    expect(tab.locator("#picture .node.down")).to_have_count(1)
     tab.screenshot(path=os.path.join(screens, "ring-node-dead.png"), full_page=True)
     go(tab, "overview")
     expect(tab.locator("#sentence")).to_have_text("2 nodes, 3 replicas, can lose 0 nodes", timeout=20000)
@@ -131,6 +150,9 @@ def drain(context):
     tab.get_by_role("button", name="Hand over and leave").click()
     expect(tab.get_by_text("has handed over everything")).to_be_visible(timeout=20000)
     expect(other.locator("#sentence")).to_contain_text("2 nodes,", timeout=20000)
+    go(other, "ring")
+    expect(other.locator("#picture .node.well")).to_have_count(2)
+    expect(other.locator("#ring")).not_to_contain_text(re.compile(re.escape(nodes[1][0].split(":")[0]) + r"(?![0-9])"), use_inner_text=True)
     go(other, "keys")
     look_up(other, "big")
     expect(other.locator("section.card pre.value").first).to_have_text("123456789012345678901234567890")
