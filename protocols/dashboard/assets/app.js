@@ -2,7 +2,7 @@
 
 import { errorBox, h, text } from "./dom.js";
 import { colour, live, watch } from "./live.js";
-import { checkUser } from "./login.js";
+import { checkUser, withoutMonitor } from "./login.js";
 import { overview } from "./overview.js";
 import { ring } from "./ring.js";
 import { keys } from "./keys.js";
@@ -73,9 +73,11 @@ function connectionChanged() {
 }
 
 async function userChecked() {
-  const error = await checkUser();
+  const said = await checkUser(), { error } = said;
+  live.isRefused = Boolean(error?.code?.startsWith("KV-ACC"));
   if (!waiting.firstChild || error?.message !== refusal?.message) {
-    waiting.replaceChildren(error ? errorBox(error) : h("p", { class: "empty" }, "Waiting for the state of the ring…"));
+    waiting.replaceChildren(error && said.user ? await withoutMonitor(said) : error ? errorBox(error)
+      : h("p", { class: "empty" }, "Waiting for the state of the ring…"));
   }
   refusal = error;
   connectionChanged();

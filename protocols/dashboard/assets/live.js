@@ -1,6 +1,6 @@
 // What the node tells: the latest of everything, and whoever wants to hear of it.
 
-export const live = { state: null, chord: null, feed: [], isConnected: false };
+export const live = { state: null, chord: null, feed: [], isConnected: false, isRefused: false };
 
 const listeners = new Set();
 
@@ -18,6 +18,8 @@ function tell(what) {
 const HIDDEN_TIME = 2000;
 // A node that is paused or cut off leaves its stream open and silent.
 const SILENCE_MS = 6000;
+// Each refusal is logged, so a page without the permission asks seldom.
+const RETRY_MS = 2000, REFUSED_RETRY_MS = 60000;
 let source = null, hiding = 0, silence = 0;
 
 document.addEventListener("visibilitychange", () => {
@@ -65,7 +67,7 @@ function connect() {
     live.isConnected = false;
     tell("connection");
     // A browser gives up where the node answered with an error, as one that is full of viewers does.
-    if (opened.readyState === EventSource.CLOSED) setTimeout(() => { if (source === opened) connect(); }, 2000);
+    if (opened.readyState === EventSource.CLOSED) setTimeout(() => { if (source === opened) connect(); }, live.isRefused ? REFUSED_RETRY_MS : RETRY_MS);
   });
   opened.addEventListener("open", () => {
     // Another process at the same address counts its events anew.

@@ -1,9 +1,11 @@
 // Who looks at the dashboard, where the node asks for that.
 
-import { ask, h } from "./dom.js";
+import { ask, h, shown } from "./dom.js";
+import { href } from "./route.js";
 
 const place = document.getElementById("login");
 const user = document.getElementById("user");
+const NAMED_MAX = 20;
 let isAsked = false;
 
 /** Asks for a token. The browser keeps it in a cookie that no script reads and no other site's page has sent. */
@@ -32,10 +34,20 @@ async function logOut() {
 /** Shows who is logged in, or asks for it where the node tells this browser nothing without. */
 export async function checkUser() {
   const said = await ask("user");
-  const isRefused = Boolean(said.error?.code?.startsWith("KV-ACC"));
+  const isRefused = Boolean(said.error?.code?.startsWith("KV-ACC")) && !said.user;
   if (isRefused && !isAsked) place.replaceChildren(form(`${said.error.message}: ${said.error.cause}`));
   isAsked = isRefused;
   place.hidden = !isRefused;
   if (said.user) user.replaceChildren(`${said.user} `, h("button", { class: "slim", onclick: logOut }, "Log out"));
-  return said.error;
+  return said;
+}
+
+/** What a user who may not see the state of the ring gets in its place: the permission that it lacks, and its own keys. */
+export async function withoutMonitor({ user: name, error }) {
+  const { collections = [], etcd } = await ask("collections", {});
+  const own = [...new Set([etcd, ...collections.map((c) => c.name)].filter(Boolean))].slice(0, NAMED_MAX);
+  return h("div", {}, h("h1", {}, "This page needs ", h("code", {}, "--monitor")),
+    h("p", {}, `You are logged in as ${name}, who may not see the state of the ring. Fix: ${error.fix}`),
+    h("p", {}, "You can open your ", h("a", { href: href("keys") }, "keys"), own.length > 0 && ", and these collections:", own.length === 0 && ".",
+      own.flatMap((collection) => [" ", h("a", { class: "mono", href: href("keys", { collection }) }, shown(collection))])));
 }

@@ -4,7 +4,7 @@ import { ask, bytes, clock, count, h, micros, rate, text } from "./dom.js";
 import { chart } from "./chart.js";
 import { healthCard } from "./health.js";
 import { live, watch } from "./live.js";
-import { panel } from "./view.js";
+import { panel, poll, task } from "./view.js";
 
 const TILES = [
   ["Reads", (x) => [rate(x.rates.gets), " /s"]],
@@ -47,8 +47,7 @@ export function overview() {
     }
   }
 
-  async function refresh() {
-    const history = await ask("history");
+  function refresh(history) {
     charts.forEach((c) => c.show(history));
     if (history.points) {
       operations.update(history.points);
@@ -57,14 +56,14 @@ export function overview() {
   }
 
   update("all");
-  refresh();
   const stop = watch(update);
-  const timer = setInterval(refresh, 5000);
+  const polling = task();
+  polling.start((signal) => poll(signal, () => (live.isRefused ? {} : ask("history")), refresh, 5000));
   const element = h("div", {}, health.element, h("div", { class: "tiles eight" }, values.map((v) => v.element)),
     h("div", { class: "grid two" },
       h("div", {}, h("section", { class: "card" }, h("h2", {}, "Operations per second, all nodes"), charts[0].element),
         h("section", { class: "card" }, h("h2", {}, "Latency, slowest node"), charts[1].element)),
       h("section", { class: "card" }, h("h2", {}, "Events seen by this node"), feed)));
-  return { element, close: () => { stop(); clearInterval(timer); } };
+  return { element, close: () => { stop(); polling.stop(); } };
 }
 overview.title = "Overview";

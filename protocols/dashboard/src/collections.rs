@@ -87,7 +87,9 @@ async fn all(api: &Api, chosen: &Key, body: &Json) -> Answer {
     let collections: Vec<Json> =
         readable.clone().take(COLLECTIONS_MAX).take_while(|c| budget.admit(&c.name)).map(one).collect();
     let is_whole = listed.is_complete && readable.count() == collections.len();
-    let etcd = Some(&api.info().settings.etcd_collection).filter(|name| may_read(&Key::new(name.as_bytes())));
+    let etcd = api.handle().caller().etcd_key_space();
+    let etcd = etcd.unwrap_or_else(|| Key::new(api.info().settings.etcd_collection.as_bytes()));
+    let etcd = may_read(&etcd).then(|| names::text(&etcd));
     let mut fallback = Fallback::new(api, body);
     if lacks_quorum(api).await {
         fallback.record(None);

@@ -58,6 +58,7 @@ pub(crate) fn csrf_and_login() -> Res<()> {
     if root.code != Some(0) {
         return Err(format!("no user was created: {}", root.stderr));
     }
+    let tenant = cli::run(&["user", "--users", &path, "add", "red", "--etcd-key-space", "red"])?;
     let mut open = Node::start(loopback(2), loopback(2))?;
     let closed = loopback(3);
     ensure_free(closed)?;
@@ -65,7 +66,7 @@ pub(crate) fn csrf_and_login() -> Res<()> {
     open.wait_ready()?;
     closed.wait_ready()?;
     let script = workspace().join("tests/e2e/suite").join("browser").join("doors.py");
-    let arguments = [open.endpoint(), closed.endpoint(), root.stdout];
+    let arguments = [open.endpoint(), closed.endpoint(), root.stdout, tenant.stdout];
     let done = run(&interpreter(BROWSER)?, &script, &arguments.each_ref().map(String::as_str));
     std::fs::remove_file(&users).map_err(|e| format!("cannot remove {path}: {e}"))?;
     done.map(drop)

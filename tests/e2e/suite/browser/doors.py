@@ -1,13 +1,13 @@
-"""Pages of other sites, and the login, in Chromium. Arguments: a node without users, one with users, a token for that."""
+"""Pages of other sites, and the login, in Chromium. Arguments: a node without users, one with users, and its administrator's and tenant's tokens."""
 
 import http.server
 import sys
 import threading
 import urllib.request
 
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Browser, expect, sync_playwright
 
-open_node, closed_node, token = sys.argv[1:]
+open_node, closed_node, token, tenant_token = sys.argv[1:]
 WRITE = '{"method":"write","params":["foreign",{"type":"as_is","value":1}],"id":0}'
 READ = '{"method":"read","params":["foreign"],"id":0}'
 # What a page can send without asking first, to each door.
@@ -80,10 +80,24 @@ def login(browser):
     expect(tab.get_by_label("Token")).to_be_visible()
 
 
+def tenant(browser: Browser) -> None:
+    """A user without --monitor stays logged in, and is led to its collection."""
+    tab = browser.new_page()
+    tab.goto(f"http://{closed_node}/")
+    tab.get_by_label("Token").fill(tenant_token)
+    tab.get_by_role("button", name="Log in").click()
+    expect(tab.get_by_role("heading", name="This page needs --monitor")).to_be_visible()
+    expect(tab.get_by_label("Token")).to_be_hidden()
+    tab.get_by_role("link", name="red", exact=True).click()
+    expect(tab.locator("#browse")).to_contain_text("Keys in red")
+    expect(tab.locator("#browse").get_by_role("status")).to_have_text("There are no keys.")
+
+
 with sync_playwright() as p:
     names = f"--host-resolver-rules=MAP other.example {open_node.rsplit(':', 1)[0]}"
     chromium = p.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox", names])
     expect.set_options(timeout=10000)
     foreign_pages(chromium)
     login(chromium)
+    tenant(chromium)
     chromium.close()
