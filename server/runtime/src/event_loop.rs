@@ -504,7 +504,7 @@ impl LoopState {
     fn start_write(&mut self) {
         let Some(wal) = &mut self.wal else { return };
         if let Some(batch) = self.core.poll_write() {
-            self.wal_grant.force(storage::codec::buffered_bytes(&batch.records));
+            self.wal_grant.force(storage::codec::held_bytes(&batch.records));
             wal.send(batch);
         }
         wal.update_peak(self.core.memory_usage().total_bytes(), || self.core.wal_peak_bytes());

@@ -6,21 +6,21 @@
 
 mod node;
 mod schema;
+mod section;
 
 use crate::to_usize;
 use bytes::Bytes;
 use messages::bounded::DecodeBudget;
 use messages::storage::WalRecord;
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
-use postcard::ser_flavors::Flavor;
-use prost::Message;
-use ring::to_u64;
-use ring::{NodeId, PartitionId};
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::{Message, length_delimiter_len};
+use ring::{NodeId, PartitionId, to_u64};
 use schema::Kind;
-use serde::Serialize;
+use section::{Section, stream_payload};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use store::{Command, SnapshotChunk};
+use store::Command;
 
 /// The two sections of a stored batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,72 +61,48 @@ pub enum DecodeError {
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// The chunks of a batch that are kept in encoded form. A checkpoint may add twice the size of the other records.
 const BUFFERED_CHUNK_BYTES_MAX: usize = 1 << 20;
+/// A larger entry is written without a buffer.
+const BUFFERED_ENTRY_BYTES_MAX: usize = 64 << 10;
 
-/// The approximate memory that writing these records takes.
-pub fn buffered_bytes(records: &[WalRecord]) -> usize {
-    records.iter().map(|record| entry_bytes(record) + ENTRY_OVERHEAD_BYTES).sum()
+/// The approximate memory that these records hold until they are written, in a buffer or as their entries.
+pub fn held_bytes(records: &[WalRecord]) -> usize {
+    size_estimate(records, usize::MAX)
 }
 
-fn entry_bytes(record: &WalRecord) -> usize {
-    let (WalRecord::Log { update, .. } | WalRecord::Checkpoint { update, .. }) = record else { return 0 };
-    update.entries.iter().map(|(_, entry)| entry.size_bytes() + ENTRY_OVERHEAD_BYTES).sum()
+fn size_estimate(records: &[WalRecord], entry_bytes_max: usize) -> usize {
+    let entries_bytes = |record: &WalRecord| {
+        let (WalRecord::Log { update, .. } | WalRecord::Checkpoint { update, .. }) = record else { return 0 };
+        update.entries.iter().map(|(_, e)| e.size_bytes().min(entry_bytes_max) + ENTRY_OVERHEAD_BYTES).sum()
+    };
+    records.iter().map(|record| entries_bytes(record) + ENTRY_OVERHEAD_BYTES).sum()
 }
 
 /// Encodes the records of a batch.
 pub fn encode(records: &[WalRecord]) -> EncodedBatch {
-    let (mut encoded, deferred) = encode_start(records);
-    deferred.into_iter().for_each(|(chunk, _)| stream_payload(chunk, |part| encoded.chunks.extend(part)));
+    let (mut encoded, (records, chunks, _)) = (EncodedBatch::default(), encode_sections(records));
+    records.stream(&mut |part| encoded.records.extend(part));
+    chunks.iter().for_each(|chunk| chunk.stream(&mut |part| encoded.chunks.extend(part)));
     encoded
 }
 
-/// Passes the encoding of a command or a chunk to `write`, in parts.
-pub(crate) fn stream_payload(value: &impl Serialize, write: impl FnMut(&[u8])) {
-    postcard::serialize_with_flavor(value, Sink(write))
-        .expect("the core's types have lengths that are known in advance");
-}
-
-struct Sink<F>(F);
-
-impl<F: FnMut(&[u8])> Flavor for Sink<F> {
-    type Output = ();
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.try_extend(&[byte])
-    }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        (self.0)(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
-/// Encodes the records of a batch, and its first chunks. The other chunks are returned with their sizes, to be streamed.
-pub(crate) fn encode_start(records: &[WalRecord]) -> (EncodedBatch, Vec<(&SnapshotChunk, u64)>) {
-    let (mut encoded, mut deferred) = (EncodedBatch::default(), Vec::new());
+/// The records of a batch, its chunks, and the size of those.
+pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Section<'_>>, u64) {
+    let (mut out, mut chunks, mut chunks_bytes) = (Section::default(), Vec::new(), 0);
     // A buffer that grows exists twice.
-    encoded.records.reserve(buffered_bytes(records));
+    out.buffer.reserve(size_estimate(records, BUFFERED_ENTRY_BYTES_MAX));
     for record in records {
         let (partition, kind) = match record {
             WalRecord::Node(node) => (0, Kind::Node(Box::new(node::encode(node)))),
-            WalRecord::Log { partition, update } => (partition.0, Kind::Log(encode_update(update))),
+            WalRecord::Log { partition, update } => {
+                encode_update(&mut out, *partition, None, update);
+                continue;
+            }
             WalRecord::Chunk { partition, stream, chunk } => {
-                let (start, mut bytes, mut hasher) = (encoded.chunks.len(), 0, crc32fast::Hasher::new());
-                let mut measure = |part: &[u8]| {
-                    bytes += to_u64(part.len());
-                    hasher.update(part);
-                };
-                if deferred.is_empty() && start + chunk.size_bytes() <= BUFFERED_CHUNK_BYTES_MAX {
-                    stream_payload(chunk, |part| encoded.chunks.extend(part));
-                    measure(&encoded.chunks[start..]);
-                } else {
-                    stream_payload(chunk, measure);
-                    deferred.push((chunk, bytes));
-                }
-                let checksum = hasher.finalize();
+                let mut data = Section::default();
+                data.put(chunk, to_usize(chunks_bytes) + chunk.size_bytes() <= BUFFERED_CHUNK_BYTES_MAX);
+                let (bytes, checksum) = data.measure();
+                chunks_bytes += bytes;
+                chunks.push(data);
                 (partition.0, Kind::Chunk(schema::Chunk { stream: *stream, bytes, checksum }))
             }
             WalRecord::Checkpoint { partition, stream, snapshot, update } => {
@@ -136,17 +112,18 @@ pub(crate) fn encode_start(records: &[WalRecord]) -> (EncodedBatch, Vec<(&Snapsh
                     membership_index: snapshot.members.index,
                     members: snapshot.members.nodes.iter().map(node::encode_ref).collect(),
                     led_by: encode_ballot(snapshot.led_by),
-                    update: encode_update(update),
+                    update: None,
                 };
-                (partition.0, Kind::Checkpoint(Box::new(checkpoint)))
+                encode_update(&mut out, *partition, Some(checkpoint), update);
+                continue;
             }
             WalRecord::Remove { partition } => (partition.0, Kind::Remove(())),
             WalRecord::Clear => (0, Kind::Clear(())),
         };
         let record = schema::Record { partition, kind: Some(kind) };
-        record.encode_length_delimited(&mut encoded.records).expect("a vector grows as needed");
+        record.encode_length_delimited(&mut out.buffer).expect("a vector grows as needed");
     }
-    (encoded, deferred)
+    (out, chunks, chunks_bytes)
 }
 
 /// Decodes the two sections of a batch. The caller has verified the checksum of `records`.
@@ -174,7 +151,7 @@ pub fn decode(mut records: Bytes, mut chunks: &[u8]) -> Result<DecodedBatch, Dec
                     members: Membership { index: checkpoint.membership_index, nodes },
                     led_by: decode_ballot(checkpoint.led_by),
                 };
-                let update = decode_update(checkpoint.update)?;
+                let update = decode_update(checkpoint.update.unwrap_or_default())?;
                 WalRecord::Checkpoint { partition, stream: checkpoint.stream, snapshot, update }
             }
             Kind::Remove(()) => WalRecord::Remove { partition },
@@ -200,30 +177,63 @@ fn decode_ballot(ballot: schema::Ballot) -> Ballot {
     Ballot { round: ballot.round, node: NodeId(ballot.node) }
 }
 
-fn encode_update(update: &LogUpdate<Command>) -> schema::LogUpdate {
-    let entries = update.entries.iter().map(|(accepted_by, entry)| {
-        let fields = schema::EntryFields {
+/// The size of a length-delimited field whose tag is below 16.
+fn field_bytes(content_bytes: usize) -> usize {
+    1 + length_delimiter_len(content_bytes) + content_bytes
+}
+
+/// Appends the other fields of a message, and the start of its last one.
+fn open_field(out: &mut Section<'_>, others: &impl Message, tag: u32, content_bytes: usize) {
+    others.encode_raw(&mut out.buffer);
+    encode_key(tag, WireType::LengthDelimited, &mut out.buffer);
+    encode_varint(to_u64(content_bytes), &mut out.buffer);
+}
+
+/// Appends a record with an update. The nesting is written here, because `prost` would copy the entries' payloads.
+fn encode_update<'a>(
+    out: &mut Section<'a>,
+    partition: PartitionId,
+    checkpoint: Option<schema::Checkpoint>,
+    update: &'a LogUpdate<Command>,
+) {
+    let entries = Vec::from_iter(update.entries.iter().map(|(accepted_by, entry)| {
+        let fields = schema::Entry {
             accepted_by: (*accepted_by != update.promised).then(|| encode_ballot(*accepted_by)),
             created_by: (entry.created_by != *accepted_by).then(|| encode_ballot(entry.created_by)),
-            ..Default::default()
+            payload: Bytes::new(),
         };
-        let mut bytes = 0;
-        stream_payload(&entry.command, |part| bytes += part.len());
-        schema::Entry { fields, source: Some((Arc::clone(entry), bytes)) }
-    });
-    schema::LogUpdate {
+        let mut payload_bytes = 0;
+        stream_payload(&entry.command, |part| payload_bytes += part.len());
+        (fields.encoded_len() + field_bytes(payload_bytes), fields, payload_bytes, &entry.command)
+    }));
+    let head = schema::LogUpdate {
         promised: encode_ballot(update.promised),
         chosen: update.chosen,
         chosen_by_all: update.chosen_by_all,
         accepted_up_to: update.accepted_up_to,
         after: update.after,
-        entries: entries.collect(),
+        entries: Vec::new(),
+    };
+    let update_bytes = head.encoded_len() + entries.iter().map(|entry| field_bytes(entry.0)).sum::<usize>();
+    let (tag, kind_bytes) = match &checkpoint {
+        Some(checkpoint) => (schema::CHECKPOINT_TAG, checkpoint.encoded_len() + field_bytes(update_bytes)),
+        None => (schema::LOG_TAG, update_bytes),
+    };
+    let record = schema::Record { partition: partition.0, kind: None };
+    encode_varint(to_u64(record.encoded_len() + field_bytes(kind_bytes)), &mut out.buffer);
+    open_field(out, &record, tag, kind_bytes);
+    checkpoint.inspect(|checkpoint| open_field(out, checkpoint, schema::UPDATE_TAG, update_bytes));
+    head.encode_raw(&mut out.buffer);
+    for (entry_bytes, fields, payload_bytes, payload) in entries {
+        open_field(out, &(), schema::ENTRY_TAG, entry_bytes);
+        open_field(out, &fields, schema::PAYLOAD_TAG, payload_bytes);
+        out.put(payload, payload_bytes <= BUFFERED_ENTRY_BYTES_MAX);
     }
 }
 
 fn decode_update(update: schema::LogUpdate) -> Result<LogUpdate<Command>, DecodeError> {
     let promised = decode_ballot(update.promised);
-    let entries = update.entries.into_iter().map(|schema::Entry { fields: entry, .. }| {
+    let entries = update.entries.into_iter().map(|entry| {
         let accepted_by = entry.accepted_by.map_or(promised, decode_ballot);
         let created_by = entry.created_by.map_or(accepted_by, decode_ballot);
         Ok((accepted_by, Arc::new(Entry { created_by, command: decode_payload(&entry.payload)? })))

@@ -18,7 +18,6 @@ use crate::names::{IDENTITY, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
 use crate::scan::{LogState, Segment};
 use messages::storage::{WalSpace, WriteBatch};
 use ring::NodeId;
-use ring::to_u64;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -197,14 +196,15 @@ impl Wal {
     }
 
     fn write_frame(&mut self, batch: &WriteBatch) -> Result<(), Error> {
-        let (encoded, deferred) = codec::encode_start(&batch.records);
+        let (records, chunks, chunks_bytes) = codec::encode_sections(&batch.records);
+        let (records_bytes, records_checksum) = records.measure();
         let mut header = BatchHeader {
             number: batch.number,
             retain_from: batch.retain_from,
             end_position: 0,
-            records_bytes: to_u64(encoded.records.len()),
-            chunks_bytes: to_u64(encoded.chunks.len()) + deferred.iter().map(|(_, bytes)| bytes).sum::<u64>(),
-            records_checksum: crc32fast::hash(&encoded.records),
+            records_bytes,
+            chunks_bytes,
+            records_checksum,
         };
         let frame_bytes = header.frame_bytes();
         header.end_position = self.last_header.end_position.saturating_add(frame_bytes);
@@ -216,9 +216,8 @@ impl Wal {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
         frame::write_batch(&self.file, self.offset, &header, |write| {
-            write(&encoded.records);
-            write(&encoded.chunks);
-            deferred.into_iter().for_each(|(chunk, _)| codec::stream_payload(chunk, &mut *write));
+            records.stream(write);
+            chunks.iter().for_each(|chunk| chunk.stream(write));
         })?;
         self.refused = None;
         self.offset += frame_bytes;

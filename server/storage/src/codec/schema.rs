@@ -3,11 +3,15 @@
 //! A tag is never reused. Readers skip unknown fields, so a field that must not be ignored needs a new record
 //! kind or a new format version.
 
-use bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{DecodeContext, WireType, encode_key, encode_varint, key_len};
-use prost::{DecodeError, Message, Oneof, length_delimiter_len};
-use std::sync::Arc;
-use store::Command;
+use bytes::Bytes;
+use prost::{Message, Oneof};
+
+/// The tags of the fields that lead from a record to an entry's payload. Each is the last of its message.
+pub(super) const LOG_TAG: u32 = 3;
+pub(super) const CHECKPOINT_TAG: u32 = 5;
+pub(super) const UPDATE_TAG: u32 = 6;
+pub(super) const ENTRY_TAG: u32 = 6;
+pub(super) const PAYLOAD_TAG: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
@@ -57,16 +61,8 @@ pub(super) struct LogUpdate {
     pub entries: Vec<Entry>,
 }
 
-/// It is encoded from `source`, so that a large command is not copied twice, and decoded into `fields`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Entry {
-    pub fields: EntryFields,
-    /// The entry whose command is the payload, and the size of that.
-    pub source: Option<(Arc<paxos::Entry<Command>>, usize)>,
-}
-
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct EntryFields {
+pub(super) struct Entry {
     /// Absent if it equals the update's `promised`.
     #[prost(message, optional, tag = "1")]
     pub accepted_by: Option<Ballot>,
@@ -76,38 +72,6 @@ pub(super) struct EntryFields {
     /// An `EntryPayload` as in peer protocol 2.
     #[prost(bytes = "bytes", tag = "3")]
     pub payload: Bytes,
-}
-
-const PAYLOAD_TAG: u32 = 3;
-
-impl Message for Entry {
-    fn encode_raw(&self, buffer: &mut impl BufMut) {
-        self.fields.encode_raw(buffer);
-        if let Some((entry, bytes)) = &self.source {
-            encode_key(PAYLOAD_TAG, WireType::LengthDelimited, buffer);
-            encode_varint(ring::to_u64(*bytes), buffer);
-            super::stream_payload(&entry.command, |part| buffer.put_slice(part));
-        }
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buffer: &mut impl Buf,
-        context: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        self.fields.merge_field(tag, wire_type, buffer, context)
-    }
-
-    fn encoded_len(&self) -> usize {
-        let with_header = |bytes| key_len(PAYLOAD_TAG) + length_delimiter_len(bytes) + bytes;
-        self.fields.encoded_len() + self.source.as_ref().map_or(0, |(_, bytes)| with_header(*bytes))
-    }
-
-    fn clear(&mut self) {
-        *self = Entry::default();
-    }
 }
 
 /// Describes the next bytes of the batch's chunk section: a `SnapshotChunk` as in peer protocol 2.
@@ -133,8 +97,8 @@ pub(super) struct Checkpoint {
     pub members: Vec<NodeRef>,
     #[prost(message, required, tag = "5")]
     pub led_by: Ballot,
-    #[prost(message, required, tag = "6")]
-    pub update: LogUpdate,
+    #[prost(message, optional, tag = "6")]
+    pub update: Option<LogUpdate>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -31,6 +31,18 @@ fn open(path: &Path) -> Result<DataDir, Error> {
 }
 
 #[test]
+fn large_entries_are_written_without_a_copy() {
+    let scratch = Scratch::new("copies");
+    let dir = open(&scratch.0).unwrap();
+    let mut wal = dir.create(NODE, SEGMENT_BYTES).unwrap();
+    let records = [4 << 20, 10, 2 << 20].map(|bytes| log_record(vec![7; bytes])).into();
+    let batch = WriteBatch { number: 1, retain_from: 1, records };
+    let peak = allocation_counter::measure(|| _ = wal.append(&batch).unwrap()).bytes_max;
+    assert!(peak < 1 << 20, "{peak} bytes");
+    assert_eq!(replay(&dir).unwrap().0, [batch]);
+}
+
+#[test]
 fn only_the_owner_can_access_the_directory_and_its_files() {
     let scratch = Scratch::new("modes");
     let path = scratch.0.join("parent/data");

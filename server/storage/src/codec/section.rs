@@ -1,0 +1,71 @@
+//! Encoded bytes whose large payloads are not buffered, but encoded again whenever they are read. So writing a value needs no copy of it.
+
+use postcard::ser_flavors::Flavor;
+use serde::Serialize;
+
+/// Receives bytes in parts.
+pub(crate) type Writer<'a> = &'a mut dyn FnMut(&[u8]);
+type Payload<'a> = Box<dyn Fn(Writer<'_>) + 'a>;
+
+/// A part of a batch.
+#[derive(Default)]
+pub(crate) struct Section<'a> {
+    pub(super) buffer: Vec<u8>,
+    /// The other payloads, each with its offset in `buffer`.
+    deferred: Vec<(usize, Payload<'a>)>,
+}
+
+impl<'a> Section<'a> {
+    /// Appends a command or a chunk.
+    pub(super) fn put(&mut self, payload: &'a impl Serialize, is_buffered: bool) {
+        if is_buffered {
+            stream_payload(payload, |part| self.buffer.extend(part));
+        } else {
+            self.deferred.push((self.buffer.len(), Box::new(move |write| stream_payload(payload, write))));
+        }
+    }
+
+    pub(crate) fn stream(&self, write: Writer<'_>) {
+        let mut start = 0;
+        for (end, payload) in &self.deferred {
+            write(&self.buffer[core::mem::replace(&mut start, *end)..*end]);
+            payload(write);
+        }
+        write(&self.buffer[start..]);
+    }
+
+    /// Its size and its checksum.
+    pub(crate) fn measure(&self) -> (u64, u32) {
+        let (mut bytes, mut hasher) = (0, crc32fast::Hasher::new());
+        self.stream(&mut |part| {
+            bytes += part.len();
+            hasher.update(part);
+        });
+        (ring::to_u64(bytes), hasher.finalize())
+    }
+}
+
+/// Passes the encoding of a command or a chunk to `write`, in parts.
+pub(super) fn stream_payload(value: &impl Serialize, write: impl FnMut(&[u8])) {
+    postcard::serialize_with_flavor(value, Sink(write))
+        .expect("the core's types have lengths that are known in advance");
+}
+
+struct Sink<F>(F);
+
+impl<F: FnMut(&[u8])> Flavor for Sink<F> {
+    type Output = ();
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        (self.0)(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
