@@ -16,7 +16,6 @@ const BYTES_PER_PAUSE_NS: [u64; 2] = [1024, 64];
 
 /// It is 0 unless the process is one node.
 static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(0);
-static MEASURED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     /// The earliest times for the next trim: around a large block, and otherwise.
@@ -38,11 +37,6 @@ pub(crate) fn trim_soon() {
     trim_after(NEXT_TRIM.get()[0]);
 }
 
-/// The resident size, if it was measured since the last call.
-pub(crate) fn take_resident_bytes() -> Option<usize> {
-    usize::try_from(MEASURED_BYTES.swap(0, Ordering::Relaxed)).ok().filter(|bytes| *bytes > 0)
-}
-
 fn trim_after(earliest: Option<Instant>) {
     let threshold = TRIM_ABOVE_BYTES.load(Ordering::Relaxed);
     if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(Instant::now()) < earliest {
@@ -56,7 +50,6 @@ fn trim_after(earliest: Option<Instant>) {
         black_box(block);
         bytes = resident_bytes().unwrap_or(0);
     }
-    MEASURED_BYTES.store(bytes, Ordering::Relaxed);
     // A node hardly grows faster than a byte in a nanosecond.
     let safe_for = Duration::from_nanos(threshold.saturating_sub(bytes));
     let [short, long] = BYTES_PER_PAUSE_NS.map(|rate| Duration::from_nanos(bytes / rate));

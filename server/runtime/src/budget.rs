@@ -39,10 +39,11 @@ const SMALL_HOLDER_BYTES: usize = 256 << 10;
 /// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
 const OVERDRAFT_DIVISOR: usize = 64;
 const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
-/// Overhead does not stop a call that has come this far, or all calls of a burst would fail halfway.
-const LARGE_CALL_BYTES: usize = 4 << 20;
-/// The program alone would fill most of a lower limit.
-const RESIDENT_LIMIT_BYTES_MIN: usize = 96 << 20;
+/// The program and the allocator's overhead. A small node counts only this fraction of its limit.
+const PROGRAM_BYTES: usize = 40 << 20;
+const PROGRAM_DIVISOR: usize = 6;
+/// Each byte in the messages of other calls pays for so many of those.
+const PROGRAM_BYTES_PER_BYTE: usize = 3;
 
 /// What the limits of all classes derive from.
 #[derive(Clone, Copy, Debug)]
@@ -87,13 +88,6 @@ enum Holder {
     User(u64),
 }
 
-/// What a call holds in all classes, and the most that it has held.
-#[derive(Clone, Copy, Debug, Default)]
-struct CallSize {
-    bytes: usize,
-    peak_bytes: usize,
-}
-
 /// The holders of one grant, from the narrowest to the widest.
 type Holders = [Option<Holder>; 3];
 
@@ -131,8 +125,6 @@ pub struct Budget {
     /// These two change only under the lock of `holders`.
     classes: [AtomicUsize; Class::ALL.len()],
     overdrawn_bytes: AtomicUsize,
-    /// The resident memory that no grant explains: the data, the program, and what the allocator keeps.
-    ungranted_bytes: AtomicUsize,
     holders: Mutex<FxHashMap<Holder, usize>>,
     connections: AtomicUsize,
     slots: SlotPools,
@@ -148,10 +140,6 @@ impl Budget {
     #[inline]
     pub fn limits(&self) -> &Limits {
         self.limits.get().unwrap_or(&Limits::NONE)
-    }
-
-    pub(crate) fn set_resident_bytes(&self, bytes: usize) {
-        self.ungranted_bytes.store(bytes.saturating_sub(self.held()), Ordering::Relaxed);
     }
 
     /// Takes the core's usage. Returns the granted bytes that its writes have to leave room for.
@@ -205,23 +193,17 @@ impl Budget {
         bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
     }
 
-    /// The capacity for a call. While other calls of its user or tenant hold much, it is only what the resident memory leaves of the
-    /// limit, but at least a third. So overhead reduces their concurrency, but neither the size of a call nor what is left for others.
-    fn capacity_for(&self, class: Class, call: CallSize, holder_bytes: usize) -> usize {
+    /// The capacity for a call that holds `call_bytes`. Concurrent messages leave room for the program's own memory, up to half of the
+    /// capacity. So that memory reduces concurrency, but neither the memory for data nor the size of a call that runs alone.
+    fn capacity_for(&self, class: Class, call_bytes: usize) -> usize {
         let (capacity, messages) = (self.capacity(), [Class::Requests, Class::Responses]);
-        let message_bytes = holder_bytes.min(messages.iter().map(|class| self.held_by(*class)).sum());
-        if !messages.contains(&class)
-            || message_bytes <= call.bytes + LARGE_CALL_BYTES
-            || call.peak_bytes >= LARGE_CALL_BYTES
-        {
+        if !messages.contains(&class) {
             return capacity;
         }
-        let ungranted_bytes = self.ungranted_bytes.load(Ordering::Relaxed);
-        self.limits()
-            .memory_bytes
-            .max(RESIDENT_LIMIT_BYTES_MIN)
-            .saturating_sub(ungranted_bytes)
-            .clamp(capacity / 3, capacity)
+        let others_bytes =
+            messages.iter().map(|class| self.held_by(*class)).sum::<usize>().saturating_sub(call_bytes);
+        let program_bytes = PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR).min(capacity / 2);
+        capacity - program_bytes.min(others_bytes * PROGRAM_BYTES_PER_BYTE)
     }
 
     /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
@@ -230,17 +212,17 @@ impl Budget {
         holders: Holders,
         class: Class,
         bytes: usize,
-        call: CallSize,
+        call_bytes: usize,
         is_forced: bool,
     ) -> Result<usize, Diagnostic> {
         let all = &mut *self.holders.lock();
         let (held, holders) = (self.held(), holders.into_iter().flatten());
         let own = |holder| all.get(&holder).copied().unwrap_or(0);
-        let capacity = self.capacity_for(class, call, holders.clone().map(own).max().unwrap_or(0));
+        let capacity = self.capacity_for(class, call_bytes);
         let share = |holder: Holder| {
             // A request is one message, in however many steps it is decoded.
             holder.share(
-                own(holder).saturating_sub(if class == Class::Requests { call.bytes } else { 0 }),
+                own(holder).saturating_sub(if class == Class::Requests { call_bytes } else { 0 }),
                 capacity.saturating_sub(held - own(holder)),
                 self.limits().reserve_bytes(),
             )

@@ -396,7 +396,6 @@ impl EventLoop {
         inner.io_threads.borrow_mut().iter_mut().for_each(ReplySender::flush);
         let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
-        crate::allocator::take_resident_bytes().inspect(|bytes| inner.budget.set_resident_bytes(*bytes));
         let granted_bytes = inner.budget.exchange_usage(state.core.memory_usage());
         state.core.set_external_bytes(inner.budget.limits().reserve_bytes(), granted_bytes);
         while let Some(report) = state.core.poll_report() {

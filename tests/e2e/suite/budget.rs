@@ -152,6 +152,10 @@ async fn fill(kv: &Client, user: &User) -> Outcome<()> {
 
 async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<()> {
     let kv = Client::builder([ring.endpoint(0)]).token(&quiet.token).connect().await?;
+    for row in rows {
+        let served = burst(&noisy, &row.largest, 1, 1).await?;
+        ensure(served == 1, || format!("{}: a node with free memory refused the largest request", row.name))?;
+    }
     fill(&kv, &quiet).await?;
     let mut faults = Vec::new();
     for (row, kind) in rows

@@ -1,7 +1,7 @@
 //! What one call, and one connection, have taken from the budget.
 
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
-use super::{Budget, CallSize, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use bytes::Bytes;
@@ -110,7 +110,6 @@ struct Call {
 #[derive(Debug, Default)]
 struct CallState {
     tenant: Tenant,
-    size: CallSize,
     /// What the budget counts for this account, by class.
     counted: [usize; Class::ALL.len()],
     /// The part of that which came from the overdraft. It is released first.
@@ -152,7 +151,7 @@ impl Call {
                 self.holders(state.tenant, class),
                 class,
                 new - old,
-                state.size,
+                state.counted.iter().sum(),
                 is_forced,
             )?;
         } else if new < old {
@@ -164,8 +163,6 @@ impl Call {
             );
         }
         state.counted[class.index()] = state.counted[class.index()] - old + new;
-        let bytes = state.counted.iter().sum();
-        state.size = CallSize { bytes, peak_bytes: state.size.peak_bytes.max(bytes) };
         if new.abs_diff(old) >= TRIM_BYTES_MIN {
             allocator::trim_soon();
         } else if new > old {
@@ -236,7 +233,7 @@ impl Account {
                 self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
                 state.overdrawn += self
                     .budget()
-                    .take(call.holders(state.tenant, *class), *class, bytes, state.size, true)
+                    .take(call.holders(state.tenant, *class), *class, bytes, state.counted.iter().sum(), true)
                     .unwrap_or(0);
             }
         }

@@ -32,26 +32,25 @@ fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
     let mut grants = fill(call(&budget, "noisy"));
     assert_eq!(budget.held(), 32 * MIB);
     grants.extend((0..100).flat_map(|_| fill(call(&budget, "noisy"))));
-    assert_eq!(budget.held(), 48 * MIB);
+    // Three quarters of what the program leaves.
+    assert_eq!(budget.held(), 40 * MIB);
     let other = call(&budget, "other");
     assert!(
-        other.reserve(Class::Responses, 13 * MIB).is_err()
-            && other.reserve(Class::Responses, 12 * MIB).is_ok()
+        other.reserve(Class::Responses, 11 * MIB).is_err()
+            && other.reserve(Class::Responses, 10 * MIB).is_ok()
     );
     drop(grants);
     assert!(budget.held() == 0 && budget.holders.lock().is_empty());
 }
 
 #[test]
-fn resident_overhead_reduces_concurrency_but_not_the_size_of_a_call() {
-    let budget = budget_of(96 * MIB);
-    for (resident, share) in [(32 * MIB, 48 * MIB), (200 * MIB, 24 * MIB)] {
-        budget.set_resident_bytes(resident);
-        assert!(call(&budget, "jobs").reserve(Class::Requests, 70 * MIB).is_ok());
-        let grants = Vec::from_iter(from_fn(|| call(&budget, "jobs").reserve(Class::Responses, MIB).ok()));
-        assert_eq!(grants.len() * MIB, share);
-        assert!(call(&budget, "other").reserve(Class::Requests, 30 * MIB).is_ok());
-    }
+fn the_memory_of_the_program_reduces_concurrency_but_not_the_size_of_a_call() {
+    let budget = budget_of(256 * MIB);
+    budget.exchange_usage(MemoryUsage { live_bytes: 176 * MIB, ..MemoryUsage::default() });
+    assert!(call(&budget, "jobs").reserve(Class::Requests, 60 * MIB).is_ok());
+    let take = |number: u32| call(&budget, &number.to_string()).reserve(Class::Responses, MIB).ok();
+    let grants = Vec::from_iter((0..).map_while(take));
+    assert_eq!(grants.len() * MIB, 80 * MIB - PROGRAM_BYTES);
 }
 
 #[test]
@@ -64,7 +63,7 @@ fn a_user_gains_little_from_many_collections_or_from_the_permissions_of_the_node
         fill(account)
     };
     let _grants: Vec<_> = (0..100).flat_map(of_user).collect();
-    assert_eq!(budget.held(), 56 * MIB);
+    assert_eq!(budget.held(), 46 * MIB + MIB / 2);
 }
 
 #[test]
