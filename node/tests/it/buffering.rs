@@ -93,6 +93,25 @@ fn bodies_that_nobody_reads_count_towards_the_memory_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_large_request_that_is_only_announced_loses_its_memory() {
+    let node = launch::node();
+    let held_mib = || {
+        let page = node.http("GET", "/metrics", &[], "").body;
+        let bytes =
+            page.lines().find_map(|l| l.strip_prefix(r#"kvnode_memory_class_bytes{class="requests"} "#));
+        bytes.unwrap().parse::<u64>().unwrap() >> 20
+    };
+    let head = "POST /kvnode/v1/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8388608\r\n\r\n{";
+    let prefix = frame(DATA, 0, 1, &[0, 0, 0x80, 0, 0]);
+    let call = [http2::preface(), http2::call(1, "/kvnode.v1.Kv/Put"), prefix].concat();
+    let _open = [head.as_bytes(), &call].map(|bytes| http2::send(node.ip(), bytes));
+    wait("both are paid for", || held_mib() == 8 + 3 * 8);
+    std::thread::sleep(http_server::body::SILENCE_MAX);
+    wait("their memory is free again", || held_mib() == 0);
+}
+
+#[test]
 fn a_stream_pays_for_its_longest_message_until_it_ends() {
     let node = launch::node_with(&["--max-memory", "16MiB"]);
     // An unknown field of 2^19 bytes.

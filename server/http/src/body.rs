@@ -19,12 +19,14 @@ use http::header::CONTENT_LENGTH;
 use hyper::body::{Body as _, Incoming};
 use runtime::budget::{Account, Class};
 use runtime::offload;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 /// How long a body may take to arrive, beyond what its size needs on a slow link.
 const TIME_MAX: Duration = Duration::from_secs(60);
 /// The time that each byte adds to that: what it takes at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
+/// A large request holds its memory from its announcement on. It loses that when nothing more has arrived for this long.
+pub const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The body of a client's request.
 pub struct ClientBody {
@@ -32,6 +34,8 @@ pub struct ClientBody {
     /// The `Content-Length`, or 0.
     announced_bytes: usize,
     pub(crate) account: Account,
+    /// Runs while much has been paid for and has not arrived.
+    silence: Option<Pin<Box<Sleep>>>,
 }
 
 pub(crate) enum Source {
@@ -43,7 +47,12 @@ pub(crate) enum Source {
 impl ClientBody {
     pub(crate) fn wrap(request: Request<Source>, account: Account) -> Request<ClientBody> {
         let announced = request.headers().get(CONTENT_LENGTH).and_then(|n| n.to_str().ok()?.parse().ok());
-        request.map(|source| ClientBody { source, announced_bytes: announced.unwrap_or(0), account })
+        request.map(|source| ClientBody {
+            source,
+            announced_bytes: announced.unwrap_or(0),
+            account,
+            silence: None,
+        })
     }
 
     /// The account of its call.
@@ -54,7 +63,6 @@ impl ClientBody {
     /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one offloads the call.
     pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
         let (mut bytes, mut data, began) = (Vec::new(), Bytes::new(), Instant::now());
-
         loop {
             // All that is announced is paid for at once. Otherwise concurrent uploads take each other's memory, and all fail halfway.
             let needed = self.announced_bytes.max(bytes.len() + data.len());
@@ -68,7 +76,6 @@ impl ClientBody {
                 self.account
                     .hold(Class::Requests, capacity - bytes.capacity())
                     .map_err(BodyError::OverBudget)?;
-
                 bytes.reserve_exact(capacity - bytes.len());
             }
             bytes.extend_from_slice(&core::mem::take(&mut data));
@@ -83,19 +90,24 @@ impl ClientBody {
 
     /// Declares that the reader has paid for the next `bytes`, so that they are not refused when they arrive.
     pub(crate) fn set_prepaid(&mut self, bytes: usize) {
+        self.silence = offload::is_large(bytes).then(|| Box::pin(sleep(SILENCE_MAX)));
         if let Source::Http2(_, rest) = &mut self.source {
             rest.set_prepaid(bytes);
         }
     }
 
     pub(crate) fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
-        match &mut self.source {
+        let data = match &mut self.source {
             Source::Http1(body) => Pin::new(body)
                 .poll_frame(context)
                 .map_ok(|frame| frame.into_data().unwrap_or_default())
                 .map_err(|error| BodyError::Broken(error.into())),
             Source::Http2(first, rest) if first.is_empty() => rest.poll_data(context),
             Source::Http2(first, _) => Poll::Ready(Some(Ok(core::mem::take(first)))),
+        };
+        match self.silence.as_mut().filter(|_| data.is_pending()) {
+            Some(silence) => silence.as_mut().poll(context).map(|()| Some(Err(BodyError::Late(SILENCE_MAX)))),
+            None => data,
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::erlang::state::ServerState;
 use crate::erlang::term::Reader;
 use bytes::{Buf, BytesMut};
 use core::time::Duration;
+use http_server::body::SILENCE_MAX;
 use outbox::{Outbox, PendingCall};
 use proto::error::ApiError;
 use runtime::budget::{self, Class};
@@ -44,7 +45,6 @@ struct Connection {
     server: Arc<ServerState>,
     core: CoreHandle,
     node: LocalNode,
-
     outbox: Rc<Outbox>,
 }
 
@@ -135,7 +135,7 @@ impl Frames {
         let mut rest = (&mut self.socket).take(u64::try_from(length - start.len()).unwrap_or(u64::MAX));
         if is_kept {
             frame.extend_from_slice(&start);
-            while rest.limit() > 0 && rest.read_buf(&mut frame).await? > 0 {}
+            while rest.limit() > 0 && timeout(SILENCE_MAX, rest.read_buf(&mut frame)).await?? > 0 {}
         } else {
             copy(&mut rest, &mut sink()).await?;
         }
