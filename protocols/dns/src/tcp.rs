@@ -10,14 +10,14 @@ use core::pin::pin;
 use core::time::Duration;
 use futures_util::{StreamExt, stream};
 use runtime::budget::{Account, Class, Connection};
-use runtime::task;
+use runtime::{listener, task};
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::debug;
 
 /// Open connections. Further ones wait in the listen backlog.
@@ -26,26 +26,17 @@ const CONNECTIONS_MAX: usize = 128;
 const PIPELINE_DEPTH_MAX: usize = 8;
 /// The time in which a client must send its next query, or accept a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 pub(super) async fn serve(listener: &TcpListener, registry: &Arc<Registry>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-        match listener.accept().await {
-            Ok((stream, client)) => {
-                let registry = Arc::clone(registry);
-                task::spawn(async move {
-                    if let Err(error) = serve_connection(stream, &registry).await {
-                        debug!(%error, %client, "a DNS connection failed");
-                    }
-                    drop(permit);
-                });
+        let ((stream, client), registry) = (listener::accept(listener).await, Arc::clone(registry));
+        task::spawn(async move {
+            if let Err(error) = serve_connection(stream, &registry).await {
+                debug!(%error, %client, "a DNS connection failed");
             }
-            Err(error) => {
-                debug!(%error, "cannot accept a DNS connection");
-                sleep(ERROR_BACKOFF).await;
-            }
-        }
+            drop(permit);
+        });
     }
 }
 

@@ -11,7 +11,6 @@
 //!
 //! Source: ERTS User's Guide, "Distribution Protocol" and "External Term Format". Differences from Scalaris are in `docs/reference/scalaris.md`.
 
-mod accept;
 mod call;
 mod connection;
 mod envelope;

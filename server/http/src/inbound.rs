@@ -183,16 +183,6 @@ impl AsyncWrite for Inbound {
         self.state.note_write(written)
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_write_extra(context))?;
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
-        self.state.note_write(written)
-    }
-
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_writing_extra = !self.state.extra_frame.get().is_empty();
         ready!(self.poll_write_extra(context))?;

@@ -30,9 +30,8 @@ pub mod unary;
 
 use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};
 use client_identity::{ClientAddress, ClientIdentity, ListenerBinding};
-use core::future::poll_fn;
 use core::pin::pin;
-use core::task::Poll;
+use futures_util::future::select_all;
 use http2::Http2Connection;
 use idle_connections::IdleConnections;
 use protocol::{Constructor, Http1Connection, ProtocolSetup};
@@ -40,7 +39,7 @@ use router::Router;
 use runtime::budget::Connection;
 use runtime::event_loop::{ClientListener, ClientThreads, CoreHandle};
 use runtime::handle::NodeHandle;
-use runtime::task;
+use runtime::{listener, task};
 use service::Api;
 use service::info::ServerInfo;
 use service::readiness::Readiness;
@@ -208,20 +207,18 @@ impl ClientServer {
             tokio::time::sleep(ACCEPT_GRACE).await;
         });
         loop {
-            let (stream, key_space) = tokio::select! {
+            // The listeners take turns, so that none is starved.
+            let in_turn = listeners.iter().cycle().skip(turn).take(listeners.len());
+            let accepted = select_all(in_turn.map(|(listener, _)| Box::pin(listener::accept(listener))));
+            let ((stream, _), offset, _) = tokio::select! {
                 // Accept pending connections before closing the listener.
                 biased;
-                accepted = accept_any(&listeners, &mut turn) => match accepted {
-                    Ok(accepted) => accepted,
-                    Err(e) => {
-                        // Out of file descriptors, or the connection was aborted: neither stops the server.
-                        tracing::warn!(error = %e, "cannot accept a client connection");
-                        tokio::time::sleep(Duration::from_millis(20)).await;
-                        continue;
-                    }
-                },
+                accepted = accepted => accepted,
                 () = &mut end => break,
             };
+            let index = (turn + offset) % listeners.len();
+            let key_space = listeners[index].1.clone();
+            turn = index + 1;
             if let Err(e) = prepare(&stream) {
                 tracing::debug!(error = %e, "cannot set a socket option on a client connection");
             }
@@ -389,24 +386,6 @@ fn drop_new_connections(listener: &TcpListener) {
     if let Err(e) = platform::drop_new_connections(listener) {
         tracing::debug!(error = %e, "cannot block new connections; late clients may see a reset");
     }
-}
-
-/// Accepts the next connection, and returns it with its listener's key space. The listeners take turns, so that none is starved.
-async fn accept_any(
-    listeners: &[(TcpListener, Option<String>)],
-    turn: &mut usize,
-) -> io::Result<(TcpStream, Option<String>)> {
-    poll_fn(|context| {
-        let in_turn = listeners.iter().enumerate().cycle().skip(*turn).take(listeners.len());
-        for (index, (listener, key_space)) in in_turn {
-            if let Poll::Ready(accepted) = listener.poll_accept(context) {
-                *turn = index + 1;
-                return Poll::Ready(accepted.map(|(stream, _)| (stream, key_space.clone())));
-            }
-        }
-        Poll::Pending
-    })
-    .await
 }
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {

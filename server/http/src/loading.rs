@@ -1,7 +1,7 @@
 //! Answers the client port while a node reads its data directory: the process is live, but not ready.
 
 use crate::client_identity::{ClientIdentity, identify, tls_required};
-use crate::pages::{TEXT, error_response, respond};
+use crate::pages::{error_response, respond};
 use crate::protocol::is_grpc;
 use core::convert::Infallible;
 use core::future::ready;
@@ -16,11 +16,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use proto::error::ApiError;
 use runtime::node_tls::NodeTls;
-use runtime::task;
+use runtime::{listener, task};
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
@@ -49,10 +49,7 @@ async fn accept(
     let _loaded = loaded.clone().drop_guard();
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await;
-        let Ok((socket, _)) = listener.accept().await else {
-            sleep(Duration::from_millis(20)).await;
-            continue;
-        };
+        let (socket, _) = listener::accept(listener).await;
         let connection = serve_connection(socket, tls.clone(), percent.clone(), loaded.clone());
         task::spawn(async move {
             let _ = timeout(CONNECTION_TIME_MAX, connection).await;
@@ -85,10 +82,10 @@ fn answer(request: &Request<Incoming>, identity: &ClientIdentity, percent: u64) 
     let progress = format!("reading the data directory: {percent}%");
     let report = match request.uri().path() {
         _ if *identity == ClientIdentity::RejectedPlaintext => tls_required(),
-        "/livez" | "/livez/serializable_read" => return respond(StatusCode::OK, TEXT, "ok\n"),
+        "/livez" | "/livez/serializable_read" => return respond(StatusCode::OK, "ok\n"),
         "/readyz" => {
             let text = format!("loaded: not ok: {progress}\nnot ready\n");
-            return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
+            return respond(StatusCode::SERVICE_UNAVAILABLE, text);
         }
         _ => {
             let (message, fix) = ("the node is starting; nothing was applied", "retry, or use another node");

@@ -10,68 +10,45 @@ use service::readiness::{Check, Readiness};
 use tonic::Status;
 use tonic::body::Body;
 
-pub(super) const TEXT: &str = "text/plain; charset=utf-8";
-
-/// Serves the probe endpoints.
-pub(super) struct ProbePages {
-    readiness: Readiness,
-}
-
-impl ProbePages {
-    pub(super) fn new(readiness: Readiness) -> ProbePages {
-        ProbePages { readiness }
+/// Answers any request that is not gRPC.
+pub(super) async fn answer<B>(readiness: &Readiness, request: &Request<B>) -> Response<Body> {
+    let path = request.uri().path();
+    if !matches!(path, "/livez" | "/readyz") {
+        return error_response(&unknown_path(path));
     }
-
-    /// Answers any request that is not gRPC.
-    pub(super) async fn answer<B>(&self, request: &Request<B>) -> Response<Body> {
-        let path = request.uri().path();
-        if !matches!(path, "/livez" | "/readyz") {
-            return error_response(&unknown_path(path));
-        }
-        // Some load balancers probe with OPTIONS by default, and look only at the status code.
-        if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
-            let report = Diagnostic::new(
-                errors::PATH_UNKNOWN,
-                format!("{path} does not support the method {}", request.method()),
-                "this endpoint is read-only",
-                format!("use GET {path}"),
-            );
-            return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, format!("{report}\n"));
-        }
-        let is_verbose = request
-            .uri()
-            .query()
-            .is_some_and(|q| q.split('&').any(|p| p == "verbose" || p.starts_with("verbose=")));
-        match path {
-            "/livez" => self.live().await,
-            _ => self.ready(is_verbose).await,
-        }
+    // Some load balancers probe with OPTIONS by default, and look only at the status code.
+    if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
+        let report = Diagnostic::new(
+            errors::PATH_UNKNOWN,
+            format!("{path} does not support the method {}", request.method()),
+            "this endpoint is read-only",
+            format!("use GET {path}"),
+        );
+        return respond(StatusCode::METHOD_NOT_ALLOWED, format!("{report}\n"));
     }
-
-    async fn live(&self) -> Response<Body> {
-        match self.readiness.status().await {
-            Some(_) => respond(StatusCode::OK, TEXT, "ok\n"),
-            None => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the event loop does not respond\n"),
-        }
+    if path == "/livez" {
+        return match readiness.status().await {
+            Some(_) => respond(StatusCode::OK, "ok\n"),
+            None => respond(StatusCode::SERVICE_UNAVAILABLE, "the event loop does not respond\n"),
+        };
     }
-
-    async fn ready(&self, is_verbose: bool) -> Response<Body> {
-        let checks = self.readiness.checks().await;
-        let is_ready = checks.iter().all(|c| c.is_ok);
-        let code = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let mut text = String::new();
-        for Check { name, is_ok, reason } in checks.iter().filter(|c| is_verbose || !c.is_ok) {
-            let word = if *is_ok { "ok" } else { "not ok" };
-            let _ = writeln!(text, "{name}: {word}: {reason}");
-        }
-        text.push_str(if is_ready { "ready\n" } else { "not ready\n" });
-        respond(code, TEXT, text)
+    let query = request.uri().query().unwrap_or_default();
+    let is_verbose = query.split('&').any(|p| p == "verbose" || p.starts_with("verbose="));
+    let checks = readiness.checks().await;
+    let is_ready = checks.iter().all(|c| c.is_ok);
+    let code = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut text = String::new();
+    for Check { name, is_ok, reason } in checks.iter().filter(|c| is_verbose || !c.is_ok) {
+        let word = if *is_ok { "ok" } else { "not ok" };
+        let _ = writeln!(text, "{name}: {word}: {reason}");
     }
+    text.push_str(if is_ready { "ready\n" } else { "not ready\n" });
+    respond(code, text)
 }
 
 /// The response to OPTIONS for pages other than the probes.
 pub fn options() -> Response<Body> {
-    let mut response = respond(StatusCode::OK, TEXT, "");
+    let mut response = respond(StatusCode::OK, "");
     response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD, OPTIONS"));
     response
 }
@@ -84,8 +61,8 @@ pub fn with_body(code: StatusCode, kind: &'static str, body: impl Into<Bytes>) -
     response
 }
 
-pub(super) fn respond(code: StatusCode, kind: &'static str, text: impl Into<String>) -> Response<Body> {
-    let mut response = with_body(code, kind, text.into());
+pub(super) fn respond(code: StatusCode, text: impl Into<String>) -> Response<Body> {
+    let mut response = with_body(code, "text/plain; charset=utf-8", text.into());
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, header::HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, header::HeaderValue::from_static("nosniff"));
@@ -96,7 +73,7 @@ pub(super) fn respond(code: StatusCode, kind: &'static str, text: impl Into<Stri
 /// An error as a plain-text response.
 pub fn error_response(report: &Diagnostic) -> Response<Body> {
     let code = StatusCode::from_u16(report.code.http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    respond(code, TEXT, format!("{report}\n"))
+    respond(code, format!("{report}\n"))
 }
 
 /// The error for an unknown path.

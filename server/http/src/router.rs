@@ -4,7 +4,7 @@ use crate::accounted_body::account_response;
 use crate::body::{ClientBody, Source, drain_request};
 use crate::client_identity::{ClientAddress, ClientIdentity, tls_required};
 use crate::deadline;
-use crate::pages::{self, ProbePages};
+use crate::pages;
 use crate::protocol::{OverConnectionLimit, Protocol, ResponseFuture, Route, is_grpc};
 use auth::Caller;
 use core::convert::Infallible;
@@ -36,7 +36,7 @@ pub(super) struct Router {
     pub(super) protocols: Arc<[Box<dyn Protocol>]>,
     api: Arc<Api>,
     runtime: Handle,
-    pages: Arc<ProbePages>,
+    readiness: Arc<Readiness>,
     /// Opens the accounts of this connection's calls.
     pub(super) accounts: Arc<Connection>,
     /// The connection limit, if this connection exceeds it. Its calls are then rejected.
@@ -62,7 +62,7 @@ impl Router {
     pub(super) fn new(protocols: Arc<[Box<dyn Protocol>]>, api: Api, readiness: Readiness) -> Router {
         Router {
             protocols,
-            pages: Arc::new(ProbePages::new(readiness)),
+            readiness: Arc::new(readiness),
             accounts: Arc::new(Connection::new(&api.info().budget)),
             api: Arc::new(api),
             runtime: Handle::current(),
@@ -173,9 +173,9 @@ impl Router {
         if request.method() == Method::OPTIONS && request.uri().path() == "*" {
             return Box::pin(ready(Ok(pages::options())));
         }
-        let pages = Arc::clone(&self.pages);
+        let readiness = Arc::clone(&self.readiness);
         Box::pin(async move {
-            let answer = pages.answer(&request).await;
+            let answer = pages::answer(&readiness, &request).await;
             Ok(drain_request(answer, request.into_body()))
         })
     }

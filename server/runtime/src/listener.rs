@@ -1,9 +1,12 @@
-//! Binds TCP listeners.
+//! Binds TCP listeners, and accepts their connections.
 
+use core::time::Duration;
 use rustix::io::Errno;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Listens at `addr`; `[::]` is every address of this machine, of both families where it has both.
 pub async fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -13,6 +16,17 @@ pub async fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     }
     // Use the largest backlog that the system allows. When the default 128 overflows, clients stall for seconds.
     listener.and_then(|l| socket2::SockRef::from(&l).listen(i32::MAX).map(|()| l))
+}
+
+/// Accepts the next connection. Neither an aborted connection nor a lack of file descriptors stops a listener.
+pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::warn!(%error, at = ?listener.local_addr(), "cannot accept a connection"),
+        }
+        tokio::time::sleep(ERROR_BACKOFF).await;
+    }
 }
 
 /// Whether the kernel was started without IPv6.

@@ -3,7 +3,6 @@
 //! The node answers epmd's requests itself. If the port is taken, it registers with whatever holds it, and takes the port over when
 //! that process ends. While it holds the port, it also registers other nodes of this machine, because `erl` cannot start otherwise.
 
-use crate::erlang::accept::accept;
 use crate::erlang::handshake::{read_message, sized};
 use crate::erlang::term::Reader;
 use core::time::Duration;
@@ -127,7 +126,7 @@ async fn serve(listener: TcpListener, own: Registration) {
     let registry = Arc::new(Mutex::new(BTreeMap::from([(name, own)])));
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let (stream, registry) = (accept(&listener).await, Arc::clone(&registry));
+        let ((stream, _), registry) = (runtime::listener::accept(&listener).await, Arc::clone(&registry));
         task::spawn(async move {
             if let Err(error) = answer(stream, &registry).await {
                 debug!(%error, "epmd connection closed");

@@ -1,7 +1,6 @@
 //! The listener, which admits connections and runs their handshakes.
 
 use crate::api::latencies::Latencies;
-use crate::erlang::accept::accept;
 use crate::erlang::epmd::{self, PortMapper, Registration};
 use crate::erlang::name::{NodeNames, host_addresses};
 use crate::erlang::nodes::ProcessNodes;
@@ -145,7 +144,7 @@ impl ServerState {
     ) {
         opened.cancelled().await;
         loop {
-            let stream = accept(&listener).await;
+            let (stream, _) = listener::accept(&listener).await;
             // The client has not sent a call yet, so it has nothing to resend.
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
                 let fix = "raise --connections-max (KVNODE_CONNECTIONS_MAX) or the limit on open files";

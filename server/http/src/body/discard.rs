@@ -11,9 +11,11 @@ use bytes::Bytes;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
+use futures_util::future::BoxFuture;
 use http::Response;
+use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 
 /// Draining stops after this many bytes.
@@ -27,44 +29,26 @@ const TIME_MAX: Duration = Duration::from_secs(30);
 pub fn drain_request(answer: Response<Body>, body: ClientBody) -> Response<Body> {
     match body.source {
         Source::Http1(rest) if !rest.is_end_stream() => {
-            answer.map(|answer| Body::new(DrainingBody::new(answer, rest)))
+            answer.map(|answer| Body::new(DrainingBody { answer, drain: Some(Box::pin(drain(rest))) }))
         }
         Source::Http1(_) | Source::Http2(..) => answer,
+    }
+}
+
+async fn drain(mut request: Incoming) {
+    let (until, mut discarded_bytes) = (Instant::now() + TIME_MAX, 0);
+    while discarded_bytes <= DISCARDED_BYTES_MAX
+        && Instant::now() < until
+        && let Ok(Some(Ok(frame))) = timeout(SILENCE_MAX, request.frame()).await
+    {
+        discarded_bytes += frame.data_ref().map_or(0, Bytes::len);
     }
 }
 
 /// A response body that first drains the request.
 struct DrainingBody {
     answer: Body,
-    /// None once it has ended, or enough of it was read.
-    request: Option<Incoming>,
-    discarded_bytes: usize,
-    until: Instant,
-    silence: Pin<Box<Sleep>>,
-}
-
-impl DrainingBody {
-    fn new(answer: Body, request: Incoming) -> DrainingBody {
-        let (until, silence) = (Instant::now() + TIME_MAX, Box::pin(sleep(SILENCE_MAX)));
-        DrainingBody { answer, request: Some(request), discarded_bytes: 0, until, silence }
-    }
-
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        while let Some(request) = &mut self.request {
-            let Poll::Ready(frame) = Pin::new(request).poll_frame(context) else {
-                ready!(self.silence.as_mut().poll(context));
-                break;
-            };
-            let Some(Ok(frame)) = frame else { break };
-            self.discarded_bytes += frame.data_ref().map_or(0, Bytes::len);
-            if self.discarded_bytes > DISCARDED_BYTES_MAX || Instant::now() > self.until {
-                break;
-            }
-            self.silence.as_mut().reset(Instant::now() + SILENCE_MAX);
-        }
-        self.request = None;
-        Poll::Ready(())
-    }
+    drain: Option<BoxFuture<'static, ()>>,
 }
 
 impl HttpBody for DrainingBody {
@@ -75,7 +59,8 @@ impl HttpBody for DrainingBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
-        ready!(self.poll_request(context));
+        ready!(self.drain.as_mut().map_or(Poll::Ready(()), |drain| drain.as_mut().poll(context)));
+        self.drain = None;
         Pin::new(&mut self.answer).poll_frame(context)
     }
 

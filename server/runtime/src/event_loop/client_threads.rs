@@ -49,9 +49,8 @@ impl ClientThreads {
             let (reply_sender, replies) = mpsc::unbounded_channel();
             let (requests, batches) = mpsc::unbounded_channel();
             let (clock, backlog) = (event_loop.0.clock.source(), Arc::<ReplyBacklog>::default());
-            let setup =
-                IoThreadSetup { index, clock, arrived, requests, replies, backlog: Arc::clone(&backlog) };
-            handles.push(setup.spawn()?);
+            let own_backlog = Arc::clone(&backlog);
+            handles.push(spawn(index, move || run(clock, arrived, requests, replies, own_backlog))?);
             event_loop.0.io_threads.borrow_mut().push(ReplySender::new(reply_sender, Arc::clone(&backlog)));
             task::spawn_local(forward_batches(index, batches, backlog, event_loop.clone()));
             io_threads.push(IoThread { arrivals, connections: Arc::default() });
@@ -106,46 +105,40 @@ async fn forward_batches(
     }
 }
 
-struct IoThreadSetup {
-    index: usize,
+/// Starts an IO thread, and waits until it has its runtime.
+fn spawn<F: Future>(index: usize, run: impl FnOnce() -> F + Send + 'static) -> io::Result<JoinHandle<()>> {
+    let (report, started) = std::sync::mpsc::channel();
+    let thread = std::thread::Builder::new().name(format!("kvnode-io-{index}"));
+    let handle = thread.spawn(move || match local_runtime() {
+        Ok(runtime) => {
+            let _ = report.send(Ok(()));
+            runtime.block_on(run());
+            runtime.shutdown_background();
+        }
+        Err(error) => drop(report.send(Err(error))),
+    })?;
+    started.recv().map_err(io::Error::other)?.map(|()| handle)
+}
+
+async fn run(
     clock: Clock,
-    arrived: mpsc::Receiver<Arrival>,
+    mut arrived: mpsc::Receiver<Arrival>,
     requests: mpsc::UnboundedSender<RequestBatch>,
     replies: mpsc::UnboundedReceiver<ReplyBatch>,
     backlog: Arc<ReplyBacklog>,
-}
-
-impl IoThreadSetup {
-    /// Starts the thread, and waits until it has its runtime.
-    fn spawn(self) -> io::Result<JoinHandle<()>> {
-        let (report, started) = std::sync::mpsc::channel();
-        let thread = std::thread::Builder::new().name(format!("kvnode-io-{}", self.index));
-        let handle = thread.spawn(move || match local_runtime() {
-            Ok(runtime) => {
-                let _ = report.send(Ok(()));
-                runtime.block_on(self.run());
-                runtime.shutdown_background();
-            }
-            Err(error) => drop(report.send(Err(error))),
-        })?;
-        started.recv().map_err(io::Error::other)?.map(|()| handle)
-    }
-
-    async fn run(self) {
-        let IoThreadSetup { clock, mut arrived, requests, replies, backlog, .. } = self;
-        let io_loop = Rc::new(IoLoop::new(clock));
-        let (sending, delivering) = (Rc::clone(&io_loop), Rc::clone(&io_loop));
-        let core = CoreHandle::batched(Rc::clone(&io_loop));
-        task::spawn_local(async move { sending.send_requests(requests).await });
-        task::spawn_local(async move {
-            while let Some(arrival) = arrived.recv().await {
-                arrival(core.clone());
-            }
-        });
-        // It fails only on a panic, which has already been reported.
-        let _ = task::spawn_local(async move { delivering.deliver_replies(replies, &backlog).await }).await;
-        io_loop.abandon_requests();
-    }
+) {
+    let io_loop = Rc::new(IoLoop::new(clock));
+    let (sending, delivering) = (Rc::clone(&io_loop), Rc::clone(&io_loop));
+    let core = CoreHandle::batched(Rc::clone(&io_loop));
+    task::spawn_local(async move { sending.send_requests(requests).await });
+    task::spawn_local(async move {
+        while let Some(arrival) = arrived.recv().await {
+            arrival(core.clone());
+        }
+    });
+    // It fails only on a panic, which has already been reported.
+    let _ = task::spawn_local(async move { delivering.deliver_replies(replies, &backlog).await }).await;
+    io_loop.abandon_requests();
 }
 
 /// The runtime of a thread that serves sockets. Its blocking threads convert large peer messages.

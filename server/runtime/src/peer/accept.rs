@@ -4,7 +4,7 @@ use super::connect::echo_mtu_probe;
 use super::handshake::{HandshakeError, ONLY_TLS, preview, read_handshake, write_handshake};
 use super::receiver::read_frames;
 use super::{PeerInput, PeerInputHandler, Peers};
-use crate::task;
+use crate::{listener, task};
 use core::time::Duration;
 use proto::peer::{HandshakeRejection, Hello, Identity, Welcome, offered_protocols};
 use ring::NodeRef;
@@ -17,7 +17,7 @@ use tls::MaybeTlsStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 /// The accepting side waits for TLS, the handshake and the packet probe, and does not know the round trip.
@@ -32,14 +32,7 @@ This is kvnode's overlay port, for traffic between nodes. Clients use the client
 pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, on_input: PeerInputHandler) {
     let slots = Arc::new(Semaphore::new(peers.options.connections_max));
     loop {
-        let (stream, from) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(e) => {
-                warn!("cannot accept a peer connection: {e}");
-                sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
+        let (stream, from) = listener::accept(&listener).await;
         let permit = Arc::clone(&slots).try_acquire_owned();
         let (peers, on_input) = (Arc::clone(&peers), Rc::clone(&on_input));
         task::spawn_local(async move {
@@ -64,31 +57,26 @@ async fn serve_connection(
         .with_interval(Duration::from_secs(5))
         .with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-    let handshake = async {
-        let Some(mut stream) = accept_tls(stream, from, peers).await? else { return Ok(None) };
-        let sender = accept_handshake(&mut stream, from, peers, has_slot).await?;
-        Ok(sender.map(|sender| (stream, sender)))
+    let Some((stream, sender, protocol)) = answer_peer(stream, from, peers, has_slot).await? else {
+        return Ok(());
     };
-    match timeout(peers.options.handshake_timeout * HANDSHAKE_STEPS, handshake).await {
-        Ok(Ok(Some((stream, (sender, protocol))))) => {
-            on_input(PeerInput::Protocol(sender, protocol));
-            read_frames(stream, sender, peers, on_input).await
-        }
-        Ok(Ok(None)) => Ok(()),
-        Ok(Err(e)) => Err(e),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out")),
-    }
+    on_input(PeerInput::Protocol(sender, protocol));
+    read_frames(stream, sender, peers, on_input).await
 }
 
-/// Answers the handshake of a peer with this node's identity, and refuses the connection.
-pub(super) async fn decline(stream: TcpStream, from: SocketAddr, peers: Arc<Peers>) {
+/// Performs both handshakes. Returns the connection, the peer and the protocol version if it is accepted, which needs a slot.
+pub(super) async fn answer_peer(
+    stream: TcpStream,
+    from: SocketAddr,
+    peers: &Peers,
+    has_slot: bool,
+) -> io::Result<Option<(MaybeTlsStream, NodeRef, u32)>> {
     let handshake = async {
-        let Some(mut stream) = accept_tls(stream, from, &peers).await? else { return Ok(None) };
-        accept_handshake(&mut stream, from, &peers, false).await
+        let Some(mut stream) = accept_tls(stream, from, peers).await? else { return Ok(None) };
+        let accepted = accept_handshake(&mut stream, from, peers, has_slot).await?;
+        Ok(accepted.map(|(sender, protocol)| (stream, sender, protocol)))
     };
-    if let Ok(Err(e)) = timeout(peers.options.handshake_timeout * HANDSHAKE_STEPS, handshake).await {
-        debug!(%from, "peer connection closed: {e}");
-    }
+    timeout(peers.options.handshake_timeout * HANDSHAKE_STEPS, handshake).await?
 }
 
 /// Performs the TLS handshake if TLS is configured; `None` if TLS is required and the peer does not use it.

@@ -2,7 +2,7 @@
 //!
 //! Either side of a handshake recognises a duplicate by this node's id with another advertised address.
 
-use super::accept::decline;
+use super::accept::answer_peer;
 use super::connect::ask_identity;
 use super::{Duplicate, Peers};
 use core::time::Duration;
@@ -42,7 +42,8 @@ pub async fn find_duplicate(
         tokio::select! {
             found = &mut search => break found,
             Ok((stream, from)) = listener.accept(), if answers.len() < ANSWERS_MAX => {
-                answers.spawn(decline(stream, from, Arc::clone(peers)));
+                let peers = Arc::clone(peers);
+                answers.spawn(async move { drop(answer_peer(stream, from, &peers, false).await) });
             }
             Some(_) = answers.join_next() => {}
         }

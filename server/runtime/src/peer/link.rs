@@ -283,19 +283,10 @@ fn report(link: &Link, peers: &Peers, problem: &PeerError) {
     if !peers.record_problem(link.addr, Some(problem)) || !peers.may_log(link.addr.ip(), problem.kind()) {
         return;
     }
-    match problem {
-        PeerError::WrongNode { .. } | PeerError::Connect { .. } => info!(peer = %link.addr, "{problem}"),
-        PeerError::Closed { .. }
-        | PeerError::Silent { .. }
-        | PeerError::RingName { .. }
-        | PeerError::Duplicate { .. }
-        | PeerError::Itself { .. }
-        | PeerError::NotKvnode { .. }
-        | PeerError::Malformed { .. }
-        | PeerError::Version { .. }
-        | PeerError::Packets { .. }
-        | PeerError::Security { .. }
-        | PeerError::Refused { .. } => warn!(peer = %link.addr, fix = problem.fix(), "{problem}"),
+    if matches!(problem, PeerError::WrongNode { .. } | PeerError::Connect { .. }) {
+        info!(peer = %link.addr, "{problem}");
+    } else {
+        warn!(peer = %link.addr, fix = problem.fix(), "{problem}");
     }
 }
 
