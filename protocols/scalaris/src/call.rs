@@ -11,6 +11,7 @@ use crate::call_error::CallError;
 use crate::json::Json;
 use crate::token::log_of_token;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
+use auth::Permission;
 use store::{Data, Value};
 
 /// The default timeout of `get_ring_size`.
@@ -98,6 +99,22 @@ pub enum VmCall {
     KillVm,
 }
 
+impl VmCall {
+    /// What the caller must be permitted to do.
+    pub(crate) fn permission(&self) -> Permission<'static> {
+        match self {
+            VmCall::GetVersion
+            | VmCall::GetInfo
+            | VmCall::NumberOfNodes
+            | VmCall::GetNodes
+            | VmCall::GetOtherVms(_) => Permission::Monitor,
+            VmCall::AddNodes(_) => Permission::Administer("add nodes"),
+            VmCall::ShutdownNodes(_) => Permission::Administer("stop nodes"),
+            VmCall::ShutdownVm | VmCall::KillVm => Permission::Administer("stop the process"),
+        }
+    }
+}
+
 /// A call of the page `monitor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MonitorCall {
@@ -151,13 +168,8 @@ pub enum Call {
         from: u128,
         /// The last position.
         to: u128,
-    },
-    /// Like `RangeRead`, for the local process only. This is a kvnode extension.
-    RangeReadHere {
-        /// The first position.
-        from: u128,
-        /// The last position.
-        to: u128,
+        /// Whether only this process is listed, which is a kvnode extension.
+        is_local: bool,
     },
     /// The replication factor.
     GetReplicationFactor,
@@ -270,13 +282,12 @@ fn rdht(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
 }
 
 fn dht_raw(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
-    match (method, params) {
-        ("range_read", [from, to]) => Ok(Some(Call::RangeRead { from: position(from)?, to: position(to)? })),
-        ("range_read_here", [from, to]) => {
-            Ok(Some(Call::RangeReadHere { from: position(from)?, to: position(to)? }))
-        }
-        _ => Ok(None),
-    }
+    let ("range_read" | "range_read_here", [from, to]) = (method, params) else { return Ok(None) };
+    Ok(Some(Call::RangeRead {
+        from: position(from)?,
+        to: position(to)?,
+        is_local: method == "range_read_here",
+    }))
 }
 
 fn rbr(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
@@ -319,7 +330,7 @@ fn vm(method: &str, params: &[Json]) -> Result<Option<VmCall>, CallError> {
     }))
 }
 
-fn monitor(method: &str, params: &[Json]) -> Option<MonitorCall> {
+pub(crate) fn monitor(method: &str, params: &[Json]) -> Option<MonitorCall> {
     match (method, params) {
         ("get_node_info", []) => Some(MonitorCall::NodeInfo),
         ("get_service_info", []) => Some(MonitorCall::ServiceInfo),

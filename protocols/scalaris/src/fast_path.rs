@@ -1,19 +1,19 @@
 //! The fast path for a body that is a single read or write. Such a call is one request to the core and one reply,
 //! so the event loop can submit it without a future.
 
-use crate::api::operation::{Edit, Operation};
+use crate::api::executor::direct_request;
+use crate::api::operation::Operation;
 use crate::body::ContentKind;
 use crate::call::{Call, Page};
 use crate::envelope::{self, Calls, Item};
 use crate::json::Json;
 use messages::Request;
-use store::{Change, Condition, Key};
 
 /// A fast-path call that waits for the core's reply.
 #[derive(Debug)]
 pub(crate) struct FastPathCall {
     pub(crate) id: Json,
-    pub(crate) key: Key,
+    pub(crate) key: String,
     pub(crate) is_read: bool,
 }
 
@@ -29,21 +29,14 @@ pub(crate) enum ParsedRpcBody {
 /// Parses a small request body, without reserving memory, and selects its path.
 pub(crate) fn parse_body(page: Page, kind: ContentKind, bytes: &[u8]) -> ParsedRpcBody {
     let calls = envelope::calls(page, kind, bytes);
-    if let Calls::One(Item::Call { id, call: Call::Single(key, Operation::Read) }) = calls {
-        let key = Key::new(key.as_bytes());
-        ParsedRpcBody::FastPath(FastPathCall { id, key: key.clone(), is_read: true }, Request::Get { key })
-    } else if let Calls::One(Item::Call {
-        id,
-        call: Call::Single(key, Operation::Edit(Edit::Write(value))),
-    }) = calls
-    {
-        let (key, change) = (Key::new(key.as_bytes()), Change::Put { value, condition: Condition::Always });
-        ParsedRpcBody::FastPath(
-            FastPathCall { id, key: key.clone(), is_read: false },
-            Request::Change { key, change },
-        )
-    } else {
-        ParsedRpcBody::Other(calls)
+    let Calls::One(Item::Call { id, call: Call::Single(key, operation) }) = calls else {
+        return ParsedRpcBody::Other(calls);
+    };
+    match direct_request(&key, &operation) {
+        Some(request) => {
+            ParsedRpcBody::FastPath(FastPathCall { id, key, is_read: operation == Operation::Read }, request)
+        }
+        None => ParsedRpcBody::Other(Calls::One(Item::Call { id, call: Call::Single(key, operation) })),
     }
 }
 

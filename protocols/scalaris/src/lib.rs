@@ -16,7 +16,6 @@ pub mod error;
 mod fast_path;
 mod http1_fast_path;
 pub mod json;
-mod node;
 pub mod outcome;
 mod port;
 mod server;

@@ -12,7 +12,6 @@
 mod benchmark;
 mod cluster;
 pub(crate) mod endpoint;
-mod fast_path;
 mod operations;
 mod page;
 mod range;
@@ -20,21 +19,20 @@ mod vm;
 
 pub(crate) use page::{are_quick, denial};
 
+use crate::api::executor::Executor;
 use crate::api::latencies::Latencies;
+use crate::api::lists::Equality;
 use crate::api::operation::Outcome;
+use crate::api::process::node_status;
 use crate::call::{AutoscaleCall, Call};
 use crate::envelope::{Calls, Error, Item, answer, batch_answer};
 use crate::error::refused;
 use crate::json::Json;
-use crate::node::Node;
-use auth::Caller;
+use auth::{Caller, Permission};
 use core::time::Duration;
-use messages::api::NodeStatus;
-use messages::{Reply, Request};
 use proto::error::ApiError;
-use runtime::budget::Account;
+use runtime::budget::{Account, Class};
 use service::Api;
-use service::error::{closed, explain};
 use service::info::ServerInfo;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -49,7 +47,7 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 /// The JSON-RPC server of a node, for one caller.
 #[derive(Debug)]
 pub(crate) struct Server {
-    node: Node,
+    api: Api,
     /// Shared by all callers.
     latencies: Arc<Latencies>,
     /// Set if the value of a single operation does not fit into memory, which the HTTP status reports.
@@ -58,22 +56,48 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn new(api: &Api) -> Server {
-        Server {
-            node: Node { handle: api.handle().clone(), info: api.info_shared() },
-            latencies: Arc::default(),
-            is_refused: false.into(),
-        }
+        Server { api: api.clone(), latencies: Arc::default(), is_refused: false.into() }
     }
 
     pub(crate) fn info(&self) -> &ServerInfo {
-        &self.node.info
+        self.api.info()
     }
 
     /// The same server with the account and the permissions of one call.
     pub(crate) fn for_call(&self, account: Account, caller: Caller) -> Server {
-        let node =
-            Node { handle: self.node.handle.for_call(account, caller), info: Arc::clone(&self.node.info) };
-        Server { node, latencies: Arc::clone(&self.latencies), is_refused: false.into() }
+        let api = self.api.for_call(account, caller);
+        Server { api, latencies: Arc::clone(&self.latencies), is_refused: false.into() }
+    }
+
+    fn executor(&self) -> Executor<'_> {
+        Executor::new(&self.api, Equality::Typed)
+    }
+
+    /// Holds the memory for results of a list that take `bytes` as JSON. They exist as text until they are copied into the body.
+    fn hold_results(&self, bytes: usize) -> Result<(), Error> {
+        Ok(self.api.account().hold(Class::Responses, 2 * bytes)?)
+    }
+
+    /// Authorizes a call as a whole, before any of it is executed.
+    fn authorize(&self, call: &Call) -> Result<(), Error> {
+        let may = |permission| self.api.handle().caller().authorize(permission).map_err(Error::from);
+        match call {
+            Call::Nop
+            | Call::Unknown
+            | Call::Autoscale(_)
+            // These are authorized key by key, when they are submitted to the core.
+            | Call::Single(..)
+            | Call::ReqList(..)
+            | Call::Delete { .. } => Ok(()),
+            Call::ReqListCommitEach(operations) => Ok(self.executor().authorize_all(operations)?),
+            Call::RangeRead { .. } => may(Permission::Read(&[])),
+            Call::Vm(call) => may(call.permission()),
+            Call::GetReplicationFactor
+            | Call::Monitor(_)
+            | Call::GetRingSize { .. }
+            | Call::WaitForRingSize { .. } => may(Permission::Monitor),
+            Call::Benchmark(_) => may(Permission::Administer("benchmark")),
+        }
     }
 
     /// Executes the calls of a body sequentially.
@@ -89,7 +113,7 @@ impl Server {
                     let answer = self.item(item, is_over.then(batch_too_long)).await;
                     let size = answer.as_ref().map_or(0, Json::size);
                     bytes += size;
-                    is_full = is_full || bytes > BATCH_BYTES_MAX || self.node.hold_results(size).is_err();
+                    is_full = is_full || bytes > BATCH_BYTES_MAX || self.hold_results(size).is_err();
                     answers.extend(answer);
                 }
                 batch_answer(answers)
@@ -110,7 +134,7 @@ impl Server {
 
     /// Large futures are boxed: otherwise every call would have, and move, a future as large as the largest.
     async fn call(&self, call: Call) -> Result<Json, Error> {
-        self.node.authorize(&call)?;
+        self.authorize(&call)?;
         match call {
             Call::Nop => Ok(Json::string("ok")),
             Call::Single(key, operation) => self.single(&key, &operation).await,
@@ -119,9 +143,10 @@ impl Server {
             Call::Delete { key, timeout_ms } => {
                 Box::pin(self.delete(&key, Duration::from_millis(timeout_ms))).await
             }
-            Call::RangeRead { from, to } => Box::pin(self.range_read(from, to)).await,
-            Call::RangeReadHere { from, to } => Box::pin(self.range_read_here(from, to)).await,
-            Call::GetReplicationFactor => Ok(ok(Json::integer(self.status().await?.replication_factor))),
+            Call::RangeRead { from, to, is_local } => Box::pin(self.range_read(from, to, is_local)).await,
+            Call::GetReplicationFactor => {
+                Ok(ok(Json::integer(node_status(&self.api).await?.replication_factor)))
+            }
             Call::Vm(call) => Box::pin(self.vm(call)).await,
             Call::Monitor(call) => Box::pin(self.monitor(call)).await,
             Call::Autoscale(call) => Ok(autoscale(call)),
@@ -132,16 +157,6 @@ impl Server {
             Call::Benchmark(call) => Box::pin(self.benchmark(call)).await,
             Call::Unknown => Ok(Json::object([("failure", Json::string("unknownreq"))])),
         }
-    }
-
-    /// Submits a request to the core and waits for the reply.
-    async fn request_core(&self, core_request: Request) -> Result<Reply, Error> {
-        Ok(self.node.handle.request(core_request).await.map_err(closed)?)
-    }
-
-    async fn status(&self) -> Result<NodeStatus, Error> {
-        let reply = self.request_core(Request::Status).await?;
-        if let Reply::Status(s) = reply { Ok(*s) } else { Err(explain("", &reply).into()) }
     }
 }
 

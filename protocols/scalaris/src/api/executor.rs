@@ -9,6 +9,7 @@ mod steps;
 use crate::api::lists::{self, Equality};
 use crate::api::operation::{Edit, Operation, Outcome};
 use crate::api::transaction;
+use auth::Permission;
 use core::time::Duration;
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use futures_util::future::join_all;
@@ -17,6 +18,7 @@ use proto::error::ApiError;
 use runtime::budget::{Class, Grant};
 use runtime::handle::NodeHandle;
 use runtime::offload;
+use service::Api;
 use service::error::{closed, explain, unexpected};
 use service::info::ServerInfo;
 use store::{Change, ChangeOutcome, ChangeRefusal, Condition, Key, Value};
@@ -59,9 +61,9 @@ enum WriteResult {
 }
 
 impl<'a> Executor<'a> {
-    /// An executor with the permissions of `handle`, which compares values by `equality`.
-    pub fn new(handle: &'a NodeHandle, info: &'a ServerInfo, equality: Equality) -> Executor<'a> {
-        Executor { handle, info, equality }
+    /// An executor with the permissions of `api`, which compares values by `equality`.
+    pub fn new(api: &'a Api, equality: Equality) -> Executor<'a> {
+        Executor { handle: api.handle(), info: api.info(), equality }
     }
 
     /// Executes one auto-commit operation.
@@ -77,10 +79,20 @@ impl<'a> Executor<'a> {
             }
         };
         let reply = self.request_core(Request::Get { key: Key::new(key.as_bytes()) }).await?;
-        let outcome = read_outcome(key, reply)?;
+        let outcome = direct_outcome(key, true, reply)?;
         let (Some(part), Outcome::Value(list)) = (part, &outcome) else { return Ok(outcome) };
         offload::charge(list.as_bytes().len()).await;
         Ok(lists::read_part(list, part))
+    }
+
+    /// Authorizes auto-commit operations. They commit one by one, so that must precede the first.
+    pub fn authorize_all(&self, operations: &[(String, Operation)]) -> Result<(), Diagnostic> {
+        operations.iter().try_for_each(|(key, operation)| {
+            self.handle.caller().authorize(match operation {
+                Operation::Read | Operation::ReadPart(_) => Permission::Read(key.as_bytes()),
+                Operation::Edit(_) => Permission::Write(key.as_bytes()),
+            })
+        })
     }
 
     /// Executes auto-commit operations concurrently.
@@ -213,17 +225,27 @@ pub fn check_length(n: usize, limit: usize) -> Result<(), Diagnostic> {
     ))
 }
 
-/// Converts the core's reply to a read into an outcome.
-pub fn read_outcome(key: &str, reply: Reply) -> Result<Outcome, ApiError> {
-    Ok(match read_result(key, reply)? {
-        Ok((value, _)) => value.map_or(Outcome::NotFound, Outcome::Value),
-        Err(outcome) => outcome,
-    })
+/// The core's request for a plain read or write, which needs no executor.
+pub fn direct_request(key: &str, operation: &Operation) -> Option<Request> {
+    let key = Key::new(key.as_bytes());
+    match operation {
+        Operation::Read => Some(Request::Get { key }),
+        Operation::Edit(Edit::Write(value)) => Some(Request::Change {
+            key,
+            change: Change::Put { value: value.clone(), condition: Condition::Always },
+        }),
+        Operation::ReadPart(_) | Operation::Edit(_) => None,
+    }
 }
 
-/// Converts the core's reply to an unconditional write into an outcome.
-pub fn write_outcome(key: &str, reply: Reply) -> Result<Outcome, ApiError> {
-    if let Reply::Changed { .. } = reply {
+/// Converts the reply to such a request into an outcome.
+pub fn direct_outcome(key: &str, is_read: bool, reply: Reply) -> Result<Outcome, ApiError> {
+    if is_read {
+        Ok(match read_result(key, reply)? {
+            Ok((value, _)) => value.map_or(Outcome::NotFound, Outcome::Value),
+            Err(outcome) => outcome,
+        })
+    } else if let Reply::Changed { .. } = reply {
         Ok(Outcome::Ok)
     } else if let Reply::Refused { refusal: ChangeRefusal::Locked, .. } = reply {
         Ok(Outcome::Abort(vec![key.to_owned()]))

@@ -1,12 +1,13 @@
 //! What Scalaris' administrative calls report about processes and replicas.
 
 use errors::Diagnostic;
-use messages::Reply;
-use messages::api::MemberView;
+use messages::api::{MemberView, NodeStatus};
+use messages::{Reply, Request};
 use proto::error::ApiError;
 use ring::Position;
 use ring::members::MemberState;
-use service::error::unexpected;
+use service::Api;
+use service::error::{closed, explain, unexpected};
 use service::info::ServerInfo;
 use service::virtual_nodes::VirtualNodes;
 use std::net::SocketAddr;
@@ -45,8 +46,20 @@ pub struct ReplicaEntry {
     pub version: u64,
 }
 
-/// The members that are alive, from the core's reply to `Request::Members`, sorted by id.
-pub fn members_alive(reply: Reply) -> Result<Vec<MemberView>, ApiError> {
+/// The value reported as `scalaris_version`.
+pub fn version(info: &ServerInfo) -> String {
+    format!("kvnode {}", info.version)
+}
+
+/// The node's status.
+pub async fn node_status(api: &Api) -> Result<Box<NodeStatus>, ApiError> {
+    let reply = api.handle().request(Request::Status).await.map_err(closed)?;
+    if let Reply::Status(status) = reply { Ok(status) } else { Err(explain("", &reply)) }
+}
+
+/// The members that are alive, sorted by id.
+pub async fn members_alive(api: &Api) -> Result<Vec<MemberView>, ApiError> {
+    let reply = api.handle().request(Request::Members).await.map_err(closed)?;
     let Reply::Members(mut members) = reply else { return Err(unexpected(&reply)) };
     members.retain(|m| m.info.state == MemberState::Alive && !m.is_suspected);
     members.sort_by_key(|m| m.info.node.id);
@@ -63,6 +76,12 @@ pub fn other_processes(members: &[MemberView], own: SocketAddr) -> Vec<OtherProc
         }
     }
     others
+}
+
+/// Whether another process could take this one's data. Fails if this one cannot be stopped.
+pub(crate) async fn has_partner(api: &Api) -> Result<bool, ApiError> {
+    virtual_nodes(api.info())?;
+    Ok(!other_processes(&members_alive(api).await?, api.info().client_addr).is_empty())
 }
 
 /// The manager that starts and stops the nodes of this process.

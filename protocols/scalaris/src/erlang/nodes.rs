@@ -3,16 +3,13 @@
 //! The first node serves the clients, and cannot stop alone. Scalaris has no such node, so its clients may name any. When they name
 //! the first, an added node stops instead, and the first takes over that node's name.
 
-use crate::api::process::virtual_nodes;
+use crate::api::process::{node_status, virtual_nodes};
 use crate::call::NodeSelector;
 use crate::erlang::term::Writer;
 use errors::{Diagnostic, NOT_IMPLEMENTED};
-use messages::api::NodeStatus;
-use messages::{Reply, Request};
 use parking_lot::Mutex;
 use proto::error::ApiError;
 use service::Api;
-use service::error::{closed, unexpected};
 
 /// The nodes of this process, as Erlang clients know them.
 #[derive(Debug, Default)]
@@ -21,11 +18,6 @@ pub(crate) struct ProcessNodes {
     first_name: Mutex<Option<String>>,
     /// Serializes stops by name.
     stopping: tokio::sync::Mutex<()>,
-}
-
-pub(crate) async fn node_status(api: &Api) -> Result<Box<NodeStatus>, ApiError> {
-    let reply = api.handle().request(Request::Status).await.map_err(closed)?;
-    if let Reply::Status(status) = reply { Ok(status) } else { Err(unexpected(&reply)) }
 }
 
 impl ProcessNodes {

@@ -8,12 +8,12 @@ use crate::api::process::ERLANG_VERSION;
 use crate::call::BenchmarkCall;
 use crate::envelope::Error;
 use crate::json::Json;
-use crate::node::Node;
 use core::time::Duration;
 use futures_util::future::join_all;
 use loadgen::closed_loop;
 use messages::Request;
 use proto::error::ApiError;
+use runtime::handle::NodeHandle;
 use store::{Change, Condition, Key, Value};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -35,7 +35,7 @@ struct Measurements {
 
 /// Deletes the benchmark's keys on drop, which also covers cancellation when the client disconnects.
 struct KeyCleanup {
-    node: Node,
+    node: NodeHandle,
     runtime: Handle,
     keys: Vec<String>,
 }
@@ -47,7 +47,7 @@ impl Drop for KeyCleanup {
             for key in keys {
                 let change = Change::Delete { condition: Condition::Always };
                 let core_request = Request::Change { key: Key::new(key.as_bytes()), change };
-                if node.handle.request(core_request).await.is_err() {
+                if node.request(core_request).await.is_err() {
                     tracing::debug!(key, "cannot delete a benchmark key: the node is stopping");
                 }
             }
@@ -61,10 +61,10 @@ impl Server {
         let salt = getrandom::u64().unwrap_or(0);
         let keys: Vec<String> = (0..THREADS).map(|i| format!("kvnode-benchmark-{salt:016x}-{i}")).collect();
         let _removed_at_the_end =
-            KeyCleanup { node: self.node.clone(), runtime: Handle::current(), keys: keys.clone() };
+            KeyCleanup { node: self.api.handle().clone(), runtime: Handle::current(), keys: keys.clone() };
         let add = Operation::Edit(Edit::AddOnNumber(Some(Value::int(1))));
         for key in &keys {
-            self.node.executor().operation(key, &add).await?;
+            self.executor().operation(key, &add).await?;
         }
         let operation = match call {
             BenchmarkCall::Increment => add,
@@ -90,7 +90,7 @@ impl Server {
         operation: &Operation,
         until: Instant,
     ) -> Vec<(Duration, Result<Outcome, ApiError>)> {
-        let (executor, mut iterations, mut results) = (&self.node.executor(), 0..ITERATIONS, Vec::new());
+        let (executor, mut iterations, mut results) = (&self.executor(), 0..ITERATIONS, Vec::new());
         let next = || iterations.next().map(|_| executor.operation(key, operation));
         closed_loop(until, next, |took, result| {
             let is_answered = result.is_ok();
@@ -111,7 +111,7 @@ impl Server {
         let throughput = count / wall_s;
         let list = |j: Json| Json::Array(vec![j]);
         let aborts = || Json::integer(m.aborts);
-        let overlay = self.node.info.overlay_addr;
+        let overlay = self.info().overlay_addr;
         Json::object([
             (
                 "servers",

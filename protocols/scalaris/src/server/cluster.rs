@@ -3,13 +3,11 @@
 use super::{Server, ok};
 use crate::api::latencies::LatencySummary;
 use crate::api::latencies::unix_seconds;
-use crate::api::process::{ERLANG_VERSION, members_alive};
+use crate::api::process::{ERLANG_VERSION, members_alive, node_status, version};
 use crate::call::MonitorCall;
 use crate::envelope::Error;
 use crate::json::Json;
 use core::time::Duration;
-use messages::Request;
-use messages::api::MemberView;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The upper limit for a client's timeout when waiting for the ring's size.
@@ -18,31 +16,20 @@ const RING_SIZE_WAIT_MAX: Duration = Duration::from_secs(300);
 const RING_SIZE_PAUSE: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// The value reported as `scalaris_version`.
-    pub(super) fn version(&self) -> Json {
-        Json::String(format!("kvnode {}", self.node.info.version))
-    }
-
-    /// The members that are alive.
-    pub(super) async fn members_alive(&self) -> Result<Vec<MemberView>, Error> {
-        let reply = self.request_core(Request::Members).await?;
-        Ok(members_alive(reply)?)
-    }
-
     /// The number of nodes in this process.
     pub(super) fn nodes_here(&self) -> usize {
-        1 + self.node.info.virtual_nodes.as_ref().map_or(0, |p| p.names().len())
+        1 + self.info().virtual_nodes.as_ref().map_or(0, |p| p.names().len())
     }
 
     pub(super) async fn monitor(&self, call: MonitorCall) -> Result<Json, Error> {
         match call {
             MonitorCall::NodeInfo => Ok(ok(Json::object([
-                ("scalaris_version", self.version()),
+                ("scalaris_version", Json::String(version(self.info()))),
                 ("erlang_version", Json::string(ERLANG_VERSION)),
                 ("dht_nodes", Json::integer(self.nodes_here())),
             ]))),
             MonitorCall::ServiceInfo => {
-                let members = self.members_alive().await?;
+                let members = members_alive(&self.api).await?;
                 let load: u64 = members.iter().map(|m| m.info.keys).sum();
                 let nodes = members.len();
                 Ok(ok(Json::object([("total_load", Json::integer(load)), ("nodes", Json::integer(nodes))])))
@@ -52,7 +39,7 @@ impl Server {
     }
 
     async fn size(&self) -> Option<usize> {
-        self.status().await.ok().map(|s| s.members_alive)
+        node_status(&self.api).await.ok().map(|s| s.members_alive)
     }
 
     pub(super) async fn ring_size(&self, within: Duration) -> Json {

@@ -1,8 +1,13 @@
 //! Chooses how and where the JSON-RPC server handles a body that arrives on the fast path.
 
+use crate::api::executor::direct_outcome;
+use crate::api::latencies::unix_seconds;
 use crate::body::ContentKind;
 use crate::call::Page;
+use crate::envelope::{self, Error};
+use crate::error::unrepresentable_error;
 use crate::fast_path::{FastPathCall, ParsedRpcBody, parse_body};
+use crate::outcome::outcome_json;
 use crate::server::{Server, are_quick};
 use crate::value::json_bytes;
 use auth::Caller;
@@ -62,13 +67,19 @@ impl Server {
                 offload::charge(bytes).await;
                 this.answer_body(page, kind, body.into()).await
             });
-            Box::pin(offload::join(runtime.spawn(offload::run_call(
-                account,
-                runtime.clone(),
-                LARGE_BYTES,
-                answer,
-            ))))
+            let answer = offload::run_call(account, runtime.clone(), LARGE_BYTES, answer);
+            Box::pin(offload::join(runtime.spawn(answer)))
         })
+    }
+
+    /// Returns the JSON response for the core's `reply`, and records `took` as the latency. It is byte-for-byte identical to that of
+    /// [`Server::answer_calls`].
+    pub(crate) fn render(&self, CompletedCall { call, reply, took }: CompletedCall) -> String {
+        let result = direct_outcome(&call.key, call.is_read, reply)
+            .map_err(Error::from)
+            .inspect(|_| self.latencies.record(unix_seconds(), took))
+            .and_then(|o| outcome_json(&o).map_err(unrepresentable_error));
+        envelope::body_of(Some(envelope::answer(call.id, result)))
     }
 
     /// Returns the JSON response for any reply. A large value is converted on `runtime`.

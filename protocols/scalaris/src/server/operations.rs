@@ -5,6 +5,7 @@ use crate::api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome};
 use crate::api::latencies::unix_seconds;
 use crate::api::log::Log;
 use crate::api::operation::{Operation, Outcome, Request};
+use crate::api::process::node_status;
 use crate::envelope::Error;
 use crate::error::unrepresentable_error;
 use crate::json::Json;
@@ -21,30 +22,28 @@ impl Server {
     /// Executes one auto-commit operation.
     pub(super) async fn single(&self, key: &str, operation: &Operation) -> Result<Json, Error> {
         let began = Instant::now();
-        let outcome = self.node.executor().operation(key, operation).await?;
+        let outcome = self.executor().operation(key, operation).await?;
         self.record_latency(began);
-        let text =
-            self.node.handle.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes));
+        let text = self.api.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes));
         let _text = text.inspect_err(|_| self.is_refused.store(true, Ordering::Relaxed))?;
         outcome_json(&outcome).map_err(unrepresentable_error)
     }
 
     /// Executes auto-commit operations, several concurrently. Operations on the same key run in any order.
     pub(super) async fn commit_each(&self, operations: Vec<(String, Operation)>) -> Result<Json, Error> {
-        self.node.executor().check_length(operations.len())?;
+        self.executor().check_length(operations.len())?;
         let mut results = Vec::with_capacity(operations.len());
         let mut bytes = 0;
         for some in operations.chunks(CONCURRENT_OPERATIONS_MAX) {
             let began = Instant::now();
-            for (outcome, (key, _)) in self.node.executor().run_concurrently(some).await.into_iter().zip(some)
-            {
+            for (outcome, (key, _)) in self.executor().run_concurrently(some).await.into_iter().zip(some) {
                 let outcome = as_outcome(outcome, key);
                 bytes += outcome.value_bytes();
                 // The other operations were applied, so only this result reports that it cannot be returned.
                 results.push(if bytes > VALUES_BYTES_MAX {
                     omitted_result()
                 } else {
-                    self.node.hold_results(outcome.value().map_or(0, json_bytes))?;
+                    self.hold_results(outcome.value().map_or(0, json_bytes))?;
                     outcome_json(&outcome).unwrap_or_else(|_| omitted_result())
                 });
             }
@@ -56,12 +55,11 @@ impl Server {
     /// A step of a transaction.
     pub(super) async fn req_list(&self, mut log: Log, requests: &[Request]) -> Result<Json, Error> {
         let began = Instant::now();
-
         let render = |outcome: &Outcome| {
-            self.node.hold_results(outcome.value().map_or(0, json_bytes))?;
+            self.hold_results(outcome.value().map_or(0, json_bytes))?;
             outcome_json(outcome).map_err(unrepresentable_error)
         };
-        let results = self.node.executor().req_list(&mut log, requests, render).await?;
+        let results = self.executor().req_list(&mut log, requests, render).await?;
         self.record_latency(began);
         Ok(Json::object([("tlog", Json::String(token_of_log(&log))), ("results", Json::Array(results))]))
     }
@@ -69,12 +67,12 @@ impl Server {
     /// Deletes a key. The delete is one consensus decision for all replicas, so the response counts either all of
     /// them or none.
     pub(super) async fn delete(&self, key: &str, timeout: Duration) -> Result<Json, Error> {
-        let replicas = usize::from(self.status().await?.replication_factor);
+        let replicas = usize::from(node_status(&self.api).await?.replication_factor);
         let counted = |n: usize, word: &str| {
             let words = (0..replicas).map(|_| Json::string(word)).collect();
             Json::object([("ok", Json::integer(n)), ("results", Json::Array(words))])
         };
-        Ok(match self.node.executor().delete(key, timeout).await? {
+        Ok(match self.executor().delete(key, timeout).await? {
             DeleteOutcome::Deleted => counted(replicas, "ok"),
             DeleteOutcome::NotFound => counted(0, "undef"),
             DeleteOutcome::Locked => counted(0, "locks_set"),

@@ -47,7 +47,7 @@ impl Server {
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
     pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: Bytes) -> String {
         let calls = envelope::calls_within(page, kind, &body, &|bytes| {
-            Ok(self.node.handle.account().hold(Class::Requests, bytes)?)
+            Ok(self.api.account().hold(Class::Requests, bytes)?)
         });
         drop(body);
         self.answer_calls(calls).await
@@ -59,7 +59,7 @@ impl Server {
     }
 
     async fn post(&self, page: Page, head: &Parts, body: &mut ClientBody) -> Response<String> {
-        let limit = self.node.info.settings.jsonrpc_bytes_max;
+        let limit = self.info().settings.jsonrpc_bytes_max;
         // As in Scalaris, a chunked body is rejected. An oversized body is rejected without reading it.
         let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING);
         let kind = ContentKind::of_header(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes));
@@ -100,7 +100,6 @@ fn is_quick(item: &Item) -> bool {
             | Call::GetReplicationFactor
             | Call::Unknown => true,
             Call::RangeRead { .. }
-            | Call::RangeReadHere { .. }
             | Call::Vm(_)
             | Call::Monitor(_)
             | Call::Autoscale(_)

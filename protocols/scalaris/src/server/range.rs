@@ -4,21 +4,26 @@
 //! call merges the results. It works below the replication layer: a key is listed once per replica.
 
 use super::Server;
-use crate::api::process::{ReplicaEntry, ReplicaListing};
+use crate::api::process::{ReplicaEntry, ReplicaListing, members_alive, other_processes};
 use crate::call::Page;
 use crate::envelope::Error;
 use crate::error::{refused, unrepresentable_error};
 use crate::json::{Json, parse};
-use crate::node::Node;
 use crate::value::{json_bytes, typed_of_value, value_of_typed};
 use core::time::Duration;
 use errors::Diagnostic;
+use http::StatusCode;
+use http::header::{AUTHORIZATION, CONNECTION, HOST};
+use http_body_util::{BodyExt, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use messages::api::ScannedKey;
 use messages::{Reply, Request};
 use ring::Position;
-use runtime::handle::HandleError;
+use runtime::handle::{HandleError, NodeHandle};
 use runtime::offload;
-use service::error::explain;
+use service::error::{closed, explain};
+use std::net::SocketAddr;
 use tokio::time::timeout;
 
 /// How long the other processes may take: [`LOCAL_TIMEOUT`], and the handshakes and the call over a distant link.
@@ -38,9 +43,16 @@ struct RangeScan {
 }
 
 impl Server {
-    /// Lists the entries from `from` to `to` across the ring. Equal positions mean the whole ring.
-    pub(super) async fn range_read(&self, from: Position, to: Position) -> Result<Json, Error> {
-        Ok(range_result(self.scan_ring(from, to).await?))
+    /// Lists the entries from `from` to `to` across the ring, or only in this process. Equal positions mean the whole ring.
+    pub(super) async fn range_read(
+        &self,
+        from: Position,
+        to: Position,
+        is_local: bool,
+    ) -> Result<Json, Error> {
+        let found =
+            if is_local { self.scan_local_nodes(from, to).await } else { self.scan_ring(from, to).await };
+        found.map(range_result)
     }
 
     /// Like [`Server::range_read`], with stored values instead of JSON.
@@ -59,23 +71,13 @@ impl Server {
 
     async fn scan_ring(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        let mut queried = vec![self.node.info.client_addr];
-        let mut waiting = Vec::new();
-        for m in self.members_alive().await? {
-            match m.info.client_addr {
-                Some(client) if !queried.contains(&client) => {
-                    queried.push(client);
-                    let body = format!(
-                        r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#
-                    );
-                    let response = self.node.forward_to_process(client, Page::DhtRaw, body, 4 * BYTES_MAX);
-                    waiting.push(tokio::spawn(timeout(TIMEOUT, response)));
-                }
-                Some(_) => {}
-                None => found.is_complete = false,
-            }
-        }
-        let reply = self.request_core(Request::Ring).await?;
+        let members = members_alive(&self.api).await?;
+        found.is_complete &= members.iter().all(|m| m.info.client_addr.is_some());
+        let body = format!(r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#);
+        let ask = |addr| tokio::spawn(timeout(TIMEOUT, self.forward_to_process(addr, body.clone())));
+        let others = other_processes(&members, self.info().client_addr);
+        let waiting = Vec::from_iter(others.iter().map(|other| ask(other.client_addr)));
+        let reply = self.api.handle().request(Request::Ring).await.map_err(closed)?;
         let Reply::Ring(partitions) = reply else { return Err(explain("", &reply).into()) };
         found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
         for response in waiting {
@@ -83,7 +85,7 @@ impl Server {
                 found.is_complete = false;
                 continue;
             };
-            self.node.hold_results(response.len())?;
+            self.hold_results(response.len())?;
             offload::charge(response.len()).await;
             match parse_response(&response) {
                 Some(remote) => {
@@ -99,9 +101,39 @@ impl Server {
         Ok(found)
     }
 
-    /// Lists the entries on the nodes of this process.
-    pub(super) async fn range_read_here(&self, from: Position, to: Position) -> Result<Json, Error> {
-        Ok(range_result(self.scan_local_nodes(from, to).await?))
+    /// Forwards a request to another process of the ring, as the same caller. Returns the response body, or
+    /// `None` if the request fails, its status is not 200, or the body is too long.
+    /// If this node uses TLS, the caller's token is never sent in plaintext.
+    fn forward_to_process(
+        &self,
+        client_addr: SocketAddr,
+        body: String,
+    ) -> impl Future<Output = Option<Vec<u8>>> + Send + use<> {
+        let mut request = http::Request::post(Page::DhtRaw.path())
+            .header(HOST, client_addr.to_string())
+            .header(CONNECTION, "close");
+        if let Some(token) = self.api.handle().caller().token() {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let secure = self.info().tls().cloned();
+        async move {
+            let request = request.body(body).ok()?;
+            let socket = net::connect_any(&[client_addr]).await.ok()?;
+            let stream = match secure {
+                Some(secure) => secure.connect(client_addr, socket).await.ok()?,
+                None => tls::MaybeTlsStream::Plain(socket),
+            };
+            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+            let exchange = async move {
+                let response =
+                    sender.send_request(request).await.ok().filter(|r| r.status() == StatusCode::OK)?;
+                Some(
+                    Limited::new(response.into_body(), 4 * BYTES_MAX).collect().await.ok()?.to_bytes().into(),
+                )
+            };
+            // The connection ends when the exchange drops the sender and the response.
+            tokio::join!(exchange, connection).0
+        }
     }
 
     async fn scan_local_nodes(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
@@ -112,9 +144,11 @@ impl Server {
             false => vec![(from, Position::MAX), (0, to)],
         };
         let mut found = RangeScan { entries: Vec::new(), bytes: 0, is_complete: true };
-        for node in self.node.local_nodes() {
+        let others = self.info().virtual_nodes.iter().flat_map(|nodes| nodes.handles());
+        let others = others.map(|other| other.for_call(self.api.account().clone(), other.caller().clone()));
+        for node in [vec![self.api.handle().clone()], others.collect()].concat() {
             for (from, to) in &ranges {
-                let some = timeout(LOCAL_TIMEOUT, scan(&node, *from, *to, &mut found)).await;
+                let some = timeout(LOCAL_TIMEOUT, scan(self, &node, *from, *to, &mut found)).await;
                 found.is_complete &= some.unwrap_or(Ok(false))?;
             }
         }
@@ -123,10 +157,16 @@ impl Server {
 }
 
 /// Scans one node page by page. Returns false if the node stopped during the scan.
-async fn scan(node: &Node, from: Position, to: Position, found: &mut RangeScan) -> Result<bool, Error> {
+async fn scan(
+    server: &Server,
+    node: &NodeHandle,
+    from: Position,
+    to: Position,
+    found: &mut RangeScan,
+) -> Result<bool, Error> {
     let mut after = None;
     loop {
-        let reply = match node.handle.request(Request::Scan { from, to, after }).await {
+        let reply = match node.request(Request::Scan { from, to, after }).await {
             Ok(reply) => reply,
             Err(HandleError::OverBudget(report)) => return Err((*report).into()),
             Err(_) => return Ok(false),
@@ -139,7 +179,7 @@ async fn scan(node: &Node, from: Position, to: Position, found: &mut RangeScan) 
             let value_bytes = scanned.value.as_bytes().len();
             found.bytes += value_bytes;
             offload::charge(value_bytes).await;
-            node.hold_results(json_bytes(&scanned.value) + scanned.key.as_bytes().len())?;
+            server.hold_results(json_bytes(&scanned.value) + scanned.key.as_bytes().len())?;
             found.entries.push((scanned.position, entry(&scanned)?));
         }
         check_size(found)?;

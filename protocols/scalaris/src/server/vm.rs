@@ -1,7 +1,10 @@
 //! The page `vm`: the nodes of this process, and the other processes of the ring.
 
 use super::{Server, ok};
-use crate::api::process::{ERLANG_VERSION, other_processes, resident_bytes, virtual_nodes};
+use crate::api::process::{
+    ERLANG_VERSION, has_partner, members_alive, node_status, other_processes, resident_bytes, version,
+    virtual_nodes,
+};
 use crate::call::{NodeSelector, VmCall};
 use crate::envelope::Error;
 use crate::error::refused;
@@ -24,12 +27,12 @@ fn process_name(overlay: SocketAddr) -> Json {
 impl Server {
     pub(super) async fn vm(&self, call: VmCall) -> Result<Json, Error> {
         match call {
-            VmCall::GetVersion => Ok(ok(self.version())),
+            VmCall::GetVersion => Ok(ok(Json::String(version(self.info())))),
             VmCall::GetInfo => Ok(ok(self.process_info())),
             VmCall::NumberOfNodes => Ok(ok(Json::integer(self.nodes_here()))),
             VmCall::GetNodes => {
-                let mut all = vec![self.status().await?.node.id.to_string()];
-                all.extend(self.node.info.virtual_nodes.as_ref().into_iter().flat_map(|p| p.names()));
+                let mut all = vec![node_status(&self.api).await?.node.id.to_string()];
+                all.extend(self.info().virtual_nodes.as_ref().into_iter().flat_map(|p| p.names()));
                 Ok(ok(names(all)))
             }
             VmCall::AddNodes(n) => {
@@ -42,12 +45,9 @@ impl Server {
             }
             VmCall::ShutdownNodes(which) => self.end_nodes(which).await,
             VmCall::GetOtherVms(max) => self.other_processes(max).await,
+            VmCall::ShutdownVm if !has_partner(&self.api).await? => Ok(status("no_partner_found")),
             VmCall::ShutdownVm => {
-                let process = virtual_nodes(self.info())?;
-                if self.others_in_ring().await? == 0 {
-                    return Ok(status("no_partner_found"));
-                }
-                process.shut_down();
+                virtual_nodes(self.info())?.shut_down();
                 Ok(status("ok"))
             }
             VmCall::KillVm => {
@@ -58,10 +58,10 @@ impl Server {
     }
 
     fn process_info(&self) -> Json {
-        let (overlay, client) = (self.node.info.overlay_addr, self.node.info.client_addr);
-        let uptime = self.node.info.started.elapsed().as_millis();
+        let (overlay, client) = (self.info().overlay_addr, self.info().client_addr);
+        let uptime = self.info().started.elapsed().as_millis();
         Json::object([
-            ("scalaris_version", self.version()),
+            ("scalaris_version", Json::String(version(self.info()))),
             ("erlang_version", Json::string(ERLANG_VERSION)),
             ("mem_total", Json::integer(resident_bytes())),
             ("uptime", Json::integer(uptime)),
@@ -73,29 +73,21 @@ impl Server {
     }
 
     async fn other_processes(&self, max: usize) -> Result<Json, Error> {
-        let members = self.members_alive().await?;
-        let others =
-            other_processes(&members, self.node.info.client_addr).into_iter().take(max).map(|other| {
-                Json::object([
-                    ("erlang_node", process_name(other.overlay_addr)),
-                    ("ip", Json::String(other.client_addr.ip().to_string())),
-                    ("port", Json::integer(other.overlay_addr.port())),
-                    ("yaws_port", Json::integer(other.client_addr.port())),
-                ])
-            });
+        let members = members_alive(&self.api).await?;
+        let others = other_processes(&members, self.info().client_addr).into_iter().take(max).map(|other| {
+            Json::object([
+                ("erlang_node", process_name(other.overlay_addr)),
+                ("ip", Json::String(other.client_addr.ip().to_string())),
+                ("port", Json::integer(other.overlay_addr.port())),
+                ("yaws_port", Json::integer(other.client_addr.port())),
+            ])
+        });
         Ok(ok(Json::Array(others.collect())))
-    }
-
-    /// How many nodes of other processes could take this one's data.
-    async fn others_in_ring(&self) -> Result<usize, Error> {
-        let here = self.node.info.client_addr;
-        let members = self.members_alive().await?;
-        Ok(members.iter().filter(|m| m.info.client_addr != Some(here)).count())
     }
 
     async fn end_nodes(&self, which: NodeSelector) -> Result<Json, Error> {
         let nodes = virtual_nodes(self.info())?;
-        let own = self.status().await?.node.id.to_string();
+        let own = node_status(&self.api).await?.node.id.to_string();
         let selected = match which {
             NodeSelector::Name(name) if name == own => return Err(own_node(&name)),
             NodeSelector::Name(name) => {

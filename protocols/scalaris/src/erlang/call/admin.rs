@@ -2,7 +2,7 @@
 
 use super::{natural, text};
 use crate::api::executor::check_length;
-use crate::call::NodeSelector;
+use crate::call::{MonitorCall, NodeSelector, VmCall, monitor};
 use crate::erlang::error::malformed;
 use crate::erlang::term::Term;
 use crate::erlang::value::Decoder;
@@ -16,22 +16,10 @@ use store::Value;
 #[derive(Debug)]
 pub(crate) enum AdminCall {
     ReplicationFactor,
-    Version,
-    ProcessInfo,
-    NodeCount,
-    NodeNames,
-    AddNodes(usize),
-    /// Killing nodes also stops them gracefully, as over JSON-RPC.
-    StopNodes(NodeSelector),
-    OtherProcesses(usize),
-    /// Stops the process gracefully. With `needs_partner`, only if another process can take its data.
-    ShutDown {
-        needs_partner: bool,
-    },
-    Kill,
-    NodeInfo,
-    ServiceInfo,
-    Performance,
+    Vm(VmCall),
+    /// Stops the process gracefully, even if no other can take its data.
+    Stop,
+    Monitor(MonitorCall),
     RingSize,
     CheckRing,
     RangeRead {
@@ -48,18 +36,10 @@ impl AdminCall {
         Some(match self {
             AdminCall::Sum(_) => return None,
             AdminCall::RangeRead { .. } => Permission::Read(&[]),
-            AdminCall::AddNodes(_) => Permission::Administer("add nodes"),
-            AdminCall::StopNodes(_) => Permission::Administer("stop nodes"),
-            AdminCall::ShutDown { .. } | AdminCall::Kill => Permission::Administer("stop the process"),
+            AdminCall::Vm(call) => call.permission(),
+            AdminCall::Stop => VmCall::ShutdownVm.permission(),
             AdminCall::ReplicationFactor
-            | AdminCall::Version
-            | AdminCall::ProcessInfo
-            | AdminCall::NodeCount
-            | AdminCall::NodeNames
-            | AdminCall::OtherProcesses(_)
-            | AdminCall::NodeInfo
-            | AdminCall::ServiceInfo
-            | AdminCall::Performance
+            | AdminCall::Monitor(_)
             | AdminCall::RingSize
             | AdminCall::CheckRing => Permission::Monitor,
         })
@@ -76,34 +56,29 @@ pub(super) fn parse(
 ) -> Result<Option<AdminCall>, ApiError> {
     let count = |term: &Term<'_>| natural(*term, "the number", usize::MAX);
     let position = |term: &Term<'_>| natural(*term, "a position", Position::MAX);
+    let stop = |selector| AdminCall::Vm(VmCall::ShutdownNodes(selector));
     Ok(Some(match (module, function, arguments) {
         ("api_rt", "get_replication_factor", []) => AdminCall::ReplicationFactor,
-        ("api_vm", "get_version", []) => AdminCall::Version,
-        ("api_vm", "get_info", []) => AdminCall::ProcessInfo,
-        ("api_vm", "number_of_nodes", []) => AdminCall::NodeCount,
-        ("api_vm", "get_nodes", []) => AdminCall::NodeNames,
-        ("api_vm", "add_nodes", [n]) => AdminCall::AddNodes(count(n)?),
-        ("api_vm", "shutdown_node" | "kill_node", [name]) => {
-            AdminCall::StopNodes(NodeSelector::Name(node_name(*name)?))
-        }
-        ("api_vm", "shutdown_nodes" | "kill_nodes", [n]) => {
-            AdminCall::StopNodes(NodeSelector::Count(count(n)?))
-        }
+        ("api_vm", "get_version", []) => AdminCall::Vm(VmCall::GetVersion),
+        ("api_vm", "get_info", []) => AdminCall::Vm(VmCall::GetInfo),
+        ("api_vm", "number_of_nodes", []) => AdminCall::Vm(VmCall::NumberOfNodes),
+        ("api_vm", "get_nodes", []) => AdminCall::Vm(VmCall::GetNodes),
+        ("api_vm", "add_nodes", [n]) => AdminCall::Vm(VmCall::AddNodes(count(n)?)),
+        ("api_vm", "shutdown_node" | "kill_node", [name]) => stop(NodeSelector::Name(node_name(*name)?)),
+        ("api_vm", "shutdown_nodes" | "kill_nodes", [n]) => stop(NodeSelector::Count(count(n)?)),
         ("api_vm", "shutdown_nodes_by_name" | "kill_nodes_by_name", [names]) => {
-            AdminCall::StopNodes(NodeSelector::Names(each(*names, length_max, node_name)?))
+            stop(NodeSelector::Names(each(*names, length_max, node_name)?))
         }
-        ("api_vm", "get_other_vms", [max]) => AdminCall::OtherProcesses(count(max)?),
-        ("api_vm", "shutdown_vm", []) => AdminCall::ShutDown { needs_partner: true },
-        ("api_vm", "kill_vm", []) => AdminCall::Kill,
-        ("api_monitor", "get_node_info", []) => AdminCall::NodeInfo,
-        ("api_monitor", "get_service_info", []) => AdminCall::ServiceInfo,
-        ("api_monitor", "get_node_performance" | "get_service_performance", []) => AdminCall::Performance,
+        ("api_vm", "get_other_vms", [max]) => AdminCall::Vm(VmCall::GetOtherVms(count(max)?)),
+        ("api_vm", "shutdown_vm", []) => AdminCall::Vm(VmCall::ShutdownVm),
+        ("api_vm", "kill_vm", []) => AdminCall::Vm(VmCall::KillVm),
+        ("api_monitor", _, []) => return Ok(monitor(function, &[]).map(AdminCall::Monitor)),
         ("api_ring", "get_ring_size", [_]) | ("admin", "number_of_nodes", []) => AdminCall::RingSize,
         ("admin", "check_ring" | "check_ring_deep", []) => AdminCall::CheckRing,
         ("api_dht_raw", "range_read", [from, to]) => {
             AdminCall::RangeRead { from: position(from)?, to: position(to)? }
         }
-        ("scalaris", "process", [words]) if is_stop(*words) => AdminCall::ShutDown { needs_partner: false },
+        ("scalaris", "process", [words]) if is_stop(*words) => AdminCall::Stop,
         ("lists", "sum", [numbers]) => {
             let mut decoder = Decoder::new(account.clone(), 0);
             AdminCall::Sum(each(*numbers, length_max, |number| decoder.value(number))?)

@@ -5,19 +5,18 @@
 
 use super::Connection;
 use super::outbox::PendingCall;
-use crate::api::executor::{read_outcome, write_outcome};
-use crate::api::operation::{Edit, Operation, Outcome};
+use crate::api::executor::{direct_outcome, direct_request};
+use crate::api::operation::{Operation, Outcome};
 use crate::erlang::call::{Call, CallLimits, Encoding, KeyCall, Shape};
 use crate::erlang::envelope::{Envelope, Responder};
 use crate::erlang::execute::{ResultFormat, respond};
-use messages::{Reply, Request};
+use messages::Request;
 use proto::error::ApiError;
 use runtime::budget::{Account, Class};
 use runtime::offload::{self, INLINE_PARSE_BYTES_MAX, LARGE_BYTES};
 use runtime::task;
 use std::rc::Rc;
 use std::sync::Arc;
-use store::{Change, Condition, Key};
 
 /// A read or write that waits for the core.
 struct DirectCall {
@@ -42,7 +41,8 @@ impl Connection {
         let limits = CallLimits { inflated_bytes_max: INLINE_PARSE_BYTES_MAX, ..self.server.limits() };
         let call = Call::parse(&pending.account, &frame[offset..], limits);
         if let Ok(Call::Keys(KeyCall::Single { key, operation, encoding, shape })) = &call
-            && let Some(request) = self.direct_request(key, operation)
+            && let Some(request) = direct_request(key, operation)
+            && self.server.caller().is_ok_and(|caller| caller.authorize_request(&request).is_ok())
         {
             let is_read = *operation == Operation::Read;
             let call =
@@ -76,25 +76,11 @@ impl Connection {
         }
     }
 
-    /// The core's request for a plain read or write that the caller may make.
-    fn direct_request(&self, key: &str, operation: &Operation) -> Option<Request> {
-        let key = Key::new(key.as_bytes());
-        let request = match operation {
-            Operation::Read => Request::Get { key },
-            Operation::Edit(Edit::Write(value)) => Request::Change {
-                key,
-                change: Change::Put { value: value.clone(), condition: Condition::Always },
-            },
-            Operation::ReadPart(_) | Operation::Edit(_) => return None,
-        };
-        self.server.caller().ok()?.authorize_request(&request).ok().map(|()| request)
-    }
-
     fn submit(self: &Rc<Self>, pending: PendingCall, request: Request, call: DirectCall) {
         let this = Rc::clone(self);
         self.core.submit_timed(&pending.account.clone(), request, move |reply, began, now| {
             this.server.record_latency(now.since(began));
-            let outcome = call.outcome(reply);
+            let outcome = direct_outcome(&call.key, call.is_read, reply);
             let bytes = outcome.as_ref().map_or(0, Outcome::value_bytes);
             let outcome = match (bytes > INLINE_PARSE_BYTES_MAX)
                 .then(|| pending.account.reserve(Class::Responses, bytes))
@@ -144,10 +130,6 @@ fn acknowledge(pending: &PendingCall, envelope: Envelope) -> Option<(Responder, 
 }
 
 impl DirectCall {
-    fn outcome(&self, reply: Reply) -> Result<Outcome, ApiError> {
-        if self.is_read { read_outcome(&self.key, reply) } else { write_outcome(&self.key, reply) }
-    }
-
     fn response(self, account: &Account, outcome: Result<Outcome, ApiError>) -> Option<Vec<u8>> {
         let format = ResultFormat { encoding: self.encoding, non_finite: self.responder.non_finite() };
         match format.single(account, outcome, self.shape) {

@@ -3,19 +3,20 @@
 use super::Execution;
 use super::results::{ResultFormat, reserve_value};
 use crate::api::latencies::{LatencySummary, unix_seconds};
-use crate::api::process::{ERLANG_VERSION, members_alive, other_processes, resident_bytes, virtual_nodes};
+use crate::api::process::{
+    ERLANG_VERSION, has_partner, members_alive, node_status, other_processes, resident_bytes, version,
+    virtual_nodes,
+};
+use crate::call::{MonitorCall, VmCall};
 use crate::erlang::call::{AdminCall, Encoding};
 use crate::erlang::error::malformed;
-use crate::erlang::nodes::node_status;
 use crate::erlang::term::Writer;
 use crate::erlang::value::write_value;
 use crate::server::Server;
-use messages::Request;
-use messages::api::{MemberView, NodeStatus, Phase};
+use messages::api::{NodeStatus, Phase};
 use proto::error::ApiError;
 use ring::Position;
 use runtime::offload;
-use service::error::closed;
 use std::net::IpAddr;
 use store::{Change, ChangeOutcome, Record, Value};
 
@@ -27,39 +28,34 @@ impl Execution<'_> {
         let (api, nodes) = (&self.api, &self.server.nodes);
         match call {
             AdminCall::ReplicationFactor => _ = out.integer(node_status(api).await?.replication_factor),
-            AdminCall::Version => _ = out.string(&self.version()),
-            AdminCall::ProcessInfo => self.process_info(out),
-            AdminCall::NodeCount => _ = out.integer(nodes.names(api).await?.len()),
-            AdminCall::NodeNames => _ = out.strings(&nodes.names(api).await?),
-            AdminCall::AddNodes(count) => {
+            AdminCall::Vm(VmCall::GetVersion) => _ = out.string(&version(self.api.info())),
+            AdminCall::Vm(VmCall::GetInfo) => self.process_info(out),
+            AdminCall::Vm(VmCall::NumberOfNodes) => _ = out.integer(nodes.names(api).await?.len()),
+            AdminCall::Vm(VmCall::GetNodes) => _ = out.strings(&nodes.names(api).await?),
+            AdminCall::Vm(VmCall::AddNodes(count)) => {
                 let (added, failed) = virtual_nodes(api.info())?.add(count).await;
                 out.tuple(2)
                     .strings(&added)
                     .list(failed.len(), &failed, |out, why| _ = out.tagged("error").string(why));
             }
-            AdminCall::StopNodes(selection) => nodes.stop(api, selection, out).await?,
-            AdminCall::OtherProcesses(max) => self.other_processes(max, out).await?,
-            AdminCall::ShutDown { needs_partner } => {
-                let process = virtual_nodes(api.info())?;
-                if needs_partner && other_processes(&self.members().await?, api.info().client_addr).is_empty()
-                {
-                    out.atom("no_partner_found");
-                    return Ok(());
-                }
-                process.shut_down();
+            AdminCall::Vm(VmCall::ShutdownNodes(selection)) => nodes.stop(api, selection, out).await?,
+            AdminCall::Vm(VmCall::GetOtherVms(max)) => self.other_processes(max, out).await?,
+            AdminCall::Vm(VmCall::ShutdownVm) if !has_partner(api).await? => _ = out.atom("no_partner_found"),
+            AdminCall::Vm(VmCall::ShutdownVm) | AdminCall::Stop => {
+                virtual_nodes(api.info())?.shut_down();
                 out.atom("ok");
             }
-            AdminCall::Kill => {
+            AdminCall::Vm(VmCall::KillVm) => {
                 virtual_nodes(api.info())?.kill();
                 out.atom("ok");
             }
-            AdminCall::NodeInfo => {
+            AdminCall::Monitor(MonitorCall::NodeInfo) => {
                 let count = nodes.names(api).await?.len();
                 self.write_versions(out.begin_list(3));
                 out.tagged("dht_nodes").integer(count).nil();
             }
-            AdminCall::ServiceInfo => {
-                let members = self.members().await?;
+            AdminCall::Monitor(MonitorCall::ServiceInfo) => {
+                let members = members_alive(&self.api).await?;
                 let load: u64 = members.iter().map(|member| member.info.keys).sum();
                 out.begin_list(2)
                     .tagged("total_load")
@@ -68,7 +64,9 @@ impl Execution<'_> {
                     .integer(members.len())
                     .nil();
             }
-            AdminCall::Performance => write_latencies(out, &self.server.latencies.summaries(unix_seconds())),
+            AdminCall::Monitor(MonitorCall::Performance) => {
+                write_latencies(out, &self.server.latencies.summaries(unix_seconds()))
+            }
             AdminCall::RingSize => _ = out.integer(node_status(api).await?.members_alive),
             AdminCall::CheckRing => write_ring_check(out, &*node_status(api).await?),
             AdminCall::RangeRead { from, to } => self.range_read(from, to, out).await?,
@@ -77,18 +75,10 @@ impl Execution<'_> {
         Ok(())
     }
 
-    async fn members(&self) -> Result<Vec<MemberView>, ApiError> {
-        members_alive(self.api.handle().request(Request::Members).await.map_err(closed)?)
-    }
-
-    fn version(&self) -> String {
-        format!("kvnode {}", self.api.info().version)
-    }
-
     /// Appends two elements of a list.
     fn write_versions(&self, out: &mut Writer) {
         out.tagged("scalaris_version")
-            .string(&self.version())
+            .string(&version(self.api.info()))
             .tagged("erlang_version")
             .string(ERLANG_VERSION);
     }
@@ -111,7 +101,7 @@ impl Execution<'_> {
 
     /// The member table has no Erlang node names, so each peer is reported with this node's name and its own IP address.
     async fn other_processes(&self, max: usize, out: &mut Writer) -> Result<(), ApiError> {
-        let mut others = other_processes(&self.members().await?, self.api.info().client_addr);
+        let mut others = other_processes(&members_alive(&self.api).await?, self.api.info().client_addr);
         others.truncate(max);
         out.list(others.len(), others, |out, other| {
             let ip = other.client_addr.ip();

@@ -6,9 +6,9 @@ use crate::api::executor::{CONCURRENT_OPERATIONS_MAX, DeleteOutcome, Executor};
 use crate::api::lists::Equality;
 use crate::api::log::Log;
 use crate::api::operation::{Operation, Outcome, Request};
+use crate::api::process::node_status;
 use crate::erlang::call::{Encoding, KeyCall, Shape};
 use crate::erlang::term::Writer;
-use auth::Permission;
 use core::time::Duration;
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use proto::error::ApiError;
@@ -54,7 +54,7 @@ impl Execution<'_> {
     }
 
     fn executor(&self) -> Executor<'_> {
-        Executor::new(self.api.handle(), self.api.info(), Equality::Erlang)
+        Executor::new(&self.api, Equality::Erlang)
     }
 
     async fn step(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
@@ -68,13 +68,7 @@ impl Execution<'_> {
         format: ResultFormat,
         out: &mut Writer,
     ) -> Result<(), ApiError> {
-        // They commit one by one, so all of them are authorized before the first.
-        for (key, operation) in operations {
-            self.api.handle().caller().authorize(match operation {
-                Operation::Read | Operation::ReadPart(_) => Permission::Read(key.as_bytes()),
-                Operation::Edit(_) => Permission::Write(key.as_bytes()),
-            })?;
-        }
+        self.executor().authorize_all(operations)?;
         let mut total_bytes = 0;
         out.begin_list(operations.len());
         for some in operations.chunks(CONCURRENT_OPERATIONS_MAX) {
@@ -97,8 +91,7 @@ impl Execution<'_> {
     /// The result has a word for each replica. A delete is one decision, so they are all the same.
     async fn delete(&self, key: &str, timeout: Duration, out: &mut Writer) -> Result<(), ApiError> {
         // A user who may write the key need not be permitted to monitor the ring.
-        let replicas =
-            usize::from(crate::erlang::nodes::node_status(&self.server.api).await?.replication_factor);
+        let replicas = usize::from(node_status(&self.server.api).await?.replication_factor);
         let (deleted, word) = match self.executor().delete(key, timeout).await? {
             DeleteOutcome::Deleted => (replicas, "ok"),
             DeleteOutcome::NotFound => (0, "undef"),
