@@ -3,16 +3,30 @@
 use std::time::Duration;
 
 /// The upper bounds of the latency buckets.
-pub const LATENCY_BOUNDS_SECONDS: [f64; 15] =
-    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
+pub const LATENCY_BOUNDS_SECONDS: [f64; 16] = [
+    0.0001,
+    0.00025,
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    f64::INFINITY,
+];
 
 /// A latency histogram since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct Latency {
     /// The non-cumulative count for each of [`LATENCY_BOUNDS_SECONDS`].
     pub buckets: [u64; LATENCY_BOUNDS_SECONDS.len()],
-    /// The count above the last bound.
-    pub overflow: u64,
     /// The sum of all samples.
     pub sum_seconds: f64,
 }
@@ -21,10 +35,6 @@ impl Latency {
     pub(crate) fn record(&mut self, took: Duration) {
         let seconds = took.as_secs_f64();
         self.sum_seconds += seconds;
-        let bucket = LATENCY_BOUNDS_SECONDS.iter().position(|b| seconds <= *b);
-        match bucket.and_then(|i| self.buckets.get_mut(i)) {
-            Some(n) => *n += 1,
-            None => self.overflow += 1,
-        }
+        self.buckets[LATENCY_BOUNDS_SECONDS.partition_point(|bound| *bound < seconds)] += 1;
     }
 }

@@ -10,7 +10,7 @@ use rate_limit::LogRateLimiter;
 use std::io::IsTerminal;
 use tracing::Metadata;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -33,28 +33,11 @@ pub enum LogFormat {
     Json,
 }
 
-/// Why logging could not be set up.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogError {
-    /// The filter cannot be parsed.
-    #[error("`{filter}` is not a log filter: {cause}")]
-    Filter {
-        /// The filter.
-        filter: String,
-        /// The parse error.
-        cause: String,
-    },
-    /// Logging was already initialized.
-    #[error("logging is already initialized")]
-    Twice,
-}
-
 /// Initializes logging. Returns the buffer of recent lines, and a guard that flushes the log when dropped.
 /// Lines that cannot be written, or not fast enough, are dropped, so logging never blocks the node.
-pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, WorkerGuard), LogError> {
-    let filter: Targets = expand_aliases(&settings.filter).parse().map_err(|e: ParseError| {
-        LogError::Filter { filter: settings.filter.clone(), cause: e.to_string() }
-    })?;
+pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, WorkerGuard), String> {
+    let filter = expand_aliases(&settings.filter).parse::<Targets>();
+    let filter = filter.map_err(|cause| format!("`{}` is not a log filter: {cause}", settings.filter))?;
     let is_terminal = std::io::stderr().is_terminal();
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(BUFFERED_LINES_MAX).finish(std::io::stderr());
@@ -84,7 +67,7 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, Worke
     } else {
         builder.finish().with(filter).with(tail.clone()).with(LogRateLimiter::default()).try_init()
     };
-    done.map_err(|_| LogError::Twice)?;
+    done.map_err(|_| "logging is already initialized")?;
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }

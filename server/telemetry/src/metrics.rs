@@ -12,8 +12,8 @@ mod traffic;
 
 pub use collections::scrape_collections;
 pub use exposition::Exposition;
+pub use platform::resident_bytes;
 pub use registry::{METRICS, Metric, MetricKind, find};
-pub use scrape::resident_bytes;
 pub use scrape::{CoreState, ProcessState, scrape};
 pub use traffic::outcome;
 pub use traffic::{IntervalStats, LookupOutcome, OperationKind, OutcomeKind, Traffic};

@@ -202,7 +202,7 @@ impl Tracer {
                 self.leader_spans.retain(|_, o| now.since(o.began) < OPEN_TIME_MAX);
             }
             if self.leader_spans.len() >= OPEN_MAX {
-                self.traffic.spans.dropped(1);
+                self.traffic.record_spans(0, 1);
             } else {
                 self.leader_spans.insert((from.id, *operation, *attempt), open);
             }
@@ -244,7 +244,7 @@ impl Tracer {
 
     fn end(&self, open: OpenSpan, outcome: &'static str, is_error: bool, now: Time) {
         if self.queue.try_send(FinishedSpan { open, ended: now, outcome, is_error }).is_err() {
-            self.traffic.spans.dropped(1);
+            self.traffic.record_spans(0, 1);
         }
     }
 }
@@ -284,7 +284,8 @@ mod tests {
             let open = t.begin_operation(OperationKind::Change, None, Time(0)).expect("traced");
             t.end_operation(open, OutcomeKind::Done, Time(1));
         }
-        assert_eq!(t.traffic.spans.counts(), (0, 3));
+        let counts = [&t.traffic.spans_exported, &t.traffic.spans_dropped];
+        assert_eq!(counts.map(|count| count.load(core::sync::atomic::Ordering::Relaxed)), [0, 3]);
         assert!(spans.try_recv().is_ok() && spans.try_recv().is_ok() && spans.try_recv().is_err());
     }
 }

@@ -5,6 +5,7 @@
 //! under its name with `_total`, and a whole bucket bound has no fraction.
 
 use super::registry::{METRICS, Metric, MetricKind, find};
+use crate::latency::{LATENCY_BOUNDS_SECONDS, Latency};
 use core::fmt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
@@ -28,7 +29,7 @@ struct Sample {
 enum SampleValue {
     Integer(u64),
     Float(f64),
-    Histogram { buckets: Vec<(f64, u64)>, sum: f64 },
+    Histogram(Latency),
 }
 
 impl Exposition {
@@ -42,23 +43,15 @@ impl Exposition {
         self.add(name, values, SampleValue::Integer(count));
     }
 
-    /// Adds a histogram. `buckets` are upper bounds with non-cumulative counts; `rest` counts larger values.
-    pub fn histogram(
-        &mut self,
-        name: &'static str,
-        values: &[&str],
-        buckets: &[(f64, u64)],
-        rest: u64,
-        sum: f64,
-    ) {
-        let buckets = [buckets, &[(f64::INFINITY, rest)]].concat();
-        self.add(name, values, SampleValue::Histogram { buckets, sum });
+    /// Adds a histogram.
+    pub fn histogram(&mut self, name: &'static str, values: &[&str], latency: Latency) {
+        self.add(name, values, SampleValue::Histogram(latency));
     }
 
     fn add(&mut self, name: &'static str, values: &[&str], value: SampleValue) {
         let metric = find(name).expect("every written metric is in the registry");
         assert!(metric.labels.len() == values.len(), "{name} has the labels {:?}", metric.labels);
-        let is_histogram = matches!(value, SampleValue::Histogram { .. });
+        let is_histogram = matches!(value, SampleValue::Histogram(_));
         assert!(is_histogram == (metric.kind == MetricKind::Histogram), "{name} is a {:?}", metric.kind);
         let labels = metric.labels.iter().copied().zip(values.iter().map(|v| (*v).to_owned())).collect();
         self.samples.entry(name).or_default().push(Sample { labels, value });
@@ -111,9 +104,9 @@ impl SampleValue {
         match self {
             SampleValue::Integer(value) => encoder.encode_gauge(value),
             SampleValue::Float(value) => encoder.encode_gauge(value),
-            SampleValue::Histogram { buckets, sum } => {
-                let count = buckets.iter().map(|(_, count)| count).sum();
-                encoder.encode_histogram::<NoLabelSet>(*sum, count, buckets, None)
+            SampleValue::Histogram(Latency { buckets, sum_seconds }) => {
+                let bounded = Vec::from_iter(LATENCY_BOUNDS_SECONDS.into_iter().zip(*buckets));
+                encoder.encode_histogram::<NoLabelSet>(*sum_seconds, buckets.iter().sum(), &bounded, None)
             }
         }
     }
@@ -122,29 +115,39 @@ impl SampleValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use core::time::Duration;
 
     #[test]
     fn the_page_is_in_the_text_format_with_cumulative_buckets_and_escaped_labels() {
         let mut e = Exposition::default();
-        let buckets = [(0.0001, 2), (1.0, 3), (10.0, 0)];
-        e.histogram("kvnode_operation_duration_seconds", &["get"], &buckets, 1, 2.5);
+        let mut latency = Latency::default();
+        [0.0, 0.0, 0.75, 0.75, 0.75, 6.25]
+            .map(Duration::from_secs_f64)
+            .into_iter()
+            .for_each(|t| latency.record(t));
+        e.histogram("kvnode_operation_duration_seconds", &["get"], latency);
         e.count("kvnode_snapshots_sent_total", &[], u64::MAX);
         e.count("kvnode_build_info", &["a\"b 1.0"], 1);
         e.sample("kvnode_uptime_seconds", &[], 0.5);
         let page = e.render();
+        let is_shown = |line: &&str| {
+            let bound = line.split_once("{le=\"").and_then(|(_, rest)| rest.split('"').next());
+            !line.starts_with("# HELP kvnode_")
+                && bound.is_none_or(|b| ["0.0001", "1", "5", "+Inf"].contains(&b))
+        };
         assert_eq!(
-            page.lines().filter(|l| !l.starts_with("# HELP kvnode_")).collect::<Vec<_>>(),
+            page.lines().filter(is_shown).collect::<Vec<_>>(),
             [
                 "# TYPE kvnode_build_info gauge",
                 r#"kvnode_build_info{version="a\"b 1.0"} 1"#,
                 "# TYPE kvnode_uptime_seconds gauge",
                 "kvnode_uptime_seconds 0.5",
                 "# TYPE kvnode_operation_duration_seconds histogram",
-                r#"kvnode_operation_duration_seconds_sum{operation="get"} 2.5"#,
+                r#"kvnode_operation_duration_seconds_sum{operation="get"} 8.5"#,
                 r#"kvnode_operation_duration_seconds_count{operation="get"} 6"#,
                 r#"kvnode_operation_duration_seconds_bucket{le="0.0001",operation="get"} 2"#,
                 r#"kvnode_operation_duration_seconds_bucket{le="1",operation="get"} 5"#,
-                r#"kvnode_operation_duration_seconds_bucket{le="10",operation="get"} 5"#,
+                r#"kvnode_operation_duration_seconds_bucket{le="5",operation="get"} 5"#,
                 r#"kvnode_operation_duration_seconds_bucket{le="+Inf",operation="get"} 6"#,
                 "# TYPE kvnode_snapshots_sent_total counter",
                 "kvnode_snapshots_sent_total 18446744073709551615",

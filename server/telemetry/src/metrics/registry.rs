@@ -226,7 +226,7 @@ pub const METRICS: &[Metric] = &[
         Counter,
         "kvnode_failures_total",
         &["reason"],
-        "Failed operations by reason: not_ready, unavailable, busy, full, too_long, wrong_keys or unknown",
+        "Failed operations by reason: not_ready, unavailable, busy, full, quota, too_long, wrong_keys or unknown",
     ),
     metric(
         Histogram,

@@ -5,7 +5,6 @@ use super::traffic::{
     ABORT_REASONS, FAILURE_REASONS, LOOKUP_OUTCOMES, MEMBER_EVENTS, OperationKind, OutcomeKind, Traffic,
 };
 use crate::disk::DiskStats;
-use crate::latency::LATENCY_BOUNDS_SECONDS;
 use messages::api::{
     AvailabilityStatus, Impairment, LinkStatus, MemberView, NodeStats, NodeStatus, Phase, TransferStatus,
 };
@@ -59,7 +58,7 @@ pub fn scrape(
     e.count("kvnode_up", &[], u64::from(core_state.is_some()));
     e.count("kvnode_ready", &[], u64::from(process.is_ready));
     e.count("kvnode_peer_messages_waiting", &[], to_u64(process.messages_waiting));
-    e.count("kvnode_process_resident_bytes", &[], resident_bytes().unwrap_or(0));
+    e.count("kvnode_process_resident_bytes", &[], platform::resident_bytes().unwrap_or(0));
     for (certificate, expiry_s) in
         [("node", process.certificate_expiry_s), ("ca", process.authority_expiry_s)]
     {
@@ -182,9 +181,7 @@ fn disk(e: &mut Exposition, disk: &DiskStats) {
     e.count("kvnode_disk_free_bytes", &[], disk.free_bytes());
     e.sample("kvnode_disk_load_seconds", &[], disk.load_time().as_secs_f64());
     e.count("kvnode_disk_written_bytes_total", &[], disk.written_bytes());
-    let latency = disk.sync_latency();
-    let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS_SECONDS.into_iter().zip(latency.buckets).collect();
-    e.histogram("kvnode_disk_sync_duration_seconds", &[], &buckets, latency.overflow, latency.sum_seconds);
+    e.histogram("kvnode_disk_sync_duration_seconds", &[], disk.sync_latency());
 }
 
 fn node_stats(e: &mut Exposition, i: &NodeStats) {
@@ -223,9 +220,7 @@ fn operations(e: &mut Exposition, traffic: &Traffic) {
             e.count("kvnode_operations_total", &[kind.name(), outcome.name()], count(kind, outcome));
         }
         let latency = all.latency.get(&kind).cloned().unwrap_or_default();
-        let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS_SECONDS.into_iter().zip(latency.buckets).collect();
-        let name = "kvnode_operation_duration_seconds";
-        e.histogram(name, &[kind.name()], &buckets, latency.overflow, latency.sum_seconds);
+        e.histogram("kvnode_operation_duration_seconds", &[kind.name()], latency);
     }
     for reason in ABORT_REASONS {
         e.count("kvnode_aborts_total", &[reason], all.aborts.get(reason).copied().unwrap_or(0));
@@ -264,12 +259,7 @@ fn peers(e: &mut Exposition, traffic: &Traffic) {
     }
     let received = traffic.received_bytes.load(Ordering::Relaxed);
     e.count("kvnode_peer_received_bytes_total", &[], received);
-    let (exported, dropped) = traffic.spans.counts();
-    e.count("kvnode_trace_spans_total", &["exported"], exported);
-    e.count("kvnode_trace_spans_total", &["dropped"], dropped);
-}
-
-/// Resident memory, if the operating system reports it.
-pub fn resident_bytes() -> Option<u64> {
-    platform::resident_bytes()
+    for (outcome, count) in [("exported", &traffic.spans_exported), ("dropped", &traffic.spans_dropped)] {
+        e.count("kvnode_trace_spans_total", &[outcome], count.load(Ordering::Relaxed));
+    }
 }

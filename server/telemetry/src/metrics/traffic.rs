@@ -83,8 +83,8 @@ pub enum LookupOutcome {
 pub(super) const LOOKUP_OUTCOMES: [&str; 3] = ["current", "stale", "failed"];
 pub(super) const ABORT_REASONS: [&str; 8] =
     ["exists", "not_found", "version", "value", "type", "size", "locked", "conflict"];
-pub(super) const FAILURE_REASONS: [&str; 7] =
-    ["not_ready", "unavailable", "busy", "full", "too_long", "wrong_keys", "unknown"];
+pub(super) const FAILURE_REASONS: [&str; 8] =
+    ["not_ready", "unavailable", "busy", "full", "quota", "too_long", "wrong_keys", "unknown"];
 pub(super) const MEMBER_EVENTS: [&str; 4] = ["up", "suspected", "dead", "left"];
 
 fn abort_reason(r: &ChangeRefusal) -> &'static str {
@@ -197,30 +197,6 @@ impl PerKind {
     }
 }
 
-/// Counts of exported and dropped trace spans.
-#[derive(Debug, Default)]
-pub struct SpanCounts {
-    exported: AtomicU64,
-    dropped: AtomicU64,
-}
-
-impl SpanCounts {
-    /// Records that the collector accepted `n` spans.
-    pub(crate) fn exported(&self, n: u64) {
-        self.exported.fetch_add(n, Ordering::Relaxed);
-    }
-
-    /// Records that `n` spans were dropped.
-    pub fn dropped(&self, n: u64) {
-        self.dropped.fetch_add(n, Ordering::Relaxed);
-    }
-
-    /// The exported and dropped counts, in that order.
-    pub fn counts(&self) -> (u64, u64) {
-        (self.exported.load(Ordering::Relaxed), self.dropped.load(Ordering::Relaxed))
-    }
-}
-
 /// All counters between the sockets and the core, shared by their writers and readers.
 #[derive(Debug, Default)]
 pub struct Traffic {
@@ -236,8 +212,8 @@ pub struct Traffic {
     pub(super) dns_lookups: [AtomicU64; LOOKUP_OUTCOMES.len()],
     /// Runs of health checks that succeeded, and that failed.
     pub(super) health_checks: [AtomicU64; 2],
-    /// Counts of exported and dropped trace spans.
-    pub spans: SpanCounts,
+    pub(crate) spans_exported: AtomicU64,
+    pub(crate) spans_dropped: AtomicU64,
     sent_bytes_taken: AtomicU64,
 }
 
@@ -261,6 +237,12 @@ impl Traffic {
     /// Records a run of a service's health check.
     pub fn record_health_check(&self, has_failed: bool) {
         self.health_checks[usize::from(has_failed)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records how many trace spans the collector has accepted, and how many were dropped.
+    pub(crate) fn record_spans(&self, exported: u64, dropped: u64) {
+        self.spans_exported.fetch_add(exported, Ordering::Relaxed);
+        self.spans_dropped.fetch_add(dropped, Ordering::Relaxed);
     }
 
     /// Records a completed operation.

@@ -135,14 +135,12 @@ impl Exporter {
             Ok(Ok(done)) => {
                 let refused = done.into_inner().partial_success.map_or(0, |p| p.rejected_spans);
                 let refused = u64::try_from(refused).unwrap_or(0).min(count);
-                self.traffic.spans.exported(count - refused);
-                self.traffic.spans.dropped(refused);
-                return;
+                return self.traffic.record_spans(count - refused, refused);
             }
             Ok(Err(status)) => status.to_string(),
             Err(_) => format!("no response within {CALL_TIMEOUT:?}"),
         };
-        self.traffic.spans.dropped(count);
+        self.traffic.record_spans(0, count);
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
             let fix = "check --otlp-endpoint; operations are not affected";
