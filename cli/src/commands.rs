@@ -120,7 +120,7 @@ pub(super) enum Command {
     Certs(certs::Certs),
     /// Exit 0 if the node on this machine is ready, otherwise 1
     Healthcheck(healthcheck::Healthcheck),
-    /// Manage users, tokens and permissions in the users file
+    #[command(about = "Manage users, tokens and permissions")]
     User(user::User),
     /// Inspect the server configuration
     Config(config::Config),
@@ -148,7 +148,7 @@ impl Command {
         let Invocation { target, env, format, commit, definition } = invocation;
         let output = match self {
             Command::Config(c) => c.run()?,
-            Command::User(c) => c.run(env)?,
+            Command::User(c) => c.run(target, env)?,
             Command::Completions(c) => c.run(&mut definition()),
             Command::Version => version::run(commit),
             Command::Certs(c) => c.run()?,

@@ -29,6 +29,7 @@ mod stale;
 #[doc(hidden)]
 pub mod transfer;
 mod usage_error;
+mod user_change;
 mod value_types;
 
 use arguments::Cli;

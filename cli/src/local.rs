@@ -58,7 +58,9 @@ impl ClientOptions {
         }
         // A node keeps using the last valid version of a broken users file, and may accept its certificate instead.
         let users = settings.users.and_then(|path| UsersFile::read(&directory.join(path)).ok());
-        self.token = self.token.or(users.map(|file| file.nodes).filter(|token| !token.is_empty()));
+        let of_root = || Some(auth::nodes_token_of(&settings.root_token.as_ref()?.token(&directory).ok()?));
+        self.token =
+            self.token.or(users.map(|file| file.nodes).filter(|token| !token.is_empty())).or_else(of_root);
         Ok(self)
     }
 }

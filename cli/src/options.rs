@@ -45,11 +45,12 @@ pub(super) struct ClientOptions {
     /// Authentication token issued by 'kvnode user' [env: KVNODE_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Client")]
     pub(super) token: Option<String>,
-    /// Read the token from a file, such as a mounted secret [env: KVNODE_TOKEN_FILE]
+    /// Read the token from a file, such as a mounted secret, and again when it
+    /// changes [env: KVNODE_TOKEN_FILE]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Client")]
     token_file: Option<PathBuf>,
     /// Connect to this container's node, or to the node with this process ID,
-    /// using the address, certificate and users file from its own settings
+    /// using the address, certificate and credentials from its own settings
     #[arg(long, global = true, value_name = "PID", require_equals = true, help_heading = "Client")]
     pub(super) local: Option<Option<u32>>,
     /// The CA certificate, client certificate and key.
@@ -143,8 +144,9 @@ impl ClientOptions {
             self.token = env_value(env, "KVNODE_TOKEN").map(str::to_owned);
             self.token_file = env_value(env, "KVNODE_TOKEN_FILE").map(PathBuf::from);
         }
-        if let (None, Some(path)) = (&self.token, &self.token_file) {
-            self.token = Some(read_token(path)?);
+        match (&self.token, &self.token_file) {
+            (None, Some(path)) => self.token = Some(read_token(path)?),
+            _ => self.token_file = None,
         }
         self.token = self.token.take().map(|t| trimmed(&t).to_owned()).filter(|t| !t.is_empty());
         Ok(())
@@ -154,10 +156,16 @@ impl ClientOptions {
     pub(super) fn client<E: Into<String>>(&self, endpoints: impl IntoIterator<Item = E>) -> client::Builder {
         let builder = client::Client::builder(endpoints).deadline(self.timeout()).files(self.files.clone());
         let builder = self.adapt_to_local(builder).wait_for_transfers(self.timeout.is_none());
-        match &self.token {
-            Some(token) => builder.token(token.clone()),
-            None => builder,
+        match (&self.token, &self.token_file) {
+            (Some(token), Some(path)) => builder.token(token.clone()).token_file(path),
+            (Some(token), None) => builder.token(token.clone()),
+            (None, _) => builder,
         }
+    }
+
+    /// Uses this token instead of the given one, and of its file.
+    pub(super) fn replace_token(&mut self, token: String) {
+        (self.token, self.token_file) = (Some(token), None);
     }
 
     /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only just been switched to

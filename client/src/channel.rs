@@ -1,8 +1,9 @@
 //! A gRPC channel that adds the `Authorization` header to each call.
 
+use crate::authorization::Authorization;
 use core::task::{Context, Poll};
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, Request, Response};
+use http::{Request, Response};
 use tonic::body::Body;
 use tonic::transport::Error;
 use tower_service::Service;
@@ -11,11 +12,11 @@ use tower_service::Service;
 #[derive(Clone, Debug)]
 pub struct Channel {
     inner: tonic::transport::Channel,
-    authorization: Option<HeaderValue>,
+    authorization: Option<Authorization>,
 }
 
 impl Channel {
-    pub(crate) fn new(inner: tonic::transport::Channel, authorization: Option<HeaderValue>) -> Channel {
+    pub(crate) fn new(inner: tonic::transport::Channel, authorization: Option<Authorization>) -> Channel {
         Channel { inner, authorization }
     }
 }
@@ -31,7 +32,7 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(authorization) = &self.authorization {
-            request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+            request.headers_mut().insert(AUTHORIZATION, authorization.header());
         }
         self.inner.call(request)
     }

@@ -5,11 +5,11 @@
 //! 2. A node keeps its connections for as long as its name has its addresses.
 
 use crate::Builder;
+use crate::authorization::Authorization;
 use crate::connector::{SLOW_STEP_TIMEOUT, STEP_TIMEOUT};
 use crate::error::Error;
 use crate::pool::Node;
 use futures_util::future::{BoxFuture, FutureExt};
-use http::HeaderValue;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
@@ -42,7 +42,7 @@ struct Endpoint {
 }
 
 impl Endpoints {
-    pub(crate) fn new(config: &Builder, authorization: Option<&HeaderValue>) -> Endpoints {
+    pub(crate) fn new(config: &Builder, authorization: Option<&Authorization>) -> Endpoints {
         let endpoint = |text: &String| {
             let any = Arc::new(Node::new(text, config, authorization.cloned()));
             let is_expanded = config.expands_names && any.address.parse::<SocketAddr>().is_err();

@@ -139,6 +139,10 @@ impl Error {
         self.detail().is_some_and(|d| d.is_any_of(&[errors::NO_QUORUM]))
     }
 
+    pub(crate) fn is_unauthenticated(&self) -> bool {
+        self.detail().is_some_and(|detail| detail.is_any_of(&[errors::UNAUTHENTICATED]))
+    }
+
     /// The error for a call that changes nothing, and so has no unknown outcome when its response is missing.
     pub(crate) fn of_read(self) -> Error {
         let unanswered = [errors::OUTCOME_UNKNOWN, errors::CONNECTION_LOST, errors::NODE_LOST];

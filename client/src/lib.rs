@@ -21,6 +21,7 @@
 //! ```
 
 mod attempts;
+mod authorization;
 mod backup;
 mod batch;
 mod calls;
@@ -38,6 +39,7 @@ mod raw;
 mod route;
 mod stale;
 mod transaction;
+mod users;
 
 pub use backup::Backup;
 pub use batch::{Answer, Operation};
@@ -57,11 +59,11 @@ pub use tls::Files;
 pub use transaction::Transaction;
 
 use attempts::{Effect, Failures};
+use authorization::Authorization;
 use connector::{ClientTlsOptions, Scheme};
 use endpoints::Endpoints;
 use error::FailedAttempt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::HeaderValue;
 use link::timeout_moving;
 use parking_lot::RwLock;
 use pool::Node;
@@ -114,6 +116,7 @@ pub struct Builder {
     is_routing: bool,
     pub(crate) security: ClientTlsOptions,
     token: Option<Token>,
+    token_file: Option<PathBuf>,
 }
 
 /// A bearer token, redacted in `Debug` output.
@@ -127,9 +130,15 @@ impl fmt::Debug for Token {
 }
 
 impl Builder {
-    /// Sets the bearer token, created by `kvnode user`, for nodes that have a users file.
+    /// Sets the bearer token, created by `kvnode user`, for nodes that require a login.
     pub fn token(mut self, token: impl Into<String>) -> Builder {
         self.token = Some(Token(token.into()));
+        self
+    }
+
+    /// Takes the token from a file, and reads that again every second and after a refusal, so that the token can be rotated.
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Builder {
+        self.token_file = Some(path.into());
         self
     }
 
@@ -222,10 +231,8 @@ impl Builder {
 
     /// Connects to one of the endpoints.
     pub async fn connect(self) -> Result<Client, Error> {
-        let authorization = self.token.as_ref().map(|t| HeaderValue::try_from(format!("Bearer {}", t.0)));
-        let authorization = authorization.transpose().map_err(|e| Error::CannotConnect {
-            tried: vec![("the token".to_owned(), format!("it cannot be sent: {e}"))],
-        })?;
+        let token = self.token.as_ref().map(|token| token.0.as_str());
+        let authorization = Authorization::new(token, self.token_file.as_deref())?;
         let endpoints = Arc::new(Endpoints::new(&self, authorization.as_ref()));
         Ok(Client(Arc::new(Inner {
             first: endpoints.connect().await?,
@@ -256,7 +263,7 @@ struct Inner {
     cursor: AtomicUsize,
     config: Builder,
     /// The `Authorization` header of each call.
-    authorization: Option<HeaderValue>,
+    authorization: Option<Authorization>,
 }
 
 impl Inner {
@@ -289,6 +296,7 @@ impl Client {
             connections: 1,
             is_routing: true,
             token: None,
+            token_file: None,
             security: ClientTlsOptions::default(),
         }
     }
@@ -325,6 +333,11 @@ impl Client {
     {
         let effect = if is_read { Effect::Read } else { Effect::Write };
         self.run_within(self.attempt_max(key, effect), key, effect, call).await
+    }
+
+    /// Whether a stream has ended with the token that opened it, and the token file may have another by now.
+    pub(crate) fn may_have_new_token(&self, error: &Error) -> bool {
+        error.is_unauthenticated() && self.0.authorization.as_ref().is_some_and(Authorization::follows_file)
     }
 
     /// Like [`Client::run`], for a call with any effect.
@@ -408,7 +421,8 @@ impl Client {
                 }
                 channel => channel,
             };
-            let sent = Instant::now();
+            let rotating = self.0.authorization.as_ref().filter(|token| token.follows_file());
+            let (sent, sent_token) = (Instant::now(), rotating.map(Authorization::header));
             let failed = match channel {
                 Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
                 Ok(channel) => {
@@ -430,6 +444,9 @@ impl Client {
                     }
                 }
             };
+            if failed.error.is_unauthenticated() && rotating.map(Authorization::reread) != sent_token {
+                continue;
+            }
             if failed.is_connection {
                 node.start_cooldown();
             }

@@ -3,12 +3,12 @@
 pub(crate) mod probe;
 
 use crate::Builder;
+use crate::authorization::Authorization;
 use crate::channel::Channel;
 use crate::connector::{self, Connector, LastTlsError, STEP_TIMEOUT, Scheme};
 use crate::error::{Error, FailedAttempt, failed};
 use crate::link::Link;
 use futures_util::future::BoxFuture;
-use http::HeaderValue;
 use parking_lot::Mutex;
 use probe::Probe;
 use std::error::Error as _;
@@ -43,7 +43,7 @@ pub(crate) struct Node {
     connections: usize,
     connect_timeout: Option<Duration>,
     /// The `Authorization` header of each call.
-    authorization: Option<HeaderValue>,
+    authorization: Option<Authorization>,
     connector: Connector,
     /// Changes whenever the node is found to have stalled.
     stalls: watch::Sender<()>,
@@ -56,7 +56,7 @@ pub(crate) struct Node {
 
 impl Node {
     /// Creates an unconnected node for `HOST:PORT`, which may have a scheme.
-    pub(crate) fn new(address: &str, config: &Builder, authorization: Option<HeaderValue>) -> Node {
+    pub(crate) fn new(address: &str, config: &Builder, authorization: Option<Authorization>) -> Node {
         let (scheme, address) = Scheme::of(address, &config.security);
         let connector = Connector {
             security: config.security.clone(),
@@ -92,7 +92,7 @@ impl Node {
         connector: Connector,
         connections: usize,
         connect_timeout: Option<Duration>,
-        authorization: Option<HeaderValue>,
+        authorization: Option<Authorization>,
     ) -> Node {
         Node {
             address,

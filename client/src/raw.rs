@@ -27,6 +27,7 @@ macro_rules! unary {
         }
     };
 }
+pub(crate) use unary;
 
 impl Client {
     /// Makes any gRPC call that is safe to repeat, with this client's TLS, failover and deadline. An attempt is abandoned after

@@ -16,11 +16,12 @@ spec:
             - { name: KVNODE_CA_FILE, value: /secrets/ca.pem }
             - { name: KVNODE_CERT_FILE, value: /secrets/node.pem }
             - { name: KVNODE_KEY_FILE, value: /secrets/node-key.pem }
-            - { name: KVNODE_USERS, value: /secrets/users.toml }
+            # For a users file instead: KVNODE_USERS.
+            - { name: KVNODE_ROOT_TOKEN_FILE, value: /secrets/root.token }
             # `mutual` also requires client certificates.
             - { name: KVNODE_TLS, value: required }
-            # For `kubectl exec`: `leave`, `remove` and `upgrade finish` need the permission --administer.
-            - { name: KVNODE_TOKEN_FILE, value: /secrets/token }
+            # For `kubectl exec`: commands run as root.
+            - { name: KVNODE_TOKEN_FILE, value: /secrets/root.token }
           # The whole secret, without subPath, so that the node sees updates.
           volumeMounts:
             - { name: secrets, mountPath: /secrets, readOnly: true }

@@ -9,15 +9,15 @@ services:
       KVNODE_CA_FILE: /run/secrets/ca.pem
       KVNODE_CERT_FILE: /run/secrets/node.pem
       KVNODE_KEY_FILE: /run/secrets/node-key.pem
-      KVNODE_USERS: /run/secrets/users.toml
+      KVNODE_ROOT_TOKEN_FILE: /run/secrets/root.token
     secrets:
       - { source: ca, target: ca.pem }
       - { source: cert, target: node.pem }
       - { source: key, target: node-key.pem, uid: "65532", mode: 0400 }
-      - { source: users, target: users.toml, uid: "65532", mode: 0400 }
+      - { source: root, target: root.token, uid: "65532", mode: 0400 }
 
 secrets:
   ca: { name: "kvnode-ca-${SECRETS_VERSION:-1}", file: "${SECRETS:?the directory with the files}/ca.pem" }
   cert: { name: "kvnode-cert-${SECRETS_VERSION:-1}", file: "${SECRETS}/node.pem" }
   key: { name: "kvnode-key-${SECRETS_VERSION:-1}", file: "${SECRETS}/node-key.pem" }
-  users: { name: "kvnode-users-${SECRETS_VERSION:-1}", file: "${SECRETS}/users.toml" }
+  root: { name: "kvnode-root-${SECRETS_VERSION:-1}", file: "${SECRETS}/root.token" }

@@ -198,6 +198,7 @@ impl NodeProcess {
         })
         .map_err(internal)?;
         let mut tasks = JoinSet::new();
+        tasks.spawn(service::users::follow(api.clone()));
         if let Some(dns) = dns {
             let discovery = settings.discovery.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns.run(api, discovery)));

@@ -20,9 +20,9 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Reads the users file and the Erlang cookie.
+    /// Reads the users file, the root token and the Erlang cookie.
     pub fn new(settings: Settings) -> Result<Setup, Diagnostic> {
-        let access = Arc::new(AccessControl::new(&settings.http_names, settings.users.as_deref())?);
+        let access = Arc::new(AccessControl::new(&settings)?);
         let cookie = |erlang: &ErlangSettings| {
             access.caller_named(erlang.user.as_deref())?;
             erlang.cookie()

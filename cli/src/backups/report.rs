@@ -1,6 +1,8 @@
 //! The progress bars and results of `backup` and `restore`.
 
 use crate::output::{Format, Output, rows, size_phrase};
+use auth::ring_users::{Record, RingUser, Role};
+use backup::ring_records::INDEX_PREFIX;
 use backup::{Counts, Summary};
 use errors::{abbreviate, count_text, key_text};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -82,6 +84,12 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     if summary.has_more_collections || summary.collections.len() > COLLECTIONS_SHOWN {
         fields.push(("collection", "and others; -o json lists up to 1000".to_owned()));
     }
+    let [users, roles, indexes] =
+        [RingUser::PREFIX.as_bytes(), Role::PREFIX.as_bytes(), INDEX_PREFIX].map(|p| summary.ring_records(p));
+    if users + roles + indexes > 0 {
+        let counts = [(users, "user"), (roles, "role"), (indexes, "index definition")];
+        fields.push(("also", counts.map(|(count, noun)| count_text(count, noun)).join(", ")));
+    }
     fields.push(("versions", format!("up to {}", summary.version_max)));
     fields.push(("size", size_phrase(summary.file_bytes)));
     fields.push(("sha256", sha256.clone()));
@@ -93,7 +101,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         "file": path.to_string_lossy(), "kind": if header.is_some() { "backup" } else { "etcd_snapshot" },
         "format": summary.format, "time": time, "ring": ring, "release": header.map(|h| &h.release),
         "keys": keys, "collection_keys": collection_keys, "leases": leases, "quotas": quotas,
-        "only_collection": only,
+        "only_collection": only, "users": users, "roles": roles, "indexes": indexes,
         "collections": collections, "collections_complete": !summary.has_more_collections,
         "version_max": summary.version_max, "bytes": summary.file_bytes, "sha256": sha256,
     });

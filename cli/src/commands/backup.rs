@@ -100,6 +100,7 @@ async fn to_file(
     format: Format,
 ) -> Result<Output, Diagnostic> {
     let client = target.connect().await?;
+    let abandoned = destination.remove_abandoned();
     let attempts = async {
         let mut retry = Retry::new(format);
         loop {
@@ -120,6 +121,9 @@ async fn to_file(
         saved = attempts => saved?,
     };
     let mut output = finish(&client, &path, &summary, &format!("saved {}", path.display())).await;
+    output
+        .notes
+        .extend(abandoned.iter().map(|name| format!("deleted {name}, which an interrupted backup had left")));
     if let (Some(keep), Some(header)) = (keep, &summary.header) {
         let retention::Pruned { deleted, foreign } = retention::prune(&path, header, keep)?;
         output.notes.extend(deleted.iter().map(|name| format!("deleted {name}")));

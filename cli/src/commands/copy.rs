@@ -228,7 +228,9 @@ impl Copy {
             return self.etcd.run(&self.from, &self.to, self.overwrite, target, shows_progress).await;
         }
         let mut read = target.clone();
-        read.token = self.from_token.clone().or(read.token);
+        if let Some(token) = self.from_token.clone() {
+            read.replace_token(token);
+        }
         let (from, to) = (connect(&self.from, &read).await?, connect(&self.to, target).await?);
         let rings = (ring_of(&from, "from").await?, ring_of(&to, "to").await?);
         if rings.0 == rings.1 {

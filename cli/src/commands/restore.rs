@@ -7,6 +7,7 @@
 mod collection;
 mod load;
 mod ring;
+mod ring_records;
 
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
@@ -54,7 +55,14 @@ pub(crate) struct Restore {
     /// Replace the collection even if it has keys or leases
     #[arg(long)]
     overwrite: bool,
-    /// With --overwrite: do not ask on a terminal
+    /// Also restore the users and roles, last. That revives the tokens that were
+    /// revoked after the backup
+    #[arg(long, conflicts_with_all = ["collection", "new_name", "overwrite"])]
+    with_users: bool,
+    /// Restore only the users and roles, into a ring that may be serving
+    #[arg(long, conflicts_with_all = ["with_users", "above", "collection", "new_name", "overwrite"])]
+    only_users: bool,
+    /// With --overwrite or --only-users: do not ask on a terminal
     #[arg(long)]
     yes: bool,
 }
@@ -97,7 +105,9 @@ impl Restore {
         }
         let job =
             Job { flags: &self, file: source, summary, client: target.connect().await?, target, format };
+        job.check_users().await?;
         match selected {
+            _ if self.only_users => job.restore_only_users().await,
             Some(name) => job.restore_from_backup(name).await,
             None if header.is_none() => job.restore_snapshot().await,
             None => job.restore_ring().await,

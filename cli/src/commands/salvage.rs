@@ -72,12 +72,16 @@ impl Salvage {
             "intervals_failed": r.intervals_failed,
             "keys": r.keys,
             "lineage": r.lineage,
+            "affects_users": r.affects_users,
             "node": node.id(),
             "absent": status::nodes(&r.absent),
         });
         let text = format!("{summary}\n{}", columns(&table));
         let is_open = r.intervals_failed > 0 || r.intervals > 0 && !r.executed;
         let exit = if is_open { Exit::Findings } else { Exit::Done };
-        Ok(Output { exit, has_changed: r.executed, ..Output::new(text, json, table) })
+        let warning = "the ring's users and index definitions are in one of these partitions, so a salvage can revive revoked tokens \
+                       and lose users; check 'kvnode user list' afterwards, and see 'kvnode restore --only-users'";
+        let warnings = Vec::from_iter(r.affects_users.then(|| warning.to_owned()));
+        Ok(Output { exit, warnings, has_changed: r.executed, ..Output::new(text, json, table) })
     }
 }

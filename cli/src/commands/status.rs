@@ -68,6 +68,9 @@ fn plain(s: &v1::StatusResponse) -> String {
     }));
     lines.extend(findings);
     lines.extend(health::notes(s).iter().filter(|_| outage.is_none()).map(|note| format!("note: {note}")));
+    if s.last_backup_age_seconds.is_none() && s.keys > 0 && outage.is_none() && !is_piped() {
+        lines.push("note: no backup is known; see 'kvnode backup --help'".to_owned());
+    }
     lines.join("\n")
 }
 
@@ -150,6 +153,15 @@ impl Status {
                 memory.classes.iter().map(|c| vec![format!("memory_{}", c.name), c.bytes.to_string()]),
             );
         }
+        let optional = [
+            (
+                "certificate_expires_seconds",
+                s.certificates.and_then(|c| c.node_seconds).map(|at| at.to_string()),
+            ),
+            ("last_backup_age_seconds", s.last_backup_age_seconds.map(|age| age.to_string())),
+            ("failing_instances", s.failing_services.as_ref().map(|f| f.instances.to_string())),
+        ];
+        table.extend(optional.into_iter().filter_map(|(name, value)| Some(vec![name.to_owned(), value?])));
         table.push(vec!["severity".to_owned(), health::severity(&s).name().to_owned()]);
         table.extend(health::outage(&s).map(|outage| vec!["outage".to_owned(), outage.summary]));
         table.extend(s.findings.iter().map(|f| vec!["finding".to_owned(), f.clone()]));

@@ -172,6 +172,7 @@ impl Watch {
                     self.stream = None;
                     if let Err(failed) = ended.map_err(|status| failed(&status, &node.address, true))
                         && !failed.is_safe_to_retry
+                        && !self.collection.client.may_have_new_token(&failed.error)
                     {
                         return Err(failed.error);
                     }

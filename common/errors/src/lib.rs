@@ -254,6 +254,10 @@ catalogue! {
     UNAUTHENTICATED reason NOT_KNOWN = "KV-ACC-002", Unauthenticated, 401, Auth, NotDone;
     /// The user lacks the required permission.
     PERMISSION_DENIED reason RIGHT_MISSING = "KV-ACC-003", PermissionDenied, 403, Auth, NotDone;
+    /// Users cannot be managed at a node that requires no login.
+    LOGIN_NOT_REQUIRED = "KV-ACC-004", FailedPrecondition, 409, Condition, NotDone;
+    /// The ring has no user or role of this name.
+    USER_NOT_FOUND = "KV-ACC-005", NotFound, 404, NotFound, NotDone;
     /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
     /// The memory budget for in-flight requests is exhausted.

@@ -166,7 +166,7 @@ pub fn health_summary(s: &v1::StatusResponse) -> String {
     )
 }
 
-/// Informational notes that need no action, one sentence each.
+/// Notes on what is no problem of the ring, one sentence each.
 pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
     let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
     let who = || count_text(s.members_lost, "member");
@@ -191,7 +191,24 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
     let zones = s.zones.as_ref().and_then(|z| {
         Some(format!("the ring can lose {} of {}", z.tolerated_failures?, count_text(z.count, "zone")))
     });
-    zones.into_iter().chain(replaced).chain(upgrade).chain(unzoned).collect()
+    let failing = s.failing_services.as_ref().filter(|f| f.instances > 0).map(|f| {
+        let (instances, services) = (count_text(f.instances, "instance"), count_text(f.services, "service"));
+        let more =
+            if f.names.len() < usize::try_from(f.services).unwrap_or(usize::MAX) { ", ..." } else { "" };
+        let names =
+            if f.names.is_empty() { String::new() } else { format!(" ({}{more})", f.names.join(", ")) };
+        format!("health checks fail for {instances} of {services}{names}; 'kvnode services --all' shows them")
+    });
+    let backup =
+        s.last_backup_age_seconds.map(|age_s| format!("the last backup was {} ago", age_text(age_s)));
+    zones.into_iter().chain(replaced).chain(upgrade).chain(unzoned).chain(failing).chain(backup).collect()
+}
+
+/// A time span in its largest unit of which it has at least two, such as "23 hours".
+pub fn age_text(seconds: u64) -> String {
+    let mut units = [(86_400, "day"), (3600, "hour"), (60, "minute")].into_iter();
+    let (length, unit) = units.find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "second"));
+    count_text(seconds / length, unit)
 }
 
 #[cfg(test)]

@@ -152,6 +152,9 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "leases": s.leases, "lineage": s.lineage, "access": s.access,
         "memory": s.memory.as_ref().map(memory), "findings": s.findings, "notes": notes(s), "durability": durability(s),
         "zones": s.zones.as_ref().map(zones), "availability": s.availability.as_ref().map(availability),
+        "certificates": s.certificates.map(|c| json!({ "expires_seconds": c.node_seconds, "authority_expires_seconds": c.authority_seconds })),
+        "last_backup_age_seconds": s.last_backup_age_seconds,
+        "failing_services": s.failing_services.as_ref().map(|f| json!({ "services": f.services, "instances": f.instances, "names": f.names })),
     })
 }
 

@@ -1,6 +1,7 @@
 //! The etcd API over gRPC, against rings of real processes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod auth;
 mod key_spaces;
 mod large;
 mod leader;

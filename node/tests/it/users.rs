@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod collections;
+mod files;
 mod grants;
+mod in_ring;
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, kvnode, wait};
@@ -249,7 +251,7 @@ fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
 #[test]
 fn statistics_name_only_the_keys_that_the_caller_may_read() {
     let ring = NodeWithUsers::start();
-    let watcher = ring.user(&["add", "watcher", "--read", "public/", "--watch"]).1;
+    let watcher = ring.add_user(&["watcher", "--read", "public/", "--watch"]);
     for keys in [["put public/1 v", "put public/2 v"], ["put public/1 v", "put hidden v"]] {
         assert_eq!(ring.client(&ring.root, &[&["txn"], &keys[..]].concat()).0, Some(0));
     }
@@ -272,7 +274,7 @@ fn statistics_name_only_the_keys_that_the_caller_may_read() {
 #[test]
 fn permission_to_read_all_keys_is_enough_for_an_export() {
     let ring = NodeWithUsers::start();
-    let reader = ring.user(&["add", "reader", "--read", ""]).1;
+    let reader = ring.add_user(&["reader", "--read", ""]);
     assert_eq!(ring.client(&ring.root, &["put", "plain", "v"]).0, Some(0));
     assert_eq!(ring.client(&ring.root, &["put", "job", "v", "--collection", "jobs"]).0, Some(0));
     wait("the user is known", || ring.client(&reader, &["get", "plain"]).0 == Some(0));

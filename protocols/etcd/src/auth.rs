@@ -1,14 +1,23 @@
-//! `etcdserverpb.Auth`. Users come from the node's users file, and a user's token is its password.
+//! `etcdserverpb.Auth`, as a view of the ring's users and roles. A token also works as its user's password.
 //!
-//! Without that file, `Authenticate` reports that authentication is not enabled, and clients continue without
-//! it. Users cannot be managed through this API, and there are no roles.
+//! At a node that requires no login, `Authenticate` reports that authentication is not enabled, and clients continue without it.
+//! Local users are shown, and cannot be changed. A role's permissions are those in the key space of the call.
 
-use super::errors::not_implemented;
+mod permissions;
+
+use super::errors::{BUSY, DENIED, unless_not_loaded};
 use super::{Etcd, RpcResult};
+use ::auth::Permission;
+use ::auth::grant::Grant;
+use ::auth::password::Password;
+use ::auth::ring_users::{ROOT, RingUser, Role};
+use ::auth::users_file::UserEntry;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, HeaderValue};
+use proto::error::ApiError;
+use proto::etcd::etcdserverpb::ResponseHeader;
 use proto::etcd::etcdserverpb::auth_server::Auth;
 use proto::etcd::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
@@ -21,19 +30,146 @@ use proto::etcd::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse,
     AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse,
 };
+use service::users::{LoginError, UserChanges, UserRecords};
+use std::collections::{BTreeMap, BTreeSet};
 use tonic::{Request, Response, Status, async_trait};
 
 const FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+const USER_NOT_FOUND: &str = "etcdserver: user name not found";
+const USER_EXISTS: &str = "etcdserver: user name already exists";
+const USER_EMPTY: &str = "etcdserver: user name is empty";
+const ROLE_NOT_FOUND: &str = "etcdserver: role name not found";
+const ROLE_EXISTS: &str = "etcdserver: role name already exists";
+const ROLE_EMPTY: &str = "etcdserver: role name is empty";
+const ROLE_NOT_GRANTED: &str = "etcdserver: role is not granted to the user";
+const PERMISSION_NOT_GIVEN: &str = "etcdserver: permission not given";
+const PERMISSION_NOT_GRANTED: &str = "etcdserver: permission is not granted to the role";
+const INVALID_MANAGEMENT: &str = "etcdserver: invalid auth management";
+
+type Header = Option<ResponseHeader>;
+
+fn of_user(name: &str, user: Option<RingUser>) -> UserChanges {
+    UserChanges { users: BTreeMap::from([(name.to_owned(), user)]), ..UserChanges::default() }
+}
+
+fn of_role(name: &str, role: Option<Role>) -> UserChanges {
+    UserChanges { roles: BTreeMap::from([(name.to_owned(), role)]), ..UserChanges::default() }
+}
+
+impl Etcd {
+    fn key_space_name(&self) -> String {
+        String::from_utf8_lossy(self.collection.as_bytes()).into_owned()
+    }
+
+    fn check_manager(&self, what: &'static str) -> Result<(), Status> {
+        self.api.authorize_user_management(what).map_err(|report| match report.code {
+            code if code == ::errors::LOGIN_NOT_REQUIRED => Status::failed_precondition(format!(
+                "{NOT_ENABLED}: start every node with --root-token-file FILE"
+            )),
+            _ => Status::permission_denied(DENIED),
+        })
+    }
+
+    /// etcd's API cannot say that a change has missed some nodes, so the log does.
+    async fn change_records(
+        &self,
+        what: &'static str,
+        edit: impl Fn(&UserRecords) -> Result<UserChanges, Status>,
+    ) -> Result<Header, Status> {
+        let caller = self.api.handle().caller();
+        if !(caller.is_user()
+            && caller.may(Permission::Write(&[]))
+            && caller.may(Permission::Administer(what)))
+        {
+            self.check_manager(what)?;
+        }
+        let applied = self.api.change_users(what, edit).await?;
+        let nodes = [applied.unconfirmed, applied.without_login, applied.shadowing].concat().join(", ");
+        if !nodes.is_empty() {
+            tracing::warn!(what, nodes, "a change of users is stored, but may not be in force at some nodes");
+        }
+        self.header(0).await
+    }
+
+    /// Changes or removes a user of the ring.
+    async fn change_user(
+        &self,
+        what: &'static str,
+        name: &str,
+        edit: impl Fn(&UserRecords, RingUser) -> Result<Option<RingUser>, Status>,
+    ) -> Result<Header, Status> {
+        let change = |records: &UserRecords| {
+            if self.api.info().access.is_local(name) {
+                let cause = "the user comes from this node's users file or root token";
+                return Err(Status::failed_precondition(format!("{INVALID_MANAGEMENT}: {cause}")));
+            }
+            let user = records.get(name).ok_or_else(|| Status::failed_precondition(USER_NOT_FOUND))?;
+            Ok(of_user(name, edit(records, user)?))
+        };
+        self.change_records(what, change).await
+    }
+
+    async fn change_grants(
+        &self,
+        what: &'static str,
+        name: &str,
+        edit: impl Fn(&mut Vec<Grant>) -> Result<(), Status>,
+    ) -> Result<Header, Status> {
+        let change = |records: &UserRecords| {
+            if name == ROOT {
+                return Err(Status::invalid_argument(INVALID_MANAGEMENT));
+            }
+            let mut role: Role =
+                records.get(name).ok_or_else(|| Status::failed_precondition(ROLE_NOT_FOUND))?;
+            let mut grants = role.permissions.grants();
+            edit(&mut grants)?;
+            role.permissions.set_grants(&grants);
+            Ok(of_role(name, Some(role)))
+        };
+        self.change_records(what, change).await
+    }
+
+    /// An empty password is none.
+    async fn new_password(&self, password: String, hashed: &str) -> Result<Option<Password>, Status> {
+        self.check_manager("hash a password")?;
+        if !hashed.is_empty() {
+            return Err(Status::invalid_argument("kvnode takes no hashedPassword: send the password"));
+        } else if password.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(self.api.hash_password(password).await.map_err(ApiError::from)?))
+    }
+
+    /// The roles of a user. A local user with every permission has the role `root`.
+    fn roles_of(&self, records: &UserRecords, name: &str) -> Option<Vec<String>> {
+        let Ok(local) = self.api.info().access.caller_named(Some(name)) else {
+            let mut roles = records.get::<RingUser>(name)?.roles;
+            roles.sort();
+            return Some(roles);
+        };
+        let is_root = local.may(Permission::Write(&[])) && local.may(Permission::Administer(""));
+        Some(Vec::from_iter(is_root.then(|| ROOT.to_owned())))
+    }
+
+    /// The name of the user who calls.
+    fn own_name(&self) -> Option<&str> {
+        let caller = self.api.handle().caller();
+        caller.is_user().then(|| caller.name())
+    }
+}
 
 #[async_trait]
 impl Auth for Etcd {
     async fn auth_enable(&self, _: Request<AuthEnableRequest>) -> RpcResult<AuthEnableResponse> {
-        not_implemented("AuthEnable")
+        self.check_manager("enable authentication")?;
+        Ok(Response::new(AuthEnableResponse { header: self.header(0).await? }))
     }
 
     async fn auth_disable(&self, _: Request<AuthDisableRequest>) -> RpcResult<AuthDisableResponse> {
-        not_implemented("AuthDisable")
+        self.check_manager("disable authentication")?;
+        let cause = "each node's own settings turn authentication on; restart the nodes without --root-token-file and --users";
+        Err(Status::failed_precondition(format!("{INVALID_MANAGEMENT}: {cause}")))
     }
 
     async fn auth_status(&self, _: Request<AuthStatusRequest>) -> RpcResult<AuthStatusResponse> {
@@ -53,74 +189,202 @@ impl Auth for Etcd {
         }
         let basic = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
         let headers = HeaderMap::from_iter(HeaderValue::from_str(&basic).map(|basic| (AUTHORIZATION, basic)));
-        access.authenticate(&headers, &Extensions::new()).map_err(|_| Status::invalid_argument(FAILED))?;
-        Ok(Response::new(AuthenticateResponse { header: self.header(0).await?, token: password }))
+        let token = match access.authenticate(&headers, &Extensions::new()) {
+            Ok(_) => password,
+            Err(report) => self.api.log_in(name, password).await.map_err(|error| match error {
+                LoginError::Wrong => unless_not_loaded(&report, Status::invalid_argument(FAILED)),
+                LoginError::TooMany => Status::resource_exhausted(BUSY),
+            })?,
+        };
+        Ok(Response::new(AuthenticateResponse { header: self.header(0).await?, token }))
     }
 
-    async fn user_add(&self, _: Request<AuthUserAddRequest>) -> RpcResult<AuthUserAddResponse> {
-        not_implemented("UserAdd")
+    async fn user_add(&self, r: Request<AuthUserAddRequest>) -> RpcResult<AuthUserAddResponse> {
+        let AuthUserAddRequest { name, password, options, hashed_password } = r.into_inner();
+        let password =
+            if options.is_some_and(|options| options.no_password) { String::new() } else { password };
+        let password = self.new_password(password, &hashed_password).await?;
+        // As in etcd, a client certificate with the user's name logs it in.
+        let user = RingUser {
+            password,
+            ..UserEntry { certificates: vec![name.clone()], ..UserEntry::default() }.into()
+        };
+        let add = |records: &UserRecords| match self.roles_of(records, &name) {
+            _ if name.is_empty() => Err(Status::invalid_argument(USER_EMPTY)),
+            Some(_) => Err(Status::failed_precondition(USER_EXISTS)),
+            None => Ok(of_user(&name, Some(user.clone()))),
+        };
+        Ok(Response::new(AuthUserAddResponse { header: self.change_records("add a user", add).await? }))
     }
 
-    async fn user_get(&self, _: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
-        not_implemented("UserGet")
+    async fn user_get(&self, r: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
+        let name = &r.get_ref().name;
+        if self.own_name() != Some(name) {
+            self.check_manager("list users")?;
+        }
+        let roles = self.roles_of(&self.api.user_records().await?, name);
+        let roles = roles.ok_or_else(|| Status::failed_precondition(USER_NOT_FOUND))?;
+        Ok(Response::new(AuthUserGetResponse { header: self.header(0).await?, roles }))
     }
 
     async fn user_list(&self, _: Request<AuthUserListRequest>) -> RpcResult<AuthUserListResponse> {
-        not_implemented("UserList")
+        self.check_manager("list users")?;
+        let mut users = BTreeSet::from_iter(self.api.info().access.local_names());
+        users.extend(self.api.user_records().await?.names::<RingUser>().map(str::to_owned));
+        Ok(Response::new(AuthUserListResponse {
+            header: self.header(0).await?,
+            users: Vec::from_iter(users),
+        }))
     }
 
-    async fn user_delete(&self, _: Request<AuthUserDeleteRequest>) -> RpcResult<AuthUserDeleteResponse> {
-        not_implemented("UserDelete")
+    async fn user_delete(&self, r: Request<AuthUserDeleteRequest>) -> RpcResult<AuthUserDeleteResponse> {
+        let header = self.change_user("remove a user", &r.get_ref().name, |_, _| Ok(None)).await?;
+        Ok(Response::new(AuthUserDeleteResponse { header }))
     }
 
     async fn user_change_password(
         &self,
-        _: Request<AuthUserChangePasswordRequest>,
+        r: Request<AuthUserChangePasswordRequest>,
     ) -> RpcResult<AuthUserChangePasswordResponse> {
-        not_implemented("UserChangePassword")
+        let AuthUserChangePasswordRequest { name, password, hashed_password } = r.into_inner();
+        let password = self.new_password(password, &hashed_password).await?;
+        let set = |_: &UserRecords, user| Ok(Some(RingUser { password: password.clone(), ..user }));
+        Ok(Response::new(AuthUserChangePasswordResponse {
+            header: self.change_user("change a password", &name, set).await?,
+        }))
     }
 
     async fn user_grant_role(
         &self,
-        _: Request<AuthUserGrantRoleRequest>,
+        r: Request<AuthUserGrantRoleRequest>,
     ) -> RpcResult<AuthUserGrantRoleResponse> {
-        not_implemented("UserGrantRole")
+        let AuthUserGrantRoleRequest { user: name, role } = r.into_inner();
+        // Scripts that set up etcd grant root its role, which it has already.
+        if name == ROOT && role == ROOT && self.api.info().access.is_local(ROOT) {
+            self.check_manager("grant a role")?;
+            if self.roles_of(&self.api.user_records().await?, ROOT).is_some_and(|roles| !roles.is_empty()) {
+                return Ok(Response::new(AuthUserGrantRoleResponse { header: self.header(0).await? }));
+            }
+        }
+        let grant = |records: &UserRecords, mut user: RingUser| {
+            if !records.has_role(&role) {
+                return Err(Status::failed_precondition(ROLE_NOT_FOUND));
+            } else if !user.roles.contains(&role) {
+                user.roles.push(role.clone());
+            }
+            Ok(Some(user))
+        };
+        Ok(Response::new(AuthUserGrantRoleResponse {
+            header: self.change_user("grant a role", &name, grant).await?,
+        }))
     }
 
     async fn user_revoke_role(
         &self,
-        _: Request<AuthUserRevokeRoleRequest>,
+        r: Request<AuthUserRevokeRoleRequest>,
     ) -> RpcResult<AuthUserRevokeRoleResponse> {
-        not_implemented("UserRevokeRole")
+        let AuthUserRevokeRoleRequest { name, role } = r.into_inner();
+        let revoke = |_: &UserRecords, mut user: RingUser| {
+            if !user.roles.contains(&role) {
+                return Err(Status::failed_precondition(ROLE_NOT_GRANTED));
+            }
+            user.roles.retain(|granted| *granted != role);
+            Ok(Some(user))
+        };
+        Ok(Response::new(AuthUserRevokeRoleResponse {
+            header: self.change_user("revoke a role", &name, revoke).await?,
+        }))
     }
 
-    async fn role_add(&self, _: Request<AuthRoleAddRequest>) -> RpcResult<AuthRoleAddResponse> {
-        not_implemented("RoleAdd")
+    async fn role_add(&self, r: Request<AuthRoleAddRequest>) -> RpcResult<AuthRoleAddResponse> {
+        let name = &r.get_ref().name;
+        let add = |records: &UserRecords| match records.get::<Role>(name) {
+            _ if name.is_empty() => Err(Status::invalid_argument(ROLE_EMPTY)),
+            Some(_) => Err(Status::failed_precondition(ROLE_EXISTS)),
+            None => Ok(of_role(name, Some(Role::default()))),
+        };
+        Ok(Response::new(AuthRoleAddResponse { header: self.change_records("add a role", add).await? }))
     }
 
-    async fn role_get(&self, _: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
-        not_implemented("RoleGet")
+    async fn role_get(&self, r: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
+        let (name, records) = (&r.get_ref().role, self.api.user_records().await?);
+        if !self
+            .own_name()
+            .and_then(|own| self.roles_of(&records, own))
+            .is_some_and(|roles| roles.contains(name))
+        {
+            self.check_manager("list roles")?;
+        }
+        let permissions = match records.get::<Role>(name) {
+            _ if name == ROOT => UserEntry::with_all_permissions(),
+            role => role.ok_or_else(|| Status::failed_precondition(ROLE_NOT_FOUND))?.permissions,
+        };
+        let key_space = self.key_space_name();
+        let mut perm: Vec<_> =
+            permissions.grants().iter().filter_map(|g| permissions::to_permission(&key_space, g)).collect();
+        perm.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(Response::new(AuthRoleGetResponse { header: self.header(0).await?, perm }))
     }
 
     async fn role_list(&self, _: Request<AuthRoleListRequest>) -> RpcResult<AuthRoleListResponse> {
-        not_implemented("RoleList")
+        self.check_manager("list roles")?;
+        let roles: BTreeSet<_> =
+            self.api.user_records().await?.names::<Role>().chain([ROOT]).map(str::to_owned).collect();
+        Ok(Response::new(AuthRoleListResponse {
+            header: self.header(0).await?,
+            roles: Vec::from_iter(roles),
+        }))
     }
 
-    async fn role_delete(&self, _: Request<AuthRoleDeleteRequest>) -> RpcResult<AuthRoleDeleteResponse> {
-        not_implemented("RoleDelete")
+    async fn role_delete(&self, r: Request<AuthRoleDeleteRequest>) -> RpcResult<AuthRoleDeleteResponse> {
+        let name = &r.get_ref().role;
+        let delete = |records: &UserRecords| match records.has_role(name) {
+            _ if name == ROOT => Err(Status::invalid_argument(INVALID_MANAGEMENT)),
+            true => Ok(of_role(name, None)),
+            false => Err(Status::failed_precondition(ROLE_NOT_FOUND)),
+        };
+        Ok(Response::new(AuthRoleDeleteResponse {
+            header: self.change_records("remove a role", delete).await?,
+        }))
     }
 
     async fn role_grant_permission(
         &self,
-        _: Request<AuthRoleGrantPermissionRequest>,
+        r: Request<AuthRoleGrantPermissionRequest>,
     ) -> RpcResult<AuthRoleGrantPermissionResponse> {
-        not_implemented("RoleGrantPermission")
+        let (AuthRoleGrantPermissionRequest { name, perm }, key_space) =
+            (r.into_inner(), self.key_space_name());
+        let grant = |grants: &mut Vec<Grant>| {
+            let permission = perm.as_ref().ok_or_else(|| Status::invalid_argument(PERMISSION_NOT_GIVEN))?;
+            let new = permissions::to_grant(&key_space, permission)?;
+            // As in etcd, it replaces the permission on the same range.
+            let prefix = permissions::prefix_of(&permission.key, &permission.range_end).unwrap_or_default();
+            grants.retain(|old| !permissions::is_for(old, &key_space, prefix));
+            grants.push(new);
+            Ok(())
+        };
+        Ok(Response::new(AuthRoleGrantPermissionResponse {
+            header: self.change_grants("grant a permission", &name, grant).await?,
+        }))
     }
 
     async fn role_revoke_permission(
         &self,
-        _: Request<AuthRoleRevokePermissionRequest>,
+        r: Request<AuthRoleRevokePermissionRequest>,
     ) -> RpcResult<AuthRoleRevokePermissionResponse> {
-        not_implemented("RoleRevokePermission")
+        let (AuthRoleRevokePermissionRequest { role, key, range_end }, key_space) =
+            (r.into_inner(), self.key_space_name());
+        let revoke = |grants: &mut Vec<Grant>| {
+            let (prefix, count) = (permissions::prefix_of(&key, &range_end), grants.len());
+            grants.retain(|old| !prefix.is_some_and(|prefix| permissions::is_for(old, &key_space, prefix)));
+            if grants.len() < count {
+                Ok(())
+            } else {
+                Err(Status::failed_precondition(PERMISSION_NOT_GRANTED))
+            }
+        };
+        Ok(Response::new(AuthRoleRevokePermissionResponse {
+            header: self.change_grants("revoke a permission", &role, revoke).await?,
+        }))
     }
 }

@@ -1,6 +1,6 @@
 //! Authenticates etcd requests, and routes each to a gRPC service or the JSON gateway.
 
-use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY};
+use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY, unless_not_loaded};
 use super::gateway::{self, JsonGateway};
 use super::health::Check;
 use super::leadership::requires_leader;
@@ -28,8 +28,11 @@ use tower_service::Service;
 
 /// The path prefixes of etcd's gRPC services.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
-/// Paths that need no login. Clients such as Patroni list the members before they authenticate.
-const PUBLIC_PATHS: [&str; 6] = [
+/// Paths that need no login. Clients such as Patroni list the members before they authenticate, and scripts
+/// ask whether they have to.
+const PUBLIC_PATHS: [&str; 8] = [
+    "/auth/status",
+    "/etcdserverpb.Auth/AuthStatus",
     "/version",
     "/health",
     "/auth/authenticate",
@@ -103,11 +106,13 @@ impl EtcdEndpoint {
         let Some(token) = token.filter(|_| access.has_users()) else {
             return access
                 .authenticate(headers, extensions)
-                .map_err(|_| Status::invalid_argument(USER_NAME_EMPTY));
+                .map_err(|report| unless_not_loaded(&report, Status::invalid_argument(USER_NAME_EMPTY)));
         };
         let bearer = HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat());
         let headers = HeaderMap::from_iter(bearer.map(|bearer| (AUTHORIZATION, bearer)));
-        access.authenticate(&headers, extensions).map_err(|_| Status::unauthenticated(INVALID_TOKEN))
+        access
+            .authenticate(&headers, extensions)
+            .map_err(|report| unless_not_loaded(&report, Status::unauthenticated(INVALID_TOKEN)))
     }
 }
 

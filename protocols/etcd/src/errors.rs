@@ -34,7 +34,7 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const DUPLICATE_KEY: &str = "etcdserver: duplicate key given in txn request";
 const NO_LEASE: &str = "etcdserver: requested lease not found";
 const LEASE_EXISTS: &str = "etcdserver: lease already exists";
-const BUSY: &str = "etcdserver: too many requests";
+pub(super) const BUSY: &str = "etcdserver: too many requests";
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 pub(super) const TIMED_OUT: &str = "etcdserver: request timed out";
 const LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
@@ -42,6 +42,11 @@ const LOST: &str = "etcdserver: request timed out, possibly due to connection lo
 /// The error for an unimplemented method. Clients tolerate it for some methods.
 pub(super) fn not_implemented<T>(method: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("method {method} not implemented")))
+}
+
+/// The status for credentials that were not accepted. A node that cannot check them yet sends its clients to another.
+pub(super) fn unless_not_loaded(report: &Diagnostic, refusal: Status) -> Status {
+    if report.code == UNAUTHENTICATED { refusal } else { Status::unavailable(NOT_SERVING) }
 }
 
 /// The status for a lack of memory, for which etcd has no text.

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A binding chooses, and grants nothing: the caller's permissions apply in whichever key space is chosen.
-//! 2. No part of a request names a key space, so the settings and the users file bound their number.
+//! 2. No part of a request names a key space, so the settings and the users bound their number.
 
 use super::errors::to_status;
 use super::leadership::Leadership;

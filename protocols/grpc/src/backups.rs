@@ -33,7 +33,7 @@ impl Backups for GrpcApi {
         &self,
         _: Request<v1::AcknowledgeBackupRequest>,
     ) -> RpcResult<v1::AcknowledgeBackupResponse> {
-        self.0.acknowledge_backup()?;
+        _ = self.0.acknowledge_backup()?.await;
         Ok(Response::new(v1::AcknowledgeBackupResponse {}))
     }
 
@@ -55,6 +55,13 @@ impl Backups for GrpcApi {
     ) -> RpcResult<v1::FinishRestoreResponse> {
         self.0.finish_restore(r.into_inner()).await?;
         Ok(Response::new(v1::FinishRestoreResponse {}))
+    }
+
+    async fn load_ring_records(
+        &self,
+        r: Request<v1::LoadRingRecordsRequest>,
+    ) -> RpcResult<v1::LoadRingRecordsResponse> {
+        Ok(Response::new(self.0.load_ring_records(r.into_inner()).await?))
     }
 
     async fn raise_revision(

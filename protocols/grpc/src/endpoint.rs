@@ -21,6 +21,7 @@ use proto::v1::cluster_server::ClusterServer;
 use proto::v1::collections_server::CollectionsServer;
 use proto::v1::kv_server::KvServer;
 use proto::v1::transactions_server::TransactionsServer;
+use proto::v1::users_server::UsersServer;
 use runtime::budget::Account;
 use runtime::task;
 use service::Api;
@@ -35,6 +36,9 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 use tower_service::Service;
+
+/// The largest request of `kvnode.v1.Users`.
+const USERS_BYTES_MAX: usize = 2 << 20;
 
 type Handler = Arc<dyn Fn(GrpcApi, Request<Body>) -> ResponseFuture + Send + Sync>;
 
@@ -115,6 +119,9 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
         }),
         GrpcService::new("/kvnode.v1.Backups/", data, TRANSACTION_BYTES_MAX, |api| {
             BackupsServer::new(api).max_decoding_message_size(TRANSACTION_BYTES_MAX)
+        }),
+        GrpcService::new("/kvnode.v1.Users/", cluster, USERS_BYTES_MAX, |api| {
+            UsersServer::new(api).max_decoding_message_size(USERS_BYTES_MAX)
         }),
         GrpcService::new("/grpc.health.v1.Health/", public, max, move |_| health.clone()),
         GrpcService::new("/grpc.reflection.v1.ServerReflection/", public, max, move |_| v1.clone()),

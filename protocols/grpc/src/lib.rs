@@ -17,6 +17,7 @@ mod limits;
 mod locks;
 mod plain_keys;
 mod transactions;
+mod users;
 
 pub use endpoint::protocol;
 pub use json::{JsonMethod, JsonMethods};

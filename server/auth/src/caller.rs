@@ -32,7 +32,7 @@ enum Principal {
     /// The node itself.
     #[default]
     Node,
-    /// Any client of a node that has no users file.
+    /// Any client of a node that requires no login.
     Unauthenticated,
     User {
         user: Arc<User>,
@@ -78,7 +78,7 @@ impl Caller {
         if let Principal::User { token, .. } = &self.0 { token.as_deref() } else { None }
     }
 
-    /// The collection to which the users file now binds the caller's etcd requests.
+    /// The collection to which the caller's etcd requests are bound now.
     pub fn etcd_key_space(&self) -> Option<Key> {
         let Principal::User { user, .. } = &self.0 else { return None };
         user.entry().as_deref()?.etcd_key_space.as_ref().map(|name| Key::new(name.as_bytes()))
@@ -356,7 +356,7 @@ fn may_report(entry: &UserEntry, services: &Key, scope: Scope<'_>) -> bool {
     }
 }
 
-/// Whether the users file names the permission.
+/// Whether the entry names the permission.
 fn is_listed(entry: &UserEntry, permission: Permission<'_>) -> bool {
     let covers =
         |prefixes: &[String], scope: Scope<'_>| prefixes.iter().any(|p| scope.is_within(p.as_bytes()));
@@ -405,7 +405,8 @@ mod tests {
     fn caller(entry: UserEntry) -> Caller {
         let entry = UserEntry { tokens: vec![hash_of("t")], ..entry };
         let file = UsersFile { users: BTreeMap::from([("u".to_owned(), entry)]), ..UsersFile::default() };
-        Caller::user(Users::new(file, &Users::default()).by_token("t").unwrap(), None)
+        let local = crate::local::LocalUsers { file: Some(file), root: None };
+        Caller::user(Users::new(&local, None, 0, &Users::default()).by_token("t").unwrap(), None)
     }
 
     #[test]

@@ -6,6 +6,7 @@ use crate::grant::{Access, Grant, grant_command};
 use crate::permission::Permission;
 use crate::scope::Scope;
 use crate::users_file::UserEntry;
+use errors::text::shell_word;
 use errors::{Diagnostic, key_text};
 use store::{Key, LeaseId};
 
@@ -38,6 +39,21 @@ fn missing_grant(permission: Permission<'_>) -> Grant {
     }
 }
 
+/// For a user who asks for a plain key and has permissions only inside collections, the start of the fix.
+fn own_collection_hint(entry: &UserEntry, permission: Permission<'_>) -> String {
+    let is_lost = matches!(permission, Permission::Read(_) | Permission::Write(_))
+        && entry.read.is_empty()
+        && entry.write.is_empty();
+    let bound = entry.etcd_key_space.as_ref().filter(|name| entry.collections.contains_key(*name));
+    match bound.or(entry.collections.keys().next()).filter(|_| is_lost) {
+        Some(name) => {
+            let word = shell_word(suggested(name.as_bytes(), "NAME"));
+            format!("the user's keys are in a collection, so add --collection={word}; for plain keys, ")
+        }
+        None => String::new(),
+    }
+}
+
 pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) -> Diagnostic {
     let grant = missing_grant(permission);
     let has_prefixes = |collection: &Key| entry.prefixes_in(collection).is_some();
@@ -46,25 +62,28 @@ pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) 
         Permission::ReadIn(collection, _) | Permission::WriteIn(collection, _)
             if has_prefixes(collection) =>
         {
-            (permission, "no single prefix that the users file grants in this collection covers the request")
+            (permission, "no single prefix that the user was granted in this collection covers the request")
         }
-        Permission::ReadIn(collection, _) => (
-            Permission::ReadIn(collection, Scope::All),
-            "the users file does not grant this for the collection",
-        ),
-        Permission::WriteIn(collection, _) => (
-            Permission::WriteIn(collection, Scope::All),
-            "the users file does not grant this for the collection",
-        ),
-        Permission::Read(_)
-        | Permission::Write(_)
-        | Permission::Checks
-        | Permission::Monitor
-        | Permission::Administer(_) => (permission, "the users file does not grant this permission"),
+        Permission::ReadIn(collection, _) => {
+            (Permission::ReadIn(collection, Scope::All), "the user was not granted this for the collection")
+        }
+        Permission::WriteIn(collection, _) => {
+            (Permission::WriteIn(collection, Scope::All), "the user was not granted this for the collection")
+        }
+        Permission::Monitor => {
+            (permission, "'kvnode status' and the dashboard's views of the ring need --monitor")
+        }
+        Permission::Read(_) | Permission::Write(_) | Permission::Checks | Permission::Administer(_) => {
+            (permission, "the user was not granted this permission")
+        }
     };
     let is_narrow = matches!(&grant, Grant::Keys { prefix, .. } if !prefix.is_empty());
     let wider = if is_narrow { "; a shorter prefix allows more keys" } else { "" };
-    let fix = format!("ask an administrator to run '{}'{wider}", grant_command(user, &grant));
+    let fix = format!(
+        "{}ask an administrator to run '{}'{wider}",
+        own_collection_hint(entry, permission),
+        grant_command(user, &grant)
+    );
     may_not(user, &right.to_string(), cause, &fix)
 }
 
@@ -86,7 +105,7 @@ pub(crate) fn revoked(user: &str) -> Diagnostic {
     Diagnostic::new(
         errors::UNAUTHENTICATED,
         "the credentials were revoked; nothing was applied",
-        format!("the user {user}, or the credential that it authenticated with, was removed"),
+        format!("the user {user}, or the credential that it authenticated with, was removed or has expired"),
         "log in again",
     )
 }

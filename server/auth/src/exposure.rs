@@ -37,13 +37,19 @@ impl AccessControl {
     /// Describes who has access to a client port that is bound to `at`.
     pub fn exposure(&self, at: SocketAddr) -> Exposure {
         let quiet = |sentence| Exposure { sentence, is_warning: false };
-        if let Some(known) = &self.users {
-            let users = known.users.read();
+        if let Some(logins) = &self.logins {
+            let users = logins.users.read();
             let rest = match users.anonymous() {
                 Some(_) => "clients without credentials act as the user anonymous",
                 None => "clients without credentials see only health and metrics",
             };
-            return quiet(format!("authentication is on ({} in the users file); {rest}", users.count()));
+            let sources = [
+                users.has_root_token.then(|| "root".to_owned()),
+                users.file_count.map(|count| format!("{count} in the users file")),
+                users.ring_count.filter(|count| *count > 0).map(|count| format!("{count} in the ring")),
+            ];
+            let sources: Vec<String> = sources.into_iter().flatten().collect();
+            return quiet(format!("authentication is on ({}); {rest}", sources.join(", ")));
         }
         // A wildcard bind is as exposed as the address of the outgoing interface.
         let ip = if at.ip().is_unspecified() { AutoAddress::without_seed().ip } else { at.ip() };
@@ -52,12 +58,12 @@ impl AccessControl {
                 quiet("authentication is off: any local client has full access".to_owned())
             }
             AddressScope::Private => quiet(format!(
-                "authentication is off: anyone who can reach {at} has full access; --users FILE (KVNODE_USERS) turns it on"
+                "authentication is off: anyone who can reach {at} has full access; --root-token-file FILE or --users FILE turns it on"
             )),
             AddressScope::Public => Exposure {
                 sentence: format!(
                     "AUTHENTICATION IS OFF ON A PUBLIC ADDRESS: anyone who can reach {at} has full access; start with \
-                     --users FILE (KVNODE_USERS), or bind a private address"
+                     --root-token-file FILE or --users FILE, or bind a private address"
                 ),
                 is_warning: true,
             },

@@ -19,7 +19,7 @@ impl fmt::Display for Access {
     }
 }
 
-/// One permission in the users file. It is displayed as the flags that grant it, quoted for a shell.
+/// One permission of a user or a role. It is displayed as the flags that grant it, quoted for a shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// Access to the keys with a prefix.

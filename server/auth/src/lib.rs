@@ -3,10 +3,13 @@
 //! A request passes two checks at the edge, and none in the core:
 //! 1. The CSRF check (`AccessControl::check_csrf`) refuses what a browser sent for another site's page. It
 //!    applies to everything except plaintext gRPC over HTTP/2, which browsers cannot send.
-//! 2. Authentication (`AccessControl::authenticate`), if there is a users file. The permissions of the
+//! 2. Authentication (`AccessControl::authenticate`), if the node requires a login. The permissions of the
 //!    [`Caller`] are checked when a request is submitted to the core (`runtime::handle::NodeHandle`). Handlers
 //!    that bypass the core call [`Caller::authorize`] themselves. What a request does not show, such as the keys of
 //!    a lease, is checked by `service::collections`.
+//!
+//! Whether a node requires a login follows from its own settings, never from the ring's state. Otherwise a memory-only ring would
+//! restart open to everyone.
 
 mod caller;
 mod credentials;
@@ -15,7 +18,10 @@ pub mod denial;
 mod exposure;
 pub mod grant;
 pub mod identity;
+mod local;
+pub mod password;
 mod permission;
+pub mod ring_users;
 mod scope;
 mod trusted_hosts;
 mod users;
@@ -24,24 +30,31 @@ pub mod users_file;
 pub use caller::Caller;
 pub use credentials::{parse_credentials, set_cookie};
 pub use csrf::is_browser_header;
+pub use local::nodes_token_of;
 pub use permission::Permission;
 pub use scope::Scope;
 
+use config::Settings;
 use core::time::Duration;
 use errors::Diagnostic;
+use http::header::USER_AGENT;
 use http::{Extensions, HeaderMap, Request};
 use identity::CertificateNames;
+use local::{LocalSources, LocalUsers};
 use parking_lot::{Mutex, RwLock};
-use std::path::{Path, PathBuf};
+use password::Password;
+use proto::v1;
+use ring_users::{Record, RingUser, Role};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use trusted_hosts::TrustedHosts;
-use users::Users;
-use users_file::UsersFile;
+use users::{RingCopy, Users};
 
-/// How often the users file is polled for changes. Container secrets are replaced without a signal.
+/// How often the local files are polled, and tokens are expired. Container secrets are replaced without a signal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The access rules of the client port.
@@ -49,43 +62,53 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub struct AccessControl {
     trusted_hosts: TrustedHosts,
     /// `None` if authentication is off.
-    users: Option<LoadedUsers>,
+    logins: Option<Logins>,
     reloads: watch::Sender<()>,
 }
 
-/// The last valid version of the users file.
+/// Who may log in. Requests take only the lock of `users`, which is never held for long.
 #[derive(Debug)]
-struct LoadedUsers {
-    path: PathBuf,
-    /// The result of the last read. A modification time could miss a change.
-    last_read: Mutex<Result<Vec<u8>, Diagnostic>>,
+struct Logins {
+    files: Mutex<LocalSources>,
+    /// What `users` is built from. The ring's part is `None` until the node has a copy.
+    sources: Mutex<(LocalUsers, Option<RingCopy>)>,
     users: RwLock<Arc<Users>>,
-    /// Why the file on disk is not in force, if it is not.
-    error: RwLock<Option<Diagnostic>>,
+    report: RwLock<v1::LocalLogins>,
+}
+
+/// The Unix time in seconds, by which tokens expire.
+pub fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
+}
+
+fn apply_record<R: Record>(all: &mut BTreeMap<String, R>, key: &[u8], bytes: Option<&[u8]>) {
+    let Some(name) = R::name_in(key) else { return };
+    match bytes.and_then(R::decode) {
+        Some(record) => all.insert(name.to_owned(), record),
+        None => all.remove(name),
+    };
 }
 
 impl AccessControl {
-    /// `names` are additional host names under which browsers open the dashboard; `users` is the users file.
-    pub fn new(names: &[String], users: Option<&Path>) -> Result<AccessControl, Diagnostic> {
-        let loaded = |path: &Path| {
-            let bytes = UsersFile::read_bytes(path)?;
-            let users = Users::new(UsersFile::parse(&bytes, &path.display().to_string())?, &Users::default());
-            Ok(LoadedUsers {
-                path: path.to_owned(),
-                last_read: Mutex::new(Ok(bytes)),
-                users: RwLock::new(Arc::new(users)),
-                error: RwLock::default(),
-            })
-        };
-        let users = users.map(loaded).transpose()?;
+    /// Reads the users file and the root token that the settings name.
+    pub fn new(settings: &Settings) -> Result<AccessControl, Diagnostic> {
+        let logins = LocalSources::load(settings)?.map(|files| Logins {
+            sources: Mutex::new((files.users().clone(), None)),
+            users: RwLock::new(Arc::new(Users::new(files.users(), None, now_s(), &Users::default()))),
+            report: RwLock::new(v1::LocalLogins {
+                digest: files.users().digest(),
+                problem: files.problem().unwrap_or_default(),
+            }),
+            files: Mutex::new(files),
+        });
         Ok(AccessControl {
-            trusted_hosts: TrustedHosts::new(names),
-            users,
+            trusted_hosts: TrustedHosts::new(&settings.http_names),
+            logins,
             reloads: watch::Sender::default(),
         })
     }
 
-    /// Changes whenever a new version of the users file is in force, so that idle streams need not poll their permissions.
+    /// Changes whenever other users or permissions are in force, so that idle streams need not poll theirs.
     pub fn reloads(&self) -> watch::Receiver<()> {
         self.reloads.subscribe()
     }
@@ -93,7 +116,7 @@ impl AccessControl {
     /// Whether authentication is on.
     #[inline]
     pub fn has_users(&self) -> bool {
-        self.users.is_some()
+        self.logins.is_some()
     }
 
     /// Refuses a request that a browser sent for another site's page.
@@ -108,59 +131,112 @@ impl AccessControl {
 
     /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.
     pub fn authenticate(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Diagnostic> {
-        let Some(loaded) = &self.users else { return Ok(Caller::UNAUTHENTICATED) };
-        let users = loaded.users.read();
-        let refused = |cause: &str| Err(unauthenticated(cause));
-        match parse_credentials(headers) {
-            Err(cause) => refused(cause),
-            Ok(Some(credentials)) => match users.by_token(&credentials.token) {
+        let Some(logins) = &self.logins else { return Ok(Caller::UNAUTHENTICATED) };
+        let users = logins.users.read();
+        let unknown =
+            |cause: &str| Err(if users.ring_count.is_some() { unauthenticated(cause) } else { not_loaded() });
+        match parse_credentials(headers).map_err(unauthenticated)? {
+            Some(credentials) => match users.by_token(&credentials.token) {
                 Some(user) if credentials.name.as_ref().is_none_or(|n| *n == user.name || n.is_empty()) => {
                     Ok(Caller::user(user, Some(&credentials.token)))
                 }
-                Some(_) => refused("the token belongs to a different user than the one named"),
-                None => refused("the token is not in the users file"),
+                Some(_) => Err(unauthenticated("the token belongs to a different user than the one named")),
+                None => unknown("the token is unknown, revoked or expired"),
             },
-            Ok(None) => {
+            None => {
                 let certificate = extensions.get::<CertificateNames>();
                 let user = certificate.and_then(|c| users.by_certificate(c)).or_else(|| users.anonymous());
+                let is_browser =
+                    || headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
                 match user {
                     Some(user) => Ok(Caller::user(user, None)),
                     None if certificate.is_some() => {
-                        refused("no name in the client certificate is in the users file")
+                        unknown("no name in the client certificate belongs to a user")
                     }
-                    None => refused("the request has no credentials"),
+                    // The dashboard must offer its login form at a node that is in no ring.
+                    None if is_browser() => Err(unauthenticated(NO_CREDENTIALS)),
+                    None => unknown(NO_CREDENTIALS),
                 }
             }
         }
     }
 
-    /// The caller for a client that has proved the Erlang cookie, which stands for the user `name` if authentication is on.
+    /// The caller for a client that has proved the Erlang cookie, which stands for the local user `name` if authentication is on.
     pub fn caller_named(&self, name: Option<&str>) -> Result<Caller, Diagnostic> {
-        let Some(loaded) = &self.users else { return Ok(Caller::UNAUTHENTICATED) };
+        let Some(logins) = &self.logins else { return Ok(Caller::UNAUTHENTICATED) };
         let name = name.unwrap_or_default();
-        loaded.users.read().by_name(name).map(|user| Caller::user(user, None)).ok_or_else(|| {
+        logins.users.read().local(name).map(|user| Caller::user(user, None)).ok_or_else(|| {
             Diagnostic::new(
                 errors::UNAUTHENTICATED,
                 "the user for Erlang clients does not exist",
                 format!("--erlang-user is \"{name}\", which is not in the users file"),
-                "add the user with 'kvnode user', or set --erlang-user (KVNODE_ERLANG_USER) to an existing one",
+                "add the user with 'kvnode user --users FILE add', or set --erlang-user (KVNODE_ERLANG_USER) to a user of the \
+                 file, or to root with a root token",
             )
         })
     }
 
-    /// The token with which this node fetches monitoring data from other nodes, if the users file has one.
+    /// The token with which this node calls other nodes, if it has one.
     pub fn nodes_token(&self) -> Option<String> {
-        self.users.as_ref().and_then(|loaded| loaded.users.read().nodes_token())
+        self.logins.as_ref()?.users.read().nodes_token()
     }
 
-    /// A finding for `status` while the users file is unreadable or invalid: a removed user still has access then.
-    pub fn finding(&self) -> Option<String> {
-        let error = self.users.as_ref()?.error.read();
-        let report = error.as_ref()?;
-        Some(format!("{} ({}): its last valid version stays in force", report.message, report.cause))
+    /// Whether a user of this name is local, and so hides the ring's.
+    pub fn is_local(&self, name: &str) -> bool {
+        self.logins.as_ref().is_some_and(|logins| logins.users.read().local(name).is_some())
     }
 
-    /// Reloads the users file whenever it changes, until `shutdown`. An invalid version changes nothing.
+    /// The names of the local users, in order.
+    pub fn local_names(&self) -> Vec<String> {
+        let users = self.logins.as_ref().map(|logins| Arc::clone(&logins.users.read()));
+        users.iter().flat_map(|users| users.local_names()).cloned().collect()
+    }
+
+    /// The password of a user who is in force.
+    pub fn password_of(&self, name: &str) -> Option<Password> {
+        self.logins.as_ref()?.users.read().password(name).cloned()
+    }
+
+    /// What `status` reports, and compares between the nodes.
+    pub fn local_logins(&self) -> v1::LocalLogins {
+        self.logins.as_ref().map(|logins| logins.report.read().clone()).unwrap_or_default()
+    }
+
+    /// Whether the node has a copy of the ring's users.
+    pub fn has_ring_users(&self) -> bool {
+        self.logins.as_ref().is_some_and(|logins| logins.users.read().ring_count.is_some())
+    }
+
+    /// Applies written and deleted records to the copy of the ring's users, and creates that if there is none. It takes time in
+    /// proportion to the number of all users.
+    pub fn update_ring_users<'a>(&self, records: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
+        self.rebuild(|_, ring| {
+            let ring = ring.get_or_insert_default();
+            for (key, bytes) in records {
+                apply_record::<RingUser>(&mut ring.users, key, bytes);
+                apply_record::<Role>(&mut ring.roles, key, bytes);
+            }
+        });
+    }
+
+    /// Drops the copy of the ring's users, for a node that starts over.
+    pub fn forget_ring_users(&self) {
+        if self.has_ring_users() {
+            self.rebuild(|_, ring| *ring = None);
+        }
+    }
+
+    fn rebuild(&self, change: impl FnOnce(&mut LocalUsers, &mut Option<RingCopy>)) {
+        let Some(logins) = &self.logins else { return };
+        let (local, ring) = &mut *logins.sources.lock();
+        change(local, ring);
+        let before = Arc::clone(&logins.users.read());
+        let users = Arc::new(Users::new(local, ring.as_ref(), now_s(), &before));
+        *logins.users.write() = users;
+        self.reloads.send_replace(());
+    }
+
+    /// Reloads the local files whenever they change, and expires tokens, until `shutdown`.
     pub async fn watch_users_file(self: Arc<Self>, shutdown: CancellationToken) {
         while self.has_users() && shutdown.run_until_cancelled(sleep(RELOAD_INTERVAL)).await.is_some() {
             let access = Arc::clone(&self);
@@ -168,29 +244,30 @@ impl AccessControl {
         }
     }
 
-    /// Parses the users file only if its bytes have changed.
     fn reload(&self) {
-        let Some(loaded) = &self.users else { return };
-        let (read, mut last_read) = (UsersFile::read_bytes(&loaded.path), loaded.last_read.lock());
-        if read == *last_read {
-            return;
+        let Some(logins) = &self.logins else { return };
+        if logins.users.read().next_expiry_s.is_some_and(|at| at <= now_s()) {
+            self.rebuild(|_, _| {});
         }
-        last_read.clone_from(&read);
-        let path = loaded.path.display().to_string();
-        let parsed = read.and_then(|bytes| UsersFile::parse(&bytes, &path));
-        *loaded.error.write() = parsed.as_ref().err().cloned();
-        match parsed {
-            Ok(file) => {
-                tracing::info!(users = file.users.len(), file = %path, "reloaded the users file");
-                let before = Arc::clone(&loaded.users.read());
-                *loaded.users.write() = Arc::new(Users::new(file, &before));
-                self.reloads.send_replace(());
-            }
-            Err(Diagnostic { message, cause, fix, .. }) => {
-                tracing::warn!(cause, fix, "{message}; the previous version stays in force");
-            }
+        let mut files = logins.files.lock();
+        if files.reload() {
+            let digest = files.users().digest();
+            self.rebuild(|local, _| local.clone_from(files.users()));
+            logins.report.write().digest = digest;
         }
+        logins.report.write().problem = files.problem().unwrap_or_default();
     }
+}
+
+const NO_CREDENTIALS: &str = "the request has no credentials";
+
+fn not_loaded() -> Diagnostic {
+    Diagnostic::new(
+        errors::NODE_NOT_READY,
+        "this node cannot check the credentials yet; nothing was applied",
+        "it has not loaded the ring's users, because it is in no ring or reaches none of their replicas",
+        "retry, or use another node; the root token and the users of the users file work at any time",
+    )
 }
 
 fn unauthenticated(cause: &str) -> Diagnostic {
@@ -208,16 +285,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_users_file_is_parsed_only_when_its_bytes_change() {
+    fn the_users_file_is_parsed_only_when_its_bytes_change_and_never_replaced_by_an_empty_one() {
         let path = std::env::temp_dir().join(format!("kvnode-reload-{}.toml", std::process::id()));
-        let write = |comment| std::fs::write(&path, format!("[users.anonymous] # {comment}")).unwrap();
-        write("a");
-        let access = AccessControl::new(&[], Some(&path)).unwrap();
-        for (comment, is_parsed) in [("a", false), ("b", true), ("b", false)] {
+        std::fs::write(&path, "[users.anonymous] # a").unwrap();
+        let access =
+            AccessControl::new(&Settings { users: Some(path.clone()), ..Settings::default() }).unwrap();
+        for (text, is_parsed, problem) in [
+            ("[users.anonymous] # a", false, ""),
+            ("[users.anonymous] # b", true, ""),
+            ("[users.anonymous] # b", false, ""),
+            ("# only a comment", false, "it is empty"),
+            ("nodes = 'n'", true, "has no users"),
+        ] {
             let reloads = access.reloads();
-            write(comment);
+            std::fs::write(&path, text).unwrap();
             access.reload();
-            assert_eq!(reloads.has_changed().unwrap(), is_parsed, "{comment}");
+            let found = access.local_logins().problem;
+            assert_eq!(
+                (reloads.has_changed().unwrap(), found.is_empty()),
+                (is_parsed, problem.is_empty()),
+                "{text}"
+            );
+            assert!(found.contains(problem), "{found}");
+            assert_eq!(access.is_local("anonymous"), problem != "has no users");
         }
         std::fs::remove_file(path).unwrap();
     }

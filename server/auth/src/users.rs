@@ -1,14 +1,42 @@
-//! The users of the current users file, indexed by credential.
+//! The users that are in force at a node, local ones and those of the ring, indexed by credential.
 //!
 //! Invariants:
-//! 1. A [`User`] follows the file: an open stream that holds one sees every later change of permissions.
-//! 2. It is revoked when its credential (token or certificate name) no longer belongs to that user, and only then.
+//! 1. A [`User`] follows its source: an open stream that holds one sees every later change of permissions.
+//! 2. It is revoked when its credential no longer belongs to a user of that name, or expires, and only then. So it outlives a move
+//!    from the users file into the ring.
+//! 3. A local user hides the ring's user of the same name, with all its credentials.
 
 use crate::identity::CertificateNames;
-use crate::users_file::{ANONYMOUS, NODES, UserEntry, UsersFile, hash_of, is_hash};
+use crate::local::{LocalUsers, nodes_token_of};
+use crate::password::Password;
+use crate::ring_users::{ROOT, RingUser, Role};
+use crate::users_file::{ANONYMOUS, NODES, UserEntry, hash_of, is_hash};
 use parking_lot::{RwLock, RwLockReadGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// A node's copy of the ring's users and roles.
+#[derive(Debug, Default)]
+pub(crate) struct RingCopy {
+    pub(crate) users: BTreeMap<String, RingUser>,
+    pub(crate) roles: BTreeMap<String, Role>,
+}
+
+impl RingCopy {
+    /// A user's own permissions together with those of its roles, without credentials.
+    fn permissions_of(&self, user: &RingUser) -> UserEntry {
+        let of_role = |name: &String| match self.roles.get(name) {
+            _ if name == ROOT => UserEntry::with_all_permissions().grants(),
+            role => role.map(|role| role.permissions.grants()).unwrap_or_default(),
+        };
+        let grants: Vec<_> =
+            user.entry.grants().into_iter().chain(user.roles.iter().flat_map(of_role)).collect();
+        let mut entry =
+            UserEntry { etcd_key_space: user.entry.etcd_key_space.clone(), ..UserEntry::default() };
+        entry.set_grants(&grants);
+        entry
+    }
+}
 
 /// A user, as authenticated by one of its credentials.
 #[derive(Debug)]
@@ -18,7 +46,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// A user who is in no file, and so has no permissions.
+    /// A user without permissions.
     pub(super) fn nobody() -> Arc<User> {
         Arc::new(User { name: "nobody".to_owned(), entry: RwLock::new(Some(Arc::default())) })
     }
@@ -36,7 +64,7 @@ impl User {
         user
     }
 
-    /// Revokes this credential unless `now`, its holder in the new file, is the same user.
+    /// Revokes this credential unless `now`, its holder from now on, is the same user.
     fn revoke_unless(self: &Arc<User>, now: Option<&Arc<User>>) {
         if !now.is_some_and(|now| Arc::ptr_eq(now, self)) {
             *self.entry.write() = None;
@@ -44,44 +72,112 @@ impl User {
     }
 }
 
-/// One version of the users file.
+/// The users at one instant.
 #[derive(Debug, Default)]
 pub(super) struct Users {
-    nodes_token: String,
+    nodes_token: Option<String>,
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
-    /// For interfaces whose own secret stands for a configured user.
+    /// For `anonymous`, and for interfaces whose own secret stands for a configured user.
     by_name: BTreeMap<String, Arc<User>>,
+    local_names: BTreeSet<String>,
+    passwords: BTreeMap<String, Password>,
     /// The user for holders of a node certificate, who can get all data over the peer protocol anyway.
     nodes: Option<Arc<User>>,
+    /// When the next token expires, in Unix seconds.
+    pub(super) next_expiry_s: Option<u64>,
+    /// The number of users in the file, if there is one.
+    pub(super) file_count: Option<usize>,
+    /// The number of the ring's users, if the node has a copy of them.
+    pub(super) ring_count: Option<usize>,
+    pub(super) has_root_token: bool,
 }
 
 impl Users {
-    /// The users of a file that replaces `before`. Updates or revokes those of `before`.
-    pub(super) fn new(file: UsersFile, before: &Users) -> Users {
-        let (mut by_credential, mut by_name) = (BTreeMap::new(), BTreeMap::new());
-        let mut add = |credential: &String, name: &str, entry: &Arc<UserEntry>| {
-            let user = User::updated(before.by_credential.get(credential), name, entry);
-            by_credential.insert(credential.clone(), user);
-        };
-        for (name, entry) in &file.users {
-            let entry = Arc::new(entry.clone());
-            entry.tokens.iter().chain(&entry.certificates).for_each(|c| add(c, name, &entry));
-            by_name.insert(name.clone(), User::updated(before.by_name.get(name), name, &entry));
-        }
-        if !file.nodes.is_empty() {
-            add(&hash_of(&file.nodes), NODES, &Arc::new(UserEntry { monitor: true, ..UserEntry::default() }));
+    /// The users that replace `before` at a Unix time. Updates or revokes those of `before`.
+    pub(super) fn new(local: &LocalUsers, ring: Option<&RingCopy>, now_s: u64, before: &Users) -> Users {
+        let mut users = Users { has_root_token: local.root.is_some(), ..Users::default() };
+        users.add_local(local, before);
+        users.local_names = users.by_name.keys().cloned().collect();
+        if let Some(ring) = ring {
+            users.add_ring(ring, now_s, before);
         }
         for (credential, user) in &before.by_credential {
-            user.revoke_unless(by_credential.get(credential));
+            user.revoke_unless(users.by_credential.get(credential));
         }
         for (name, user) in &before.by_name {
-            user.revoke_unless(by_name.get(name));
+            user.revoke_unless(users.by_name.get(name));
         }
         let may_read =
             Arc::new(UserEntry { read: vec![String::new()], monitor: true, ..UserEntry::default() });
-        let nodes = Some(User::updated(before.nodes.as_ref(), NODES, &may_read));
-        Users { nodes_token: file.nodes, by_credential, by_name, nodes }
+        Users { nodes: Some(User::updated(before.nodes.as_ref(), NODES, &may_read)), ..users }
+    }
+
+    /// The first user to claim a credential keeps it.
+    fn add_credential(&mut self, credential: &str, name: &str, entry: &Arc<UserEntry>, before: &Users) {
+        let user = || User::updated(before.by_credential.get(credential), name, entry);
+        self.by_credential.entry(credential.to_owned()).or_insert_with(user);
+    }
+
+    fn add_name(&mut self, name: &str, entry: &Arc<UserEntry>, before: &Users) {
+        self.by_name
+            .entry(name.to_owned())
+            .or_insert_with(|| User::updated(before.by_name.get(name), name, entry));
+    }
+
+    fn add_local(&mut self, LocalUsers { file, root }: &LocalUsers, before: &Users) {
+        let all = Arc::new(UserEntry::with_all_permissions());
+        if let Some(token) = root {
+            self.add_credential(&hash_of(token.as_str()), ROOT, &all, before);
+            self.add_name(ROOT, &all, before);
+        }
+        for (name, entry) in file.iter().flat_map(|file| &file.users) {
+            let entry = Arc::new(entry.clone());
+            entry
+                .tokens
+                .iter()
+                .chain(&entry.certificates)
+                .for_each(|c| self.add_credential(c, name, &entry, before));
+            self.add_name(name, &entry, before);
+        }
+        if root.is_some() {
+            // As in etcd. Software that provisions tenants logs in with such a certificate.
+            self.add_credential(ROOT, ROOT, &all, before);
+        }
+        let of_file = file.iter().map(|file| file.nodes.clone()).filter(|token| !token.is_empty());
+        let may_monitor = Arc::new(UserEntry { monitor: true, ..UserEntry::default() });
+        for token in of_file.chain(root.as_ref().map(nodes_token_of)) {
+            self.add_credential(&hash_of(&token), NODES, &may_monitor, before);
+            self.nodes_token.get_or_insert(token);
+        }
+        self.file_count = file.as_ref().map(|file| file.users.len());
+    }
+
+    fn add_ring(&mut self, ring: &RingCopy, now_s: u64, before: &Users) {
+        // Users who have only the same roles share one entry.
+        let mut of_roles = BTreeMap::new();
+        for (name, user) in &ring.users {
+            if self.local_names.contains(name) {
+                continue;
+            }
+            let permissions = || Arc::new(ring.permissions_of(user));
+            let entry = match user.entry.grants().is_empty() {
+                true => Arc::clone(
+                    of_roles.entry((&user.roles, &user.entry.etcd_key_space)).or_insert_with(permissions),
+                ),
+                false => permissions(),
+            };
+            for credential in user.credentials() {
+                let expiry_s = user.expiries.get(credential).copied();
+                if expiry_s.is_none_or(|at| at > now_s) {
+                    self.add_credential(credential, name, &entry, before);
+                    self.next_expiry_s = self.next_expiry_s.into_iter().chain(expiry_s).min();
+                }
+            }
+            self.add_name(name, &entry, before);
+            self.passwords.extend(user.password.clone().map(|password| (name.clone(), password)));
+        }
+        self.ring_count = Some(ring.users.len());
     }
 
     /// Looks up the token's hash, so that timing reveals nothing about valid tokens.
@@ -95,26 +191,31 @@ impl Users {
         named.or_else(|| self.nodes.as_ref().filter(|_| presented.is_node))
     }
 
-    pub(super) fn by_name(&self, name: &str) -> Option<&Arc<User>> {
-        self.by_name.get(name)
+    pub(super) fn local(&self, name: &str) -> Option<&Arc<User>> {
+        self.by_name.get(name).filter(|_| self.local_names.contains(name))
+    }
+
+    pub(super) fn local_names(&self) -> &BTreeSet<String> {
+        &self.local_names
     }
 
     pub(super) fn anonymous(&self) -> Option<&Arc<User>> {
-        self.by_name(ANONYMOUS)
+        self.by_name.get(ANONYMOUS)
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.by_name.len()
+    pub(super) fn password(&self, name: &str) -> Option<&Password> {
+        self.passwords.get(name)
     }
 
     pub(super) fn nodes_token(&self) -> Option<String> {
-        Some(self.nodes_token.clone()).filter(|t| !t.is_empty())
+        self.nodes_token.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::users_file::UsersFile;
 
     /// Users by name, tokens and the prefix that they may read.
     fn users(all: &[(&str, &[&str], &str)], before: &Users) -> Users {
@@ -122,7 +223,8 @@ mod tests {
             let tokens = tokens.iter().map(|t| hash_of(t)).collect();
             ((*name).to_owned(), UserEntry { tokens, read: vec![(*read).to_owned()], ..UserEntry::default() })
         };
-        Users::new(UsersFile { nodes: String::new(), users: all.iter().map(entry).collect() }, before)
+        let file = UsersFile { nodes: String::new(), users: all.iter().map(entry).collect() };
+        Users::new(&LocalUsers { file: Some(file), root: None }, None, 0, before)
     }
 
     fn reads(user: &User) -> Option<String> {
@@ -147,6 +249,35 @@ mod tests {
         assert_eq!(open.map(|u| reads(&u)), expected);
         assert_eq!(reads(first.anonymous().unwrap()), None);
         assert!(second.by_token("c").is_none() && second.anonymous().is_none());
+    }
+
+    fn ring_user(tokens: &[&str], roles: &[&str]) -> RingUser {
+        let entry = UserEntry { tokens: tokens.iter().map(|t| hash_of(t)).collect(), ..UserEntry::default() };
+        RingUser { roles: roles.iter().map(|role| (*role).to_owned()).collect(), ..entry.into() }
+    }
+
+    #[test]
+    fn a_stream_outlives_the_move_of_its_user_into_the_ring_and_ends_when_its_token_expires() {
+        let mut user = ring_user(&["old", "new"], &["r"]);
+        user.expiries.insert(hash_of("old"), 100);
+        let role = Role { permissions: UserEntry { read: vec!["ring/".into()], ..UserEntry::default() } };
+        let ring =
+            RingCopy { users: [("a".to_owned(), user)].into(), roles: [("r".to_owned(), role)].into() };
+        let entry = UserEntry { read: vec!["file/".into()], ..ring_user(&["old"], &[]).entry };
+        let file = UsersFile { users: [("a".to_owned(), entry)].into(), ..UsersFile::default() };
+
+        let hidden =
+            Users::new(&LocalUsers { file: Some(file), root: None }, Some(&ring), 0, &Users::default());
+        let open = Arc::clone(hidden.by_token("old").unwrap());
+        assert_eq!((reads(&open).as_deref(), hidden.by_token("new").is_some()), (Some("file/"), false));
+        let moved = Users::new(&LocalUsers::default(), Some(&ring), 99, &hidden);
+        assert_eq!((reads(&open).as_deref(), moved.next_expiry_s), (Some("ring/"), Some(100)));
+        assert!(moved.local("a").is_none());
+        let expired = Users::new(&LocalUsers::default(), Some(&ring), 100, &moved);
+        assert_eq!(
+            (reads(&open), expired.next_expiry_s, expired.by_token("new").is_some()),
+            (None, None, true)
+        );
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub const ANONYMOUS: &str = "anonymous";
 /// The reserved user name for requests between the nodes of a ring.
 pub const NODES: &str = "nodes";
 const HASH_PREFIX: &str = "sha256:";
+const TOKEN_ID_DIGITS: usize = 12;
 /// Makes a leaked token recognizable.
 const TOKEN_PREFIX: &str = "kvnode_";
 /// `kvnode user` cannot repair a file, because it does not edit an invalid one.
@@ -76,6 +77,11 @@ pub struct KeyPrefixes {
 }
 
 impl UserEntry {
+    /// An entry with every permission.
+    pub fn with_all_permissions() -> UserEntry {
+        UserEntry { write: vec![String::new()], administer: true, ..UserEntry::default() }
+    }
+
     pub(crate) fn prefixes_in(&self, collection: &Key) -> Option<&KeyPrefixes> {
         self.collections.get(core::str::from_utf8(collection.as_bytes()).ok()?)
     }
@@ -92,7 +98,20 @@ pub fn generate_token() -> Result<String, Diagnostic> {
             "check the system's random number source",
         )
     })?;
-    Ok(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+    Ok(token_of(&bytes))
+}
+
+pub(crate) fn token_of(bytes: &[u8]) -> String {
+    format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// The name of a token in commands, which is the start of its hash.
+pub fn token_id(hash: &str) -> &str {
+    hash.get(HASH_PREFIX.len()..HASH_PREFIX.len() + TOKEN_ID_DIGITS).unwrap_or(hash)
+}
+
+pub(crate) fn is_user_name(name: &str) -> bool {
+    !(name.is_empty() || name == NODES || name.contains(':') || name.chars().any(char::is_control))
 }
 
 /// The hash that is stored in the file for a token.
@@ -111,7 +130,7 @@ fn without_tokens(message: &str) -> String {
     parts.fold(first, |text, part| format!("{text}{TOKEN_PREFIX}...{}", part.trim_start_matches(is_token)))
 }
 
-fn unusable_file(display_path: &str, cause: String, fix: impl Into<String>) -> Diagnostic {
+pub(crate) fn unusable_file(display_path: &str, cause: String, fix: impl Into<String>) -> Diagnostic {
     Diagnostic::new(errors::FILE_UNREADABLE, format!("cannot use the users file {display_path}"), cause, fix)
 }
 
@@ -121,7 +140,8 @@ impl UsersFile {
         UsersFile::parse(&UsersFile::read_bytes(path)?, &path.display().to_string())
     }
 
-    pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, Diagnostic> {
+    /// Reads the file at `path`, without parsing it.
+    pub fn read_bytes(path: &Path) -> Result<Vec<u8>, Diagnostic> {
         std::fs::read(path).map_err(|e| {
             let fix = if e.kind() == std::io::ErrorKind::PermissionDenied {
                 "give the user or a group of this process read access to the file"
@@ -152,7 +172,7 @@ impl UsersFile {
     fn check(&self) -> Result<(), String> {
         let mut known = BTreeMap::new();
         for (name, entry) in &self.users {
-            if name.is_empty() || name == NODES || name.contains(':') || name.chars().any(char::is_control) {
+            if !is_user_name(name) {
                 return Err(format!("\"{name}\" is not a valid user name"));
             }
             if let Some(index) = entry.tokens.iter().position(|t| !is_hash(t)) {

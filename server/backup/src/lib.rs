@@ -12,6 +12,7 @@ mod error;
 mod etcd_snapshot;
 mod input;
 mod reader;
+pub mod ring_records;
 mod schema;
 mod summary;
 mod versions;

@@ -26,6 +26,9 @@ pub struct Header {
     /// The only collection in the file, unless it holds the whole ring.
     #[prost(string, optional, tag = "5")]
     pub collection: Option<String>,
+    /// The ring's users, roles and index definitions: see [`crate::ring_records`]. Releases before 0.5 skip it.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub ring_records: Bytes,
 }
 
 /// The number of entries of each kind. It is a file's trailer.

@@ -1,6 +1,6 @@
 //! Verifies a whole file, and says what it holds.
 
-use crate::{Counts, FileError, Header, QUOTAS_FORMAT, Reader};
+use crate::{Counts, FileError, Header, QUOTAS_FORMAT, Reader, ring_records};
 use std::collections::BTreeMap;
 use store::Key;
 use store::backup::BackupEntry;
@@ -43,6 +43,12 @@ impl Summary {
     pub fn fingerprint(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.sha256;
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    /// The number of the header's records whose keys have a prefix.
+    pub fn ring_records(&self, prefix: &[u8]) -> usize {
+        let all = self.header.iter().flat_map(|header| ring_records::decode(header.ring_records.clone()));
+        all.flatten().filter(|record| record.key.starts_with(prefix)).count()
     }
 
     fn add(&mut self, entry: &BackupEntry) {
@@ -91,6 +97,10 @@ pub fn verify_collection(reader: Reader<'_>, collection: &str) -> Result<Summary
 
 fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, FileError> {
     let header = reader.header().cloned();
+    header
+        .iter()
+        .flat_map(|h| ring_records::decode(h.ring_records.clone()))
+        .try_for_each(|record| record.map(drop))?;
     let version_max = header.as_ref().map_or(0, |h| h.version_max);
     let mut summary = Summary { header, format: reader.format(), version_max, ..Summary::default() };
     let (mut offset, mut all) = (reader.offset(), Counts::default());

@@ -24,7 +24,7 @@ fn header() -> Header {
         ring: 0x0123_4567_89ab_cdef,
         version_max: 900,
         release: "0.1.0".into(),
-        collection: None,
+        ..Header::default()
     }
 }
 

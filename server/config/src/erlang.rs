@@ -62,7 +62,7 @@ pub struct ErlangSettings {
     pub name: String,
     /// The port of epmd; `None` if the node neither serves nor uses it.
     pub epmd_port: Option<u16>,
-    /// The user whose permissions the cookie has. It is set exactly if there is a users file.
+    /// The user whose permissions the cookie has. It is set exactly if the node requires a login.
     pub user: Option<String>,
     cookie: CookieSource,
     /// Whether the node has users or TLS, which the default cookie would bypass.
@@ -85,10 +85,16 @@ impl ErlangSettings {
             (None, None) => CookieSource::Given(Cookie(DEFAULT_COOKIE.to_owned())),
         };
         let user = given("erlang-user").map(str::to_owned);
-        if user.is_some() != given("users").is_some() {
+        if user.is_some()
+            != ["users", "root-token", "root-token-file"].into_iter().any(|name| given(name).is_some())
+        {
             let cause = match user {
-                Some(_) => "there is no users file (--users), so Erlang clients would have full access",
-                None => "with --users, it must name the user whose permissions Erlang clients have",
+                Some(_) => {
+                    "there is no users file (--users) and no root token, so Erlang clients would have full access"
+                }
+                None => {
+                    "with --users or a root token, it must name the user whose permissions Erlang clients have"
+                }
             };
             return Err(invalid(layers, "erlang-user", cause.to_owned()));
         }

@@ -16,6 +16,7 @@ mod io_threads;
 pub mod log_filter;
 mod memory;
 mod parse;
+pub mod root_token;
 mod scalaris_file;
 pub mod security;
 mod settings;
@@ -164,11 +165,25 @@ pub const SETTINGS: &[Setting] = &[
         "Public host names, such as kv.example.com, under which the dashboard accepts writes over plain HTTP",
     ),
     setting(
+        "root-token",
+        &["KVNODE_ROOT_TOKEN"],
+        "SECRET",
+        "",
+        "Like --root-token-file, with the token itself; prefer the variable, because other users can see a flag",
+    ),
+    setting(
+        "root-token-file",
+        &["KVNODE_ROOT_TOKEN_FILE"],
+        "FILE",
+        "",
+        "File with the token of the user root, identical on every node; it turns authentication on, and 'kvnode user' adds further users to the ring",
+    ),
+    setting(
         "users",
         &["KVNODE_USERS"],
         "FILE",
         "",
-        "Users file written by 'kvnode user', identical on every node; without it, authentication is off and any client has full access",
+        "Users file written by 'kvnode user', identical on every node; without it or a root token, authentication is off and any client has full access",
     ),
     setting(
         "etcd-listen",
@@ -239,7 +254,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_ERLANG_USER"],
         "NAME",
         "",
-        "User whose permissions Erlang clients have; required with --users and --erlang-listen",
+        "User whose permissions Erlang clients have; required with --erlang-listen and authentication; it is root, or in the users file",
     ),
     setting(
         "erlang-epmd",
@@ -528,7 +543,14 @@ impl Layers {
     /// Like [`Layers::get`], with a placeholder instead of a secret.
     pub fn get_for_display(&self, name: &str) -> (&str, &Origin) {
         let (value, origin) = self.get(name);
-        (if name == "erlang-cookie" && !value.is_empty() { "(hidden)" } else { value }, origin)
+        (
+            if matches!(name, "erlang-cookie" | "root-token") && !value.is_empty() {
+                "(hidden)"
+            } else {
+                value
+            },
+            origin,
+        )
     }
 
     /// Replaces a setting's value and returns the previous one.

@@ -6,6 +6,7 @@ use crate::effective::{EffectiveSetting, effective_settings};
 use crate::erlang::ErlangSettings;
 use crate::etcd::{self, EtcdLimits, EtcdListen};
 use crate::log_filter::{LogSettings, filter};
+use crate::root_token::RootTokenSource;
 use crate::security::{TlsMode, TlsSettings};
 use crate::validation::VALUE_BYTES_CEILING;
 use crate::validation::{checked, invalid};
@@ -42,6 +43,8 @@ pub struct Settings {
     pub http_names: Vec<String>,
     /// The path of the users file.
     pub users: Option<PathBuf>,
+    /// The token of the user `root`.
+    pub root_token: Option<RootTokenSource>,
     /// Additional client addresses, for etcd clients.
     pub etcd_listen: Vec<EtcdListen>,
     /// The limits of the etcd API.
@@ -147,6 +150,7 @@ impl Settings {
             discovery: DiscoverySettings::from_layers(layers)?,
             http_names: checked(layers, "http-names", names)?,
             users: path("users"),
+            root_token: RootTokenSource::from_layers(layers)?,
             etcd_listen: checked(layers, "etcd-listen", etcd::listeners)?,
             etcd_limits: EtcdLimits::from_layers(layers)?,
             etcd_collection: checked(layers, "etcd-collection", collection)?,

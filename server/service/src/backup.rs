@@ -1,6 +1,7 @@
 //! Backup and restore: the calls that the protocols offer, and their errors.
 
 mod collection;
+mod ring_records;
 mod stream;
 
 pub use collection::summary_to_wire;
@@ -8,7 +9,6 @@ pub use stream::BackupStream;
 
 use crate::Api;
 use crate::error::{failure, unexpected, value_too_long};
-use auth::Permission;
 use backup::{Block, ENTRIES_MAX};
 use bytes::Bytes;
 use errors::Diagnostic;
@@ -166,14 +166,6 @@ impl Api {
         if value_bytes > self.info.settings.core.value_bytes_max {
             return Err(value_too_long(value_bytes, self.info.settings.core.value_bytes_max).into());
         }
-        Ok(())
-    }
-
-    /// Records that the caller has stored a backup.
-    pub fn acknowledge_backup(&self) -> Result<(), ApiError> {
-        self.handle.caller().authorize(Permission::Read(&[]))?;
-        self.handle.caller().authorize(Permission::Administer("acknowledge a backup"))?;
-        self.info.traffic.backup_succeeded();
         Ok(())
     }
 

@@ -4,11 +4,16 @@ use super::Api;
 use super::error::{closed, failure, unexpected};
 use crate::availability::{self, can_take_data};
 use crate::convert::{kind, node, to_u32};
+use crate::discovery::View;
+use crate::member_reports::own_certificates;
 use crate::slot_ranges::{self, SlotRange};
 use crate::{durability, findings};
-use auth::Caller;
+use auth::{Caller, Permission, Scope};
 use core::time::Duration;
 use errors::Diagnostic;
+use formats::discovery::COLLECTION;
+use formats::discovery::records::Status;
+use formats::discovery::registry::Facet;
 use formats::health::{Severity, contents};
 use formats::status::node_list;
 use messages::api::{LinkStatus, MemberView, NodeStatus, Phase, TransferStatus, ZoneStatus};
@@ -18,7 +23,11 @@ use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
 use ring::members::MemberState;
 use ring::{NodeRef, Position, RingId, Zone};
+use std::collections::BTreeSet;
 use store::Key;
+use store::key::RING_COLLECTION;
+
+const FAILING_NAMES_MAX: usize = 5;
 
 fn phase(p: Phase) -> v1::Phase {
     match p {
@@ -214,6 +223,8 @@ impl Api {
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
         let mut findings = findings::all(&s, &members, &self.info);
         findings.extend(self.full_quotas.finding(&self.handle, &s).await);
+        findings.extend(self.administration.member_reports.findings(&self.info));
+        findings.sort_by_key(|line| core::cmp::Reverse(line.severity));
         let missing = availability::missing_members(&self.handle, &s).await;
         Ok(v1::StatusResponse {
             severities: findings.iter().map(|line| i32::from(severity(line.severity))).collect(),
@@ -241,7 +252,24 @@ impl Api {
             zones: Some(zones(&s.zones)),
             memory: Some(crate::memory::to_proto(&self.info.budget)),
             availability: Some(availability::to_proto(&s, &missing)),
+            certificates: own_certificates(&self.info),
+            last_backup_age_seconds: self.last_backup_age_s(&s).await,
+            failing_services: self.catalog.last_known().map(|view| self.failing_services(&view)),
         })
+    }
+
+    /// The names are those that the caller may look up.
+    fn failing_services(&self, view: &View) -> v1::FailingServices {
+        let mut failing = view.instances_with(Some(&Facet::Failing(Status::Critical)));
+        failing.retain(|instance| instance.status() == Status::Critical);
+        let names: BTreeSet<&String> = failing.iter().map(|instance| &instance.service().name).collect();
+        let may_read =
+            self.handle.caller().may(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::All));
+        v1::FailingServices {
+            services: to_u32(names.len()),
+            instances: to_u32(failing.len()),
+            names: names.into_iter().filter(|_| may_read).take(FAILING_NAMES_MAX).cloned().collect(),
+        }
     }
 
     /// The API with which to look up where keys are. Routing and listing keys need that, so permission to read any key is enough.
@@ -306,11 +334,13 @@ impl Api {
         let recent = &self.info.recent;
         let may_see = |key: &[u8]| self.handle.caller().may_see_key(key);
         let (transactions, hot_keys) = (recent.after(after_ms, &may_see), recent.hot_keys(&may_see));
-        Ok(HistoryResponse { node: Some(me), samples, transactions, hot_keys })
+        let (logins, certificates) = (Some(self.info.access.local_logins()), own_certificates(&self.info));
+        Ok(HistoryResponse { node: Some(me), samples, transactions, hot_keys, logins, certificates })
     }
 
     /// Forces the recovery of partitions without a quorum, or only reports what that would do.
     pub async fn salvage(&self, is_dry_run: bool) -> Result<v1::SalvageResponse, ApiError> {
+        let is_ring_collection_lost = self.on_behalf_of(Caller::default()).is_ring_collection_lost().await;
         let reply = self.call_core(Request::ForceRecovery { is_dry_run }).await?;
         let Reply::Recovered(r) = reply else {
             return Err(internal_error("nothing was salvaged", &reply).into());
@@ -338,7 +368,25 @@ impl Api {
             intervals_failed: to_u32(r.failed),
             keys: u64::try_from(r.keys).unwrap_or(u64::MAX),
             lineage: r.recovery_epoch,
+            affects_users: is_ring_collection_lost && r.partitions > 0,
         })
+    }
+
+    /// Whether the ring's own collection may have records, and most replicas of its partition do not respond.
+    async fn is_ring_collection_lost(&self) -> bool {
+        let copy = self.ring_collection.copy();
+        let may_have_records = copy.map_or(self.info.access.has_users(), |records| records.bytes() > 0);
+        let located = self.call_core(Request::Locate { key: Key::new(RING_COLLECTION) }).await;
+        let (Ok(Reply::Located(location)), Ok(Reply::Ring(views))) =
+            (located, self.call_core(Request::Ring).await)
+        else {
+            return false;
+        };
+        let lacks_quorum = |members: &[(NodeRef, bool)]| {
+            2 * members.iter().filter(|(_, is_live)| *is_live).count() <= members.len()
+        };
+        may_have_records
+            && views.iter().any(|view| view.partition == location.partition && lacks_quorum(&view.members))
     }
 
     /// Raises the ring's feature level if every member supports the newest, or only reports on that.

@@ -13,9 +13,7 @@ pub(crate) fn all(s: &NodeStatus, members: &[MemberView], info: &ServerInfo) -> 
         Vec::from_iter((s.phase != Phase::Member).then(|| Line::critical(info.phase_sentence(s.phase))));
     out.extend(findings(s));
     out.extend(memory::findings(s, members, info));
-    out.extend(
-        info.access.finding().into_iter().chain(info.setting_findings.iter().cloned()).map(Line::warning),
-    );
+    out.extend(info.setting_findings.iter().cloned().map(Line::warning));
     if s.degraded.is_empty() {
         // If the MTU problem affects all members equally, none is degraded, so the transport reports it.
         let problems = info.peers.iter().flat_map(|p| p.problems());

@@ -20,6 +20,7 @@ pub mod info;
 mod leaders;
 pub mod limits;
 mod local_keys;
+mod member_reports;
 mod memory;
 mod metrics;
 pub mod plain_keys;
@@ -30,6 +31,7 @@ pub mod ring_collection;
 pub mod sampler;
 pub mod slot_ranges;
 mod transactions;
+pub mod users;
 pub mod virtual_nodes;
 
 use auth::Caller;
@@ -40,6 +42,7 @@ use ring_collection::RingCollection;
 use runtime::budget::{Account, Limits};
 use runtime::handle::NodeHandle;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// A node as one caller may use it. Clones share their state.
 #[derive(Clone, Debug)]
@@ -49,8 +52,18 @@ pub struct Api {
     catalog: Arc<Catalog>,
     ring_collection: Arc<RingCollection>,
     info: Arc<ServerInfo>,
+    administration: Arc<Administration>,
     /// The collections that have reached their quotas, for `status`.
     full_quotas: Arc<memory::FullQuotas>,
+}
+
+/// The state of the administrative calls.
+#[derive(Debug, Default)]
+struct Administration {
+    users: users::UserState,
+    member_reports: member_reports::MemberReports,
+    /// The Unix time of the last backup that was acknowledged at this node; 0 if none was.
+    last_backup_s: AtomicU64,
 }
 
 impl Api {
@@ -67,7 +80,15 @@ impl Api {
         let catalog = Arc::new(Catalog::new(collections.clone(), info.peers.clone()));
         let ring_collection = Arc::new(RingCollection::new(collections.clone(), info.peers.clone()));
         collections.catalog = Some(Arc::<Catalog>::clone(&catalog));
-        Api { catalog, ring_collection, collections, handle, info, full_quotas: Arc::default() }
+        Api {
+            catalog,
+            ring_collection,
+            collections,
+            handle,
+            info,
+            administration: Arc::default(),
+            full_quotas: Arc::default(),
+        }
     }
 
     /// The ring's collections.
@@ -99,6 +120,7 @@ impl Api {
             collections: self.collections.with_handle(handle.clone()),
             handle,
             info: Arc::clone(&self.info),
+            administration: Arc::clone(&self.administration),
             catalog: Arc::clone(&self.catalog),
             ring_collection: Arc::clone(&self.ring_collection),
             full_quotas: Arc::clone(&self.full_quotas),

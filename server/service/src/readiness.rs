@@ -199,7 +199,16 @@ impl Readiness {
             serving_check(s),
         ];
         checks.extend(self.storage_check(s));
+        checks.extend(self.users_check(s));
         checks
+    }
+
+    /// The condition that only a node which requires a login has. Without a quorum, other nodes may not do better.
+    fn users_check(&self, status: &NodeStatus) -> Option<Check> {
+        let is_loaded = self.info.access.has_ring_users();
+        let reason = format!("the node has {}loaded the ring's users", if is_loaded { "" } else { "not " });
+        let is_ok = is_loaded || status.partitions_without_quorum > 0;
+        self.info.access.has_users().then_some(Check { name: "users", is_ok, reason })
     }
 
     /// The condition that only a process with a data directory has.

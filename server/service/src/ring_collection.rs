@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// The prefix of the keys of index definitions, which a restore always brings back.
-pub const INDEX_PREFIX: &[u8] = b"index/";
+pub const INDEX_PREFIX: &[u8] = backup::ring_records::INDEX_PREFIX;
 /// The most bytes of keys and values. Concurrent writes may each exceed it by their own size.
 pub const BYTES_MAX: usize = 16 << 20;
 
@@ -57,6 +57,11 @@ impl RingRecords {
         self.revision
     }
 
+    /// The size of its keys and values.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Looks up a record.
     pub fn get(&self, key: &[u8]) -> Option<&RingRecord> {
         self.records.get(&Key::new(key))
@@ -72,7 +77,7 @@ impl RingRecords {
     }
 
     /// The keys with a prefix whose records differ from those in `before`.
-    fn changed_since(&self, before: &RingRecords, prefix: &[u8]) -> Vec<Key> {
+    pub(crate) fn changed_since(&self, before: &RingRecords, prefix: &[u8]) -> Vec<Key> {
         let (mut old, mut changed) = (before.with_prefix(prefix).peekable(), Vec::new());
         for (key, record) in self.with_prefix(prefix) {
             while let Some((removed, _)) = old.next_if(|(other, _)| *other < key) {
@@ -155,6 +160,11 @@ impl RingCollection {
     pub fn last_known(self: &Arc<RingCollection>) -> Option<(Arc<RingRecords>, Duration)> {
         self.start();
         self.follower.last_known()
+    }
+
+    /// The copy, however old it is.
+    pub(crate) fn copy(&self) -> Option<Arc<RingRecords>> {
+        self.follower.subscribe().borrow().clone()
     }
 
     /// A linearizable read. It costs one small read at the leader.

@@ -4,6 +4,7 @@
 
 use crate::Api;
 use crate::info::ServerInfo;
+use crate::member_reports::MemberReport;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
 use proto::v1::{Member, Sample};
@@ -89,6 +90,8 @@ impl SamplePoller {
             .collect();
         others.sort_by(|a, b| a.client_address.cmp(&b.client_address));
         self.clients.retain(|address, _| others.iter().any(|m| &m.client_address == address));
+        let reports = &api.administration.member_reports;
+        reports.retain(|address| others.iter().any(|m| m.client_address == address));
         let next = others.partition_point(|m| m.client_address <= self.last);
         let round_robin = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
         for (polled_count, m) in round_robin.enumerate() {
@@ -103,12 +106,30 @@ impl SamplePoller {
             let after = info.history.last_timestamp_ms(&node.id);
             let round_trip = Duration::from_micros(m.round_trip_microseconds());
             match fetch_history(&mut self.clients, info, &m.client_address, after, round_trip).await {
-                Some(answer) if answer.node.as_ref() == Some(node) => {
+                Ok(answer) if answer.node.as_ref() == Some(node) => {
+                    let report = MemberReport {
+                        logins: answer.logins,
+                        certificates: answer.certificates,
+                        has_refused: false,
+                    };
+                    reports.record(info, &m.client_address, report);
                     info.recent.add(node, answer.transactions, answer.hot_keys);
                     info.history.add(node, with_local_times(answer.samples));
                 }
-                _ => {
+                failed => {
                     self.clients.remove(&m.client_address);
+                    let code = failed
+                        .as_ref()
+                        .err()
+                        .and_then(client::Error::detail)
+                        .map(|detail| detail.code.as_str());
+                    if code == Some(errors::UNAUTHENTICATED.code) {
+                        reports.record(
+                            info,
+                            &m.client_address,
+                            MemberReport { has_refused: true, ..MemberReport::default() },
+                        );
+                    }
                 }
             }
         }
@@ -127,7 +148,7 @@ async fn fetch_history(
     address: &str,
     after: u64,
     round_trip: Duration,
-) -> Option<proto::v1::HistoryResponse> {
+) -> Result<proto::v1::HistoryResponse, client::Error> {
     if !clients.contains_key(address) {
         // The handshakes take two round trips, and the first response several, because of slow start.
         let deadline = CALL_DEADLINE + 4 * round_trip.min(CALL_DEADLINE);
@@ -140,7 +161,7 @@ async fn fetch_history(
             Some(token) => builder.token(token),
             None => builder,
         };
-        clients.insert(address.to_owned(), builder.connect().await.ok()?);
+        clients.insert(address.to_owned(), builder.connect().await?);
     }
-    clients.get(address)?.history(after).await.ok()
+    clients[address].history(after).await
 }

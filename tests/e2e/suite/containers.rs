@@ -159,10 +159,9 @@ pub(crate) fn composed_with_tls() -> Res<()> {
         ensure(out.code == Some(0), || out.stderr)?;
     }
     std::os::unix::fs::chown(certs.join("node-key.pem"), Some(USER), Some(USER)).map_err(fail)?;
-    let users = scratch("compose/deploy/users")?.join("users.toml");
-    std::fs::write(&users, "").map_err(fail)?;
-    let token = crate::users_file::user(&users, &["add", "root", "--write", "", "--administer"])?;
-    std::os::unix::fs::chown(&users, Some(USER), Some(USER)).map_err(fail)?;
+    let token_file = scratch("compose/deploy/users")?.join("root.token");
+    let token = crate::users_file::root_token(&token_file)?;
+    std::os::unix::fs::chown(&token_file, Some(USER), Some(USER)).map_err(fail)?;
 
     let image = Image::build()?;
     let ring = Composed::start(&image, &folder, &FILES)?;
@@ -184,8 +183,8 @@ pub(crate) fn composed_with_tls() -> Res<()> {
 
     let out = cli::run(&["--endpoint", "http://10.2.1.3:8000", "get", "greeting"])?;
     ensure(out.code == Some(7) && out.stderr.contains("KV-TLS-007"), || format!("plain text: {out:?}"))?;
-    crate::users_file::user(&users, &["remove", "root"])?;
-    until("the containers see the changed users file", SETTLES_WITHIN, || {
+    std::fs::write(&token_file, format!("another-{token}")).map_err(fail)?;
+    until("the containers see the changed root token", SETTLES_WITHIN, || {
         let out = nodes[1].run(&["get", "greeting"])?;
         ensure(out.code == Some(7), || format!("{out:?}"))
     })

@@ -3,7 +3,7 @@
 pub(crate) mod update;
 
 use crate::deployment::Target;
-use crate::users_file::user;
+use crate::users_file::root_token;
 use harness::address::loopback;
 use harness::poll::{ensure, until};
 use harness::process::{CLIENT_PORT, Node, READY_WITHIN};
@@ -79,10 +79,7 @@ fn make_secret() -> Res<String> {
     let dir = directory.to_string_lossy().into_owned();
     cli::json(&["certs", "authority", "--dir", &dir, "--force"])?;
     cli::json(&["certs", "node", "kvnode", "--dir", &dir, "--force"])?;
-    let users = directory.join("users.toml");
-    std::fs::write(&users, "").map_err(|e| format!("{dir}: {e}"))?;
-    let token = user(&users, &["add", "pods", "--administer"])?;
-    std::fs::write(directory.join("token"), token).map_err(|e| format!("{dir}: {e}"))?;
+    root_token(&directory.join("root.token"))?;
     Ok(dir)
 }
 

@@ -324,8 +324,8 @@ pub(crate) fn secured() -> Res<()> {
     let dir = secrets.to_string_lossy();
     cli::json(&["certs", "authority", "--dir", &dir])?;
     cli::json(&["certs", "node", &machine.address(), "--dir", &dir])?;
-    let token = crate::users_file::user(&secrets.join("users.toml"), &["add", "app", "--write", ""])?;
-    machine.run(&["chown", "65532", &format!("{dir}/node-key.pem"), &format!("{dir}/users.toml")])?;
+    let token = crate::users_file::root_token(&secrets.join("root.token"))?;
+    machine.run(&["chown", "65532", &format!("{dir}/node-key.pem"), &format!("{dir}/root.token")])?;
     let (variable, ca) = (format!("SECRETS={dir}"), format!("{dir}/ca.pem"));
     let serves = || {
         until("a healthy container serves its user", SETTLES_WITHIN, || {

@@ -9,6 +9,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
+/// Writes a new root token to a file, and returns it.
+pub(crate) fn root_token(file: &Path) -> Res<String> {
+    let token = "the-root-token-of-the-tests";
+    std::fs::write(file, token).map_err(|e| format!("{}: {e}", file.display()))?;
+    Ok(token.to_owned())
+}
+
 /// Runs `kvnode user` and returns what it prints.
 pub(crate) fn user(file: &Path, args: &[&str]) -> Res<String> {
     let out = cli::run(&[&["user", "--users", &file.to_string_lossy()], args].concat())?;

@@ -3,13 +3,15 @@
 //! Invariants:
 //! 1. The final name never refers to a partial or unverified file, even after a power cut.
 //! 2. Only its owner can read a backup, from its first byte on.
-//! 3. A backup that is named by its time replaces no other, not even one of the same second.
+//! 3. A partial file is deleted by a later backup, but never while its own backup runs.
+//! 4. A backup that is named by its time replaces no other, not even one of the same second.
 
 use crate::backups::{file, report};
 use crate::output::Format;
 use backup::Summary;
+use core::time::Duration;
 use errors::Diagnostic;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
@@ -19,6 +21,14 @@ const NAME_PATTERNS: [&str; 2] = ["00000000T000000Z.backup", "00000000T000000Z_0
 const BACKUPS_PER_SECOND_MAX: u32 = 999;
 /// A file's name has at most this much of its collection's name.
 const LABEL_CHARS_MAX: usize = 64;
+
+/// The names of partial files. The backup that writes one holds a lock on it.
+const PARTIAL_PREFIX: &str = ".kvnode-backup-";
+const PARTIAL_SUFFIX: &str = ".partial";
+/// The prefix of releases up to 0.4, which take no lock.
+const UNLOCKED_PARTIAL_PREFIX: &str = ".kvnode-";
+/// Where a lock tells nothing, a partial file counts as abandoned after this long without a write.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 pub(super) struct Destination {
     directory: PathBuf,
@@ -58,6 +68,19 @@ pub(super) fn is_backup_name(name: &str, prefix: &str) -> bool {
         .any(|pattern| name.len() == pattern.len() && name.bytes().zip(pattern.bytes()).all(fits))
 }
 
+fn is_abandoned(partial: &Path, uses_lock: bool) -> io::Result<bool> {
+    let file = File::open(partial)?;
+    let metadata = file.metadata()?;
+    Ok(match file.try_lock() {
+        Err(TryLockError::WouldBlock) => false,
+        // An empty file may be about to be locked.
+        Ok(()) if uses_lock && metadata.len() > 0 => true,
+        Ok(()) | Err(TryLockError::Error(_)) => {
+            metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
+        }
+    })
+}
+
 impl Destination {
     pub(super) fn new(path: &Path, collection: Option<&str>) -> Result<Destination, Diagnostic> {
         let name_prefix = name_prefix(collection);
@@ -91,9 +114,27 @@ impl Destination {
 
     /// A file with mode 0600, which is deleted when dropped.
     pub(super) fn create(&self) -> Result<NamedTempFile, Diagnostic> {
-        let created =
-            tempfile::Builder::new().prefix(".kvnode-").suffix(".partial").tempfile_in(&self.directory);
-        created.map_err(|e| self.error(&e))
+        let created = tempfile::Builder::new()
+            .prefix(PARTIAL_PREFIX)
+            .suffix(PARTIAL_SUFFIX)
+            .tempfile_in(&self.directory);
+        // Some network file systems have no locks.
+        created.inspect(|file| _ = file.as_file().lock()).map_err(|e| self.error(&e))
+    }
+
+    /// Deletes the partial files that killed backups have left, and returns their names.
+    pub(super) fn remove_abandoned(&self) -> Vec<String> {
+        let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let files = files.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+        let names = files.filter_map(|entry| entry.file_name().into_string().ok());
+        let partial =
+            names.filter(|name| name.starts_with(UNLOCKED_PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX));
+        let remove = |name: &String| {
+            let path = self.directory.join(name);
+            is_abandoned(&path, name.starts_with(PARTIAL_PREFIX)).unwrap_or(false)
+                && fs::remove_file(path).is_ok()
+        };
+        partial.filter(remove).collect()
     }
 
     /// Syncs and verifies a complete file, and gives it its name.
@@ -133,5 +174,33 @@ impl Destination {
             }
         }
         Err(io::ErrorKind::AlreadyExists.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+
+    #[test]
+    fn only_the_partial_files_of_ended_backups_are_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let destination = Destination::new(folder.path(), None).unwrap();
+        let mut running = destination.create().unwrap();
+        running.write_all(b"x").unwrap();
+        for (name, age) in [
+            (".kvnode-backup-killed.partial", 0),
+            (".kvnode-old.partial", 2),
+            (".kvnode-recent.partial", 0),
+            ("other.partial", 2),
+        ] {
+            let mut file = File::create(folder.path().join(name)).unwrap();
+            file.write_all(b"x").unwrap();
+            file.set_modified(file.metadata().unwrap().modified().unwrap() - age * ABANDONED_AFTER).unwrap();
+        }
+        let mut removed = destination.remove_abandoned();
+        removed.sort();
+        assert_eq!(removed, [".kvnode-backup-killed.partial", ".kvnode-old.partial"]);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
     }
 }

@@ -39,6 +39,7 @@ impl Job<'_> {
 
     pub(super) async fn begin_ring(&self) -> Result<Begun, Diagnostic> {
         self.check_quota_support().await?;
+        self.check_index_support().await?;
         let ((key_bytes_max, value_bytes_max), first_version) =
             (self.sizes_max(), self.version_above_source());
         let begin = v1::BeginRestoreRequest {
@@ -77,6 +78,7 @@ impl Job<'_> {
             };
             self.load(None, send).await.map_err(unfinished)?;
         }
+        self.restore_indexes().await.map_err(unfinished)?;
         let finish = || self.client.finish_restore(v1::FinishRestoreRequest { restore });
         retried(self.format, finish).await.map_err(unfinished)?;
 
@@ -89,6 +91,7 @@ impl Job<'_> {
         };
         let mut output = self.output(&headline).await;
         output.json["first_version"] = json!(first_version);
+        self.restore_users(&mut output).await?;
         Ok(output)
     }
 }

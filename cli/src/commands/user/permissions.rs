@@ -3,18 +3,30 @@
 use crate::input::usage;
 use crate::output::Output;
 use auth::grant::{Access, Grant, grant_command};
-use auth::users_file::UserEntry;
+use auth::ring_users::RingUser;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use errors::Diagnostic;
+use errors::text::shell_word;
 use serde_json::json;
 
-/// A user and some permissions.
+/// A user, some permissions and some roles.
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("prefixes").args(["read", "write"]).multiple(true)))]
 pub(super) struct UserPermissions {
     /// The user; 'anonymous' applies to clients without a token or certificate
     pub(super) name: String,
+    #[command(flatten)]
+    pub(super) flags: PermissionFlags,
+    /// The permissions of this role; 'root' has all. Only for users of the ring.
+    /// Can be repeated
+    #[arg(long, value_name = "ROLE")]
+    pub(super) role: Vec<String>,
+}
+
+/// Some permissions.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("prefixes").args(["read", "write"]).multiple(true)))]
+pub(super) struct PermissionFlags {
     /// Reading the plain keys, and the whole collections, whose names have this
     /// prefix; '' for all. For etcd's keys, see --collection. Can be repeated
     #[arg(long, value_name = "PREFIX")]
@@ -40,7 +52,7 @@ pub(super) struct UserPermissions {
     administer: bool,
 }
 
-impl UserPermissions {
+impl PermissionFlags {
     pub(super) fn grants(&self) -> Vec<Grant> {
         let prefixes =
             self.read.iter().map(|p| (Access::Read, p)).chain(self.write.iter().map(|p| (Access::Write, p)));
@@ -63,71 +75,101 @@ impl UserPermissions {
         (has_path && self.collection.is_none()).then(|| hint.to_owned())
     }
 
+    /// Replaces the permissions of a role.
+    pub(super) fn set_role(&self, role: &mut RingUser) -> Output {
+        let mut output = replace(role, &self.grants(), &[]);
+        output.notes.extend(self.etcd_hint());
+        output
+    }
+}
+
+impl UserPermissions {
     fn some_grants(&self) -> Result<Vec<Grant>, Diagnostic> {
-        Some(self.grants()).filter(|grants| !grants.is_empty()).ok_or_else(|| {
-            let fix = "pass --read PREFIX, --write PREFIX, --monitor, --checks or --administer";
-            usage("nothing was changed", "no permission was given", fix)
-        })
+        Some(self.flags.grants()).filter(|grants| !grants.is_empty() || !self.role.is_empty()).ok_or_else(
+            || {
+                let fix =
+                    "pass --read PREFIX, --write PREFIX, --monitor, --checks, --administer or --role ROLE";
+                usage("nothing was changed", "no permission was given", fix)
+            },
+        )
     }
 
-    /// Replaces the user's permissions with `grants`.
-    pub(super) fn set(&self, entry: &mut UserEntry, grants: &[Grant]) -> Output {
-        let (before, mut output) = (entry.grants(), replace(entry, grants));
+    /// Replaces the user's permissions with `grants`, and its roles with these.
+    pub(super) fn set(&self, user: &mut RingUser, grants: &[Grant]) -> Output {
+        let (before, mut output) = (user.entry.grants(), replace(user, grants, &self.role));
         let lost = before.iter().find(|old| !grants.iter().any(|new| new.includes(old)));
         output.notes.extend(lost.map(|grant| {
             format!("'set' replaces all permissions; to add one back: {}", grant_command(&self.name, grant))
         }));
-        output.notes.extend(self.etcd_hint());
+        output.notes.extend(self.flags.etcd_hint());
         output
     }
 
-    /// Adds these permissions to the user's.
-    pub(super) fn grant(&self, entry: &mut UserEntry) -> Result<Output, Diagnostic> {
-        let mut output = replace(entry, &[entry.grants(), self.some_grants()?].concat());
-        output.notes.extend(self.etcd_hint());
+    /// Adds these permissions and roles to the user's.
+    pub(super) fn grant(&self, user: &mut RingUser) -> Result<Output, Diagnostic> {
+        let (grants, roles) =
+            ([user.entry.grants(), self.some_grants()?].concat(), [&user.roles[..], &self.role].concat());
+        let mut output = replace(user, &grants, &roles);
+        output.notes.extend(self.flags.etcd_hint());
         Ok(output)
     }
 
-    /// Removes these permissions. One that the user lacks is an error, so that a typo does not leave access in place.
-    pub(super) fn revoke(&self, entry: &mut UserEntry) -> Result<Output, Diagnostic> {
-        let (mut kept, revoked) = (entry.grants(), self.some_grants()?);
-        if let Some(missing) = revoked.iter().find(|grant| !kept.contains(grant)) {
-            let held = if kept.is_empty() { "no permissions".to_owned() } else { flags(&kept).join(", ") };
+    /// Removes these permissions and roles. One that the user lacks is an error, so that a typo does not leave access in place.
+    pub(super) fn revoke(&self, user: &mut RingUser) -> Result<Output, Diagnostic> {
+        let (mut kept, mut roles, revoked) = (user.entry.grants(), user.roles.clone(), self.some_grants()?);
+        let held = flags(&kept, &roles);
+        if let Some(missing) = flags(&revoked, &self.role).iter().find(|flag| !held.contains(flag)) {
             return Err(usage(
                 format!("the user {} was not granted {missing}; nothing was changed", self.name),
-                format!("it has {held}"),
+                format!(
+                    "it has {}",
+                    if held.is_empty() { "no permissions".to_owned() } else { held.join(", ") }
+                ),
                 "revoke a permission exactly as it was granted; to narrow one, grant the narrower one first",
             ));
         }
         kept.retain(|grant| !revoked.contains(grant));
-        let mut output = replace(entry, &kept);
+        roles.retain(|role| !self.role.contains(role));
+        let mut output = replace(user, &kept, &roles);
         for gone in &revoked {
             let wider = kept.iter().find(|grant| grant.includes(gone));
             output
                 .notes
                 .extend(wider.map(|wider| format!("the user still has {wider}, which includes {gone}")));
         }
+        if !revoked.is_empty() && !roles.is_empty() {
+            output
+                .notes
+                .push(format!("the user still has the permissions of its roles: {}", roles.join(", ")));
+        }
         Ok(output)
     }
 }
 
-fn flags<'a>(grants: impl IntoIterator<Item = &'a Grant>) -> Vec<String> {
-    grants.into_iter().map(Grant::to_string).collect()
+fn flags(grants: &[Grant], roles: &[String]) -> Vec<String> {
+    grants
+        .iter()
+        .map(Grant::to_string)
+        .chain(roles.iter().map(|role| format!("--role {}", shell_word(role))))
+        .collect()
 }
 
-/// Gives the user exactly these permissions, and reports the difference.
-fn replace(entry: &mut UserEntry, grants: &[Grant]) -> Output {
-    let before = entry.grants();
-    entry.set_grants(grants);
-    let after = entry.grants();
-    let added = flags(after.iter().filter(|grant| !before.contains(grant)));
-    let removed = flags(before.iter().filter(|grant| !after.contains(grant)));
+/// Gives the user exactly these permissions and roles, and reports the difference.
+fn replace(user: &mut RingUser, grants: &[Grant], roles: &[String]) -> Output {
+    let before = flags(&user.entry.grants(), &user.roles);
+    user.entry.set_grants(grants);
+    user.roles = roles.to_vec();
+    user.roles.sort();
+    user.roles.dedup();
+    let after = flags(&user.entry.grants(), &user.roles);
+    let added: Vec<&String> = after.iter().filter(|flag| !before.contains(flag)).collect();
+    let removed: Vec<&String> = before.iter().filter(|flag| !after.contains(flag)).collect();
     let json = json!({ "done": true, "added": added, "removed": removed });
     let mut output = Output { json, ..super::done() };
-    output.notes.extend(added.iter().map(|grant| format!("added {grant}")));
-    output.notes.extend(removed.iter().map(|grant| format!("removed {grant}")));
+    output.notes.extend(added.iter().map(|flag| format!("added {flag}")));
+    output.notes.extend(removed.iter().map(|flag| format!("removed {flag}")));
     if output.notes.is_empty() {
-        output.notes.push("the user already had these permissions".to_owned());
+        output.notes.push("it already had these permissions".to_owned());
     }
     output
 }

@@ -6,6 +6,7 @@ pub(crate) mod faulty;
 pub(crate) mod folder;
 pub(crate) mod http2;
 pub(crate) mod launch;
+pub(crate) mod rooted;
 
 use harness::http::{Headers, Response, request};
 use std::net::SocketAddr;

@@ -16,6 +16,7 @@ use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use messages::Request;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
+use messages::storage::RING_COLLECTION_LEVEL;
 use proto::error::ApiError;
 use proto::v1::BackupChunk;
 use runtime::handle::HandleError;
@@ -96,7 +97,10 @@ impl Api {
         let node = self.on_behalf_of(Caller::default());
         let send_all = async {
             let status = node.node_status().await?;
+            let has_records =
+                collection.is_none() && status.durability.feature_level >= RING_COLLECTION_LEVEL;
             let header = Header {
+                ring_records: if has_records { node.ring_records_for_backup().await? } else { Bytes::new() },
                 time_ms: Moment::now().unix_ms(),
                 ring: status.ring.map_or(0, |ring| ring.0),
                 version_max,
@@ -108,7 +112,9 @@ impl Api {
             if collection.is_none() && format > FIRST_FORMAT && !node.may_have_quotas().await {
                 format = FIRST_FORMAT;
             }
-            let writer = Writer::new(&header, format);
+            let bytes = header.ring_records.len();
+            let writer =
+                offload::convert_if_large(self.account(), bytes, move || Writer::new(&header, format)).await;
             self.send_file(backup, collection, writer, &Sender { items, entries_estimate }).await
         };
         let sent = tokio::select! {

@@ -65,7 +65,7 @@ def login(browser):
     tab.goto(f"http://{closed_node}/#keys")
     tab.get_by_label("Token").fill("wrong")
     tab.get_by_role("button", name="Log in").click()
-    expect(tab.locator("#login")).to_contain_text("the token is not in the users file")
+    expect(tab.locator("#login")).to_contain_text("the token is unknown")
     tab.get_by_label("Token").fill(token)
     tab.get_by_role("button", name="Log in").click()
     expect(tab.locator("#connection")).to_have_text("live")

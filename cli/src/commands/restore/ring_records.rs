@@ -1,0 +1,115 @@
+//! Restores the index definitions, users and roles in a backup's header.
+
+use super::Job;
+use super::load::retried;
+use crate::backups::file;
+use crate::client_error::diagnose_new_call;
+use crate::confirm::{confirm, has_terminal};
+use crate::input::usage;
+use crate::output::Output;
+use crate::ring_name::ring_name;
+use crate::user_change::report_where_not_in_force;
+use auth::ring_users::{self, Record, RingUser};
+use backup::ring_records::{self, INDEX_PREFIX};
+use errors::{Diagnostic, count_text};
+use messages::storage::RING_COLLECTION_LEVEL;
+use proto::v1;
+use serde_json::json;
+
+impl Job<'_> {
+    fn wants_users(&self) -> bool {
+        self.flags.with_users || self.flags.only_users
+    }
+
+    async fn check_feature_level(&self, what: &str) -> Result<(), Diagnostic> {
+        match self.client.finish_upgrade(false).await {
+            Ok(upgrade) if upgrade.feature_level < RING_COLLECTION_LEVEL => Err(Diagnostic::new(
+                errors::UPGRADE_UNFINISHED,
+                format!("the ring cannot hold the backup's {what} yet; nothing was changed"),
+                "it is at the feature level of an earlier release",
+                "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails before anything has changed if the users that were asked for cannot be restored.
+    pub(super) async fn check_users(&self) -> Result<(), Diagnostic> {
+        if !self.wants_users() {
+            return Ok(());
+        } else if self.summary.ring_records(ring_users::PREFIX.as_bytes()) == 0 {
+            let cause = format!(
+                "{} holds no users; those of a users file are never saved",
+                file::name(&self.flags.file)
+            );
+            return Err(usage("nothing was restored", cause, "omit --with-users and --only-users"));
+        }
+        self.check_feature_level("users").await?;
+        let request = v1::ListUsersRequest { name: ring_users::ROOT.to_owned(), ..Default::default() };
+        self.client.list_users(request).await.map(drop).map_err(diagnose_new_call)
+    }
+
+    pub(super) async fn check_index_support(&self) -> Result<(), Diagnostic> {
+        if self.summary.ring_records(INDEX_PREFIX) > 0 {
+            self.check_feature_level("indexes").await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn load_records(&self, users: bool) -> Result<v1::LoadRingRecordsResponse, Diagnostic> {
+        let prefix = if users { ring_users::PREFIX.as_bytes() } else { INDEX_PREFIX };
+        let all =
+            self.summary.header.iter().flat_map(|header| ring_records::decode(header.ring_records.clone()));
+        let wanted: Vec<_> = all.flatten().filter(|record| record.key.starts_with(prefix)).collect();
+        if wanted.is_empty() {
+            return Ok(v1::LoadRingRecordsResponse::default());
+        }
+        let records = ring_records::encode(wanted.iter().map(|record| (&record.key[..], &record.value[..])));
+        let request = v1::LoadRingRecordsRequest { records, users };
+        retried(self.format, || self.client.load_ring_records(request.clone())).await
+    }
+
+    pub(super) async fn restore_indexes(&self) -> Result<(), Diagnostic> {
+        self.load_records(false).await.map(drop)
+    }
+
+    /// Restores the users if they were asked for, and otherwise says that the backup has some.
+    pub(super) async fn restore_users(&self, output: &mut Output) -> Result<(), Diagnostic> {
+        let users = count_text(self.summary.ring_records(RingUser::PREFIX.as_bytes()), "user");
+        output.json["users_restored"] = json!(self.wants_users());
+        if self.wants_users() {
+            let loaded = self.load_records(true).await.map_err(|report| match self.flags.only_users {
+                true => report,
+                false => Diagnostic {
+                    message: "the keys are restored, but not the users".to_owned(),
+                    cause: format!("{}: {}", report.message, report.cause),
+                    fix: format!("{}; then restore again with --only-users", report.fix),
+                    ..report
+                },
+            })?;
+            output.notes.push(format!(
+                "restored {users}; revoke again the tokens that were revoked after the backup"
+            ));
+            report_where_not_in_force(&loaded.applied.unwrap_or_default(), output);
+        } else if self.summary.ring_records(ring_users::PREFIX.as_bytes()) > 0 {
+            output.notes.push(format!(
+                "the backup also has {users}; to bring them back, restore again with --only-users"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn restore_only_users(&self) -> Result<Output, Diagnostic> {
+        if !self.flags.yes && has_terminal() {
+            let ring = ring_name(&self.client, self.target).await;
+            confirm(&format!(
+                "This replaces users and roles in {ring} with the backup's, and revives tokens that were revoked since."
+            ))?;
+        }
+        let mut output =
+            self.output(&format!("restored the users of {}", file::name(&self.flags.file))).await;
+        self.restore_users(&mut output).await?;
+        Ok(output)
+    }
+}

@@ -1,0 +1,210 @@
+//! `user` on the ring. A change reads a user, and writes it back on the condition that nobody else has changed it.
+
+use super::edit::UserEdit;
+use super::{RoleCommand, UserCommand, done, list};
+use crate::client_error::diagnose_new_call;
+use crate::confirm::{confirm, has_terminal};
+use crate::input::usage;
+use crate::options::ClientOptions;
+use crate::output::{Output, rows};
+use crate::ring_name::ring_name;
+use crate::user_change::report_where_not_in_force;
+use auth::ring_users::{RingUser, Role};
+use auth::users_file::UsersFile;
+use client::Client;
+use errors::{Diagnostic, Exit, count_text, key_text};
+use prost::Message;
+use proto::v1;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// How often a change starts again because another came first.
+const ATTEMPTS_MAX: usize = 20;
+/// The size of one request of an import.
+const BATCH_BYTES: usize = 100 << 10;
+
+struct Ring {
+    client: Client,
+    name: String,
+}
+
+pub(super) async fn run(what: UserCommand, target: &ClientOptions) -> Result<Output, Diagnostic> {
+    let client = target.connect().await.map_err(|report| {
+        let fix = format!("{}; to edit a users file, pass --users FILE (KVNODE_USERS)", report.fix);
+        Diagnostic { fix, ..report }
+    })?;
+    let ring = Ring { name: ring_name(&client, target).await, client };
+    let mut output = match what {
+        UserCommand::Edit(edit) => {
+            ring.confirm(edit.unconfirmed_effect())?;
+            retried(async || ring.edit(&edit).await).await?
+        }
+        UserCommand::List => list::users(&ring.users("").await?, true),
+        UserCommand::Tokens { name } => {
+            list::tokens(&ring.user(&name).await?.ok_or_else(|| ring.unknown(&name))?)
+        }
+        UserCommand::Import { source, overwrite } => ring.import(&source, overwrite).await?,
+        UserCommand::Role(RoleCommand::List) => list::roles(&ring.roles("").await?),
+        UserCommand::Role(RoleCommand::Set { name, permissions }) => {
+            let set = async || {
+                let former =
+                    ring.roles(&name).await?.into_iter().find(|role| role.name == name).unwrap_or_default();
+                let mut role = RingUser::from(Role::from_wire(&former).permissions);
+                let output = permissions.set_role(&mut role);
+                let put_roles = vec![Role { permissions: role.entry }.to_wire(&name, former.revision)];
+                ring.apply(v1::ApplyUsersRequest { put_roles, ..Default::default() }, output).await
+            };
+            retried(set).await?
+        }
+        UserCommand::Role(RoleCommand::Remove { name, yes }) => {
+            ring.confirm((!yes).then(|| format!("removes the role {name} from all its users")))?;
+            let output = Output { notes: vec![format!("removed the role {name}")], ..done() };
+            ring.apply(v1::ApplyUsersRequest { remove_roles: vec![name], ..Default::default() }, output)
+                .await?
+        }
+    };
+    output.notes.push(format!("in {}", ring.name));
+    output.json["target"] = json!(ring.name);
+    Ok(output)
+}
+
+async fn retried(change: impl AsyncFn() -> Result<Output, Diagnostic>) -> Result<Output, Diagnostic> {
+    for _ in 1..ATTEMPTS_MAX {
+        match change().await {
+            Err(report) if report.code == errors::VERSION_DIFFERS => {}
+            result => return result,
+        }
+    }
+    change().await
+}
+
+impl Ring {
+    fn confirm(&self, effect: Option<String>) -> Result<(), Diagnostic> {
+        effect
+            .filter(|_| has_terminal())
+            .map_or(Ok(()), |effect| confirm(&format!("This {effect} in {}.", self.name)))
+    }
+
+    fn unknown(&self, name: &str) -> Diagnostic {
+        let fix = "add one with 'kvnode user add'; for a user of a users file, pass --users FILE";
+        usage(format!("there is no user {name}"), format!("{} has none of this name", self.name), fix)
+    }
+
+    /// All users, or the one with a name.
+    async fn users(&self, name: &str) -> Result<Vec<v1::User>, Diagnostic> {
+        let mut all: Vec<v1::User> = Vec::new();
+        loop {
+            let after = all.last().map(|user| user.name.clone()).unwrap_or_default();
+            let page = self
+                .client
+                .list_users(v1::ListUsersRequest { name: name.to_owned(), after })
+                .await
+                .map_err(diagnose_new_call)?;
+            all.extend(page.users);
+            if !page.has_more {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn user(&self, name: &str) -> Result<Option<v1::User>, Diagnostic> {
+        Ok(self.users(name).await?.into_iter().find(|user| user.name == name))
+    }
+
+    /// All roles, or the one with a name.
+    async fn roles(&self, name: &str) -> Result<Vec<v1::Role>, Diagnostic> {
+        let mut all: Vec<v1::Role> = Vec::new();
+        loop {
+            let after = all.last().map(|role| role.name.clone()).unwrap_or_default();
+            let page = self
+                .client
+                .list_roles(v1::ListRolesRequest { name: name.to_owned(), after })
+                .await
+                .map_err(diagnose_new_call)?;
+            all.extend(page.roles);
+            if !page.has_more {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn send(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Diagnostic> {
+        self.client.apply_users(request).await.map_err(diagnose_new_call).map_err(|report| match report.code.outcome {
+            errors::Outcome::NotDone => report,
+            errors::Outcome::Unknown => {
+                let fix = "check with 'kvnode user list' before you retry; a token that was not printed must be issued again".to_owned();
+                Diagnostic { fix, ..report }
+            }
+        })
+    }
+
+    async fn apply(&self, request: v1::ApplyUsersRequest, mut output: Output) -> Result<Output, Diagnostic> {
+        report_where_not_in_force(&self.send(request).await?, &mut output);
+        Ok(output)
+    }
+
+    async fn edit(&self, edit: &UserEdit) -> Result<Output, Diagnostic> {
+        let (name, mut request) = (edit.name(), v1::ApplyUsersRequest::default());
+        let former = self.user(name).await?;
+        if former.is_none() && !edit.is_add() {
+            return Err(self.unknown(name));
+        }
+        let mut user = former.as_ref().map(RingUser::from_wire);
+        let output = edit.apply(&mut user)?;
+        let v1::User { revision, has_password, .. } = former.unwrap_or_default();
+        match user {
+            Some(user) => request.put_users.push(v1::User { has_password, ..user.to_wire(name, revision) }),
+            None => request.remove_users.push(name.to_owned()),
+        }
+        self.apply(request, output).await
+    }
+
+    /// Can be repeated after an interruption, because users that are already the same are skipped.
+    async fn import(&self, path: &Path, may_overwrite: bool) -> Result<Output, Diagnostic> {
+        let file = UsersFile::read(path)?;
+        let present: BTreeMap<String, v1::User> =
+            self.users("").await?.into_iter().map(|u| (u.name.clone(), u)).collect();
+        let (mut batches, mut batch_bytes, mut unchanged) = (vec![Vec::new()], 0, 0);
+        for (name, entry) in file.users {
+            let user =
+                RingUser::from(entry).to_wire(&name, present.get(&name).map_or(0, |former| former.revision));
+            if present.get(&name) == Some(&user) {
+                unchanged += 1;
+                continue;
+            } else if user.revision > 0 && !may_overwrite {
+                let cause = format!("{} already has another user \"{}\"", self.name, key_text(&name));
+                return Err(usage(
+                    "nothing was imported",
+                    cause,
+                    "remove it from the file, or replace the ring's with --overwrite",
+                ));
+            }
+            if batch_bytes > BATCH_BYTES {
+                batches.push(Vec::new());
+                batch_bytes = 0;
+            }
+            batch_bytes += user.encoded_len();
+            batches.last_mut().expect("there is a batch").push(user);
+        }
+        let (imported, mut applied) =
+            (batches.iter().map(Vec::len).sum::<usize>(), v1::ApplyUsersResponse::default());
+        for put_users in batches.into_iter().filter(|batch| !batch.is_empty()) {
+            applied = self.send(v1::ApplyUsersRequest { put_users, ..Default::default() }).await?;
+        }
+        let rest =
+            if unchanged > 0 { format!("; {unchanged} were in the ring already") } else { String::new() };
+        let table = rows(&["IMPORTED", "UNCHANGED"], vec![vec![imported.to_string(), unchanged.to_string()]]);
+        let json = json!({ "imported": imported, "unchanged": unchanged });
+        let mut output = Output {
+            has_changed: true,
+            ..Output::new(format!("imported {}{rest}", count_text(imported, "user")), json, table)
+        };
+        report_where_not_in_force(&applied, &mut output);
+        // The file is expected to be in force until the nodes are restarted without it.
+        if applied.unconfirmed.is_empty() && applied.without_login.is_empty() {
+            output.exit = Exit::Done;
+        }
+        Ok(output)
+    }
+}

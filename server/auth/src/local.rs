@@ -1,0 +1,153 @@
+//! A node's local users: those of its users file, and `root` if it has a root token. They need no quorum.
+//!
+//! Invariant: a version of a file that is unreadable, invalid or empty changes nothing.
+
+use crate::users_file::{UsersFile, hash_of, token_of, unusable_file};
+use config::Settings;
+use config::root_token::{RootToken, RootTokenSource};
+use core::time::Duration;
+use errors::Diagnostic;
+use sha2::{Digest, Sha256};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+/// A file whose times have not changed for this long would get new ones from any write, however coarse they are.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
+
+/// The token with which nodes call each other, if they have no users file. The root token cannot be recovered from it.
+pub fn nodes_token_of(root: &RootToken) -> String {
+    token_of(&Sha256::new().chain_update("kvnode nodes token\0").chain_update(root.as_str()).finalize())
+}
+
+/// The local users that are in force.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LocalUsers {
+    pub(crate) file: Option<UsersFile>,
+    pub(crate) root: Option<RootToken>,
+}
+
+impl LocalUsers {
+    /// Equal at nodes with the same users, whatever the layout of their files.
+    pub(crate) fn digest(&self) -> String {
+        let file = self.file.as_ref().filter(|file| !file.users.is_empty());
+        let users = serde_json::to_string(&file).unwrap_or_default();
+        hash_of(&(users + &self.root.as_ref().map(nodes_token_of).unwrap_or_default()))
+    }
+}
+
+/// The device, inode, size and change time of a file.
+type Stamp = (u64, u64, u64, i64, i64);
+
+#[derive(Debug)]
+struct WatchedFile {
+    path: PathBuf,
+    /// The last stamp, and since when the file has had it.
+    stamp: Option<(Stamp, Instant)>,
+    is_settled: bool,
+    last_read: Result<Vec<u8>, Diagnostic>,
+    error: Option<Diagnostic>,
+}
+
+impl WatchedFile {
+    /// The file's new version, if its bytes have changed. A large file is not read again while it stays the same.
+    fn poll(&mut self) -> Option<Result<UsersFile, Diagnostic>> {
+        let now = std::fs::metadata(&self.path)
+            .ok()
+            .map(|m| (m.dev(), m.ino(), m.len(), m.ctime(), m.ctime_nsec()));
+        if now.is_none() || now != self.stamp.map(|(stamp, _)| stamp) {
+            (self.stamp, self.is_settled) = (now.map(|stamp| (stamp, Instant::now())), false);
+        }
+        if self.is_settled && self.last_read.is_ok() {
+            return None;
+        }
+        self.is_settled = self.stamp.is_some_and(|(_, since)| since.elapsed() >= SETTLED_AFTER);
+        let read = UsersFile::read_bytes(&self.path);
+        if read == self.last_read {
+            return None;
+        }
+        self.last_read.clone_from(&read);
+        let path = self.path.display().to_string();
+        Some(read.and_then(|bytes| UsersFile::parse(&bytes, &path)).and_then(|file| {
+            // A file from which `kvnode user` has removed the last user still has the token of the nodes.
+            if file == UsersFile::default() {
+                return Err(unusable_file(&path, "it is empty".to_owned(), "copy it to this node again"));
+            }
+            Ok(file)
+        }))
+    }
+}
+
+/// The files that the local users come from.
+#[derive(Debug)]
+pub(crate) struct LocalSources {
+    users: LocalUsers,
+    file: Option<WatchedFile>,
+    root_file: Option<PathBuf>,
+    root_error: Option<Diagnostic>,
+}
+
+impl LocalSources {
+    /// `None` if the node requires no login.
+    pub(crate) fn load(settings: &Settings) -> Result<Option<LocalSources>, Diagnostic> {
+        let root = settings.root_token.as_ref().map(|source| source.token(Path::new(""))).transpose()?;
+        let root_file = if let Some(RootTokenSource::File(path)) = &settings.root_token {
+            Some(path.clone())
+        } else {
+            None
+        };
+        let mut sources =
+            LocalSources { users: LocalUsers { file: None, root }, file: None, root_file, root_error: None };
+        if let Some(path) = settings.users.clone() {
+            let bytes = UsersFile::read_bytes(&path)?;
+            sources.users.file = Some(UsersFile::parse(&bytes, &path.display().to_string())?);
+            sources.file =
+                Some(WatchedFile { path, stamp: None, is_settled: false, last_read: Ok(bytes), error: None });
+        }
+        Ok(Some(sources).filter(|sources| sources.users != LocalUsers::default()))
+    }
+
+    pub(crate) fn users(&self) -> &LocalUsers {
+        &self.users
+    }
+
+    /// Reads the files again. Returns whether a new version of one is in force.
+    pub(crate) fn reload(&mut self) -> bool {
+        let warn = |Diagnostic { message, cause, fix, .. }: &Diagnostic| {
+            tracing::warn!(cause, fix, "{message}; the previous version stays in force");
+        };
+        let mut has_changed = false;
+        if let Some(watched) = &mut self.file
+            && let Some(parsed) = watched.poll()
+        {
+            watched.error = parsed.as_ref().inspect_err(|report| warn(report)).err().cloned();
+            if let Ok(file) = parsed {
+                tracing::info!(users = file.users.len(), file = %watched.path.display(), "reloaded the users file");
+                (self.users.file, has_changed) = (Some(file), true);
+            }
+        }
+        if let Some(read) = self.root_file.as_deref().map(RootToken::read) {
+            let error = read.as_ref().err().cloned();
+            error.iter().filter(|_| error != self.root_error).for_each(warn);
+            self.root_error = error;
+            if let Some(token) = read.ok().filter(|token| self.users.root.as_ref() != Some(token)) {
+                tracing::info!("reloaded the root token");
+                (self.users.root, has_changed) = (Some(token), true);
+            }
+        }
+        has_changed
+    }
+
+    /// What an operator should know: a file on disk is not in force, so a removed user still has access, or nobody can log in.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let error = self.file.as_ref().and_then(|file| file.error.as_ref()).or(self.root_error.as_ref());
+        if let Some(Diagnostic { message, cause, .. }) = error {
+            return Some(format!("{message} ({cause}): its last valid version stays in force"));
+        }
+        let is_empty = self.users.root.is_none() && self.users.file.as_ref()?.users.is_empty();
+        let path = self.file.as_ref().filter(|_| is_empty)?.path.display();
+        Some(format!(
+            "the users file {path} has no users: add one with 'kvnode user --users FILE add', or set --root-token-file"
+        ))
+    }
+}

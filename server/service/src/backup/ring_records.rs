@@ -1,0 +1,141 @@
+//! What backups have to do with the ring's own collection: its records in their header, and the time of the last one.
+
+use crate::Api;
+use crate::ring_collection::{INDEX_PREFIX, RecordWrite};
+use crate::users::{UserChanges, UserRecords};
+use auth::ring_users::{self, Record, RingUser, Role};
+use auth::{Caller, Permission};
+use backup::ring_records::{self, SavedRecord};
+use bytes::Bytes;
+use core::time::Duration;
+use errors::Diagnostic;
+use messages::api::{NodeStatus, Phase};
+use messages::storage::RING_COLLECTION_LEVEL;
+use proto::error::ApiError;
+use proto::v1;
+use runtime::budget::{Account, Class};
+use runtime::{offload, task};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use store::Key;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// Its value is the Unix time in decimal.
+const LAST_BACKUP_KEY: &[u8] = b"backup/last";
+/// How long recording that time may delay a backup, and loading it may delay the first `status`.
+const LAST_BACKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Decoded records take this many times their size, with their copies on the way to the log.
+const DECODED_FACTOR: usize = 4;
+
+fn malformed(cause: &str) -> Diagnostic {
+    let fix = "pass the field 'ring_records' of a backup's header unchanged";
+    Diagnostic::new(errors::REQUEST_MALFORMED, "the records are not valid; nothing was changed", cause, fix)
+}
+
+/// The records with a prefix.
+fn saved(field: &Bytes, prefix: &[u8]) -> impl Iterator<Item = Result<SavedRecord, Diagnostic>> {
+    let all = ring_records::decode(field.clone()).map(|record| record.map_err(|e| malformed(&e.to_string())));
+    all.filter(move |record| record.as_ref().map_or(true, |record| record.key.starts_with(prefix)))
+}
+
+fn decode_all<R: Record>(field: &Bytes) -> Result<BTreeMap<String, Option<R>>, Diagnostic> {
+    let decode = |record: Result<SavedRecord, Diagnostic>| {
+        let SavedRecord { key, value } = record?;
+        let (name, record) = R::name_in(&key)
+            .zip(R::decode(&value))
+            .ok_or_else(|| malformed("a user or role is of a later release"))?;
+        Ok((name.to_owned(), Some(record)))
+    };
+    saved(field, R::PREFIX.as_bytes()).map(decode).collect()
+}
+
+impl Api {
+    /// The header's field with the users, roles and index definitions.
+    pub(super) async fn ring_records_for_backup(&self) -> Result<Bytes, ApiError> {
+        let records = self.ring_collection.sync().await?;
+        let encode = move || {
+            let all = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX]
+                .into_iter()
+                .flat_map(|prefix| records.with_prefix(prefix));
+            ring_records::encode(all.map(|(key, record)| (key.as_bytes(), record.bytes())))
+        };
+        let bytes = self.ring_collection.copy().map_or(0, |records| records.bytes());
+        Ok(offload::convert_if_large(self.account(), bytes, encode).await)
+    }
+
+    /// Writes the index definitions of a backup's header, or its users and roles.
+    pub async fn load_ring_records(
+        &self,
+        r: v1::LoadRingRecordsRequest,
+    ) -> Result<v1::LoadRingRecordsResponse, ApiError> {
+        let (field, bytes) = (r.records.clone(), r.records.len());
+        self.handle.caller().authorize(Permission::Write(&[]))?;
+        self.handle.caller().authorize(Permission::Administer("restore"))?;
+        self.account().hold(Class::Requests, DECODED_FACTOR * bytes)?;
+        if r.users {
+            let decode = move || {
+                Ok::<_, Diagnostic>(UserChanges {
+                    users: decode_all::<RingUser>(&field)?,
+                    roles: decode_all::<Role>(&field)?,
+                })
+            };
+            let changes = offload::convert_if_large(self.account(), bytes, decode).await?;
+            let applied = self
+                .change_users("restore users", |_: &UserRecords| Ok::<_, ApiError>(changes.clone()))
+                .await?;
+            return Ok(v1::LoadRingRecordsResponse { applied: Some(applied) });
+        }
+        let definitions =
+            saved(&field, INDEX_PREFIX).map(|record| record.map(|r| (Key::new(&r.key), r.value)));
+        let definitions = definitions.collect::<Result<BTreeMap<_, _>, _>>()?;
+        if !definitions.is_empty() {
+            let write = |(key, value): (Key, Bytes)| RecordWrite { key, bytes: Some(value.into()) };
+            self.ring_collection.write(definitions.into_iter().map(write).collect()).await?;
+        }
+        Ok(v1::LoadRingRecordsResponse::default())
+    }
+
+    /// Records that the caller has stored a backup. The task that it returns stores the time in the ring, if that is possible.
+    pub fn acknowledge_backup(&self) -> Result<JoinHandle<()>, ApiError> {
+        self.handle.caller().authorize(Permission::Read(&[]))?;
+        self.handle.caller().authorize(Permission::Administer("acknowledge a backup"))?;
+        self.info.traffic.backup_succeeded();
+        let now_s = auth::now_s();
+        self.administration.last_backup_s.store(now_s, Ordering::Relaxed);
+        let node = self.for_call(Account::of_node(&self.info.budget), Caller::default());
+        Ok(task::spawn(async move {
+            if !matches!(timeout(LAST_BACKUP_TIMEOUT, node.store_last_backup(now_s)).await, Ok(Ok(()))) {
+                tracing::info!("the ring did not store the time of the backup, so only this node knows it");
+            }
+        }))
+    }
+
+    async fn store_last_backup(&self, now_s: u64) -> Result<(), ApiError> {
+        if self.node_status().await?.durability.feature_level < RING_COLLECTION_LEVEL {
+            return Ok(());
+        }
+        // A record would make an empty ring count as one with data, which never gives way to another.
+        if self.ring_collection.sync().await?.bytes() > 0 || self.members().await?.iter().any(|m| m.keys > 0)
+        {
+            let write = RecordWrite { key: Key::new(LAST_BACKUP_KEY), bytes: Some(now_s.to_string().into()) };
+            self.ring_collection.write(vec![write]).await?;
+        }
+        Ok(())
+    }
+
+    /// The age of the last backup that the ring or this node knows of.
+    pub(crate) async fn last_backup_age_s(&self, status: &NodeStatus) -> Option<u64> {
+        let can_load = status.phase == Phase::Member
+            && status.partitions_without_quorum == 0
+            && status.durability.feature_level >= RING_COLLECTION_LEVEL;
+        if can_load && self.ring_collection.copy().is_none() {
+            _ = timeout(LAST_BACKUP_TIMEOUT, self.ring_collection.sync()).await;
+        }
+        let stored = self.ring_collection.copy().and_then(|records| {
+            core::str::from_utf8(records.get(LAST_BACKUP_KEY)?.bytes()).ok()?.parse::<u64>().ok()
+        });
+        let last_s = stored.unwrap_or(0).max(self.administration.last_backup_s.load(Ordering::Relaxed));
+        (last_s > 0).then(|| auth::now_s().saturating_sub(last_s))
+    }
+}

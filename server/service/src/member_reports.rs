@@ -1,0 +1,157 @@
+//! The findings about the users files, root tokens and certificates of this node and of the others, which the sampler polls.
+
+use crate::availability::named;
+use crate::info::ServerInfo;
+use formats::health::{Line, age_text};
+use parking_lot::Mutex;
+use proto::v1;
+use std::collections::BTreeMap;
+
+/// A difference is reported from this poll on, which leaves time to copy a file.
+const DIFFERING_POLLS_MIN: u32 = 2;
+const PROBLEM_CHARS_MAX: usize = 500;
+/// As for the warning in the log, and for the alert.
+const RENEW_BEFORE_S: i64 = 14 * 86_400;
+
+/// What a member has answered.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemberReport {
+    /// `None` if it is too old to say, or has refused the call.
+    pub(crate) logins: Option<v1::LocalLogins>,
+    pub(crate) certificates: Option<v1::CertificateExpiry>,
+    /// Whether it has refused this node's credentials.
+    pub(crate) has_refused: bool,
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    report: MemberReport,
+    /// This node's digest at the last poll.
+    own_digest: String,
+    differing_polls: u32,
+}
+
+/// The last reports, by client address.
+#[derive(Debug, Default)]
+pub(crate) struct MemberReports(Mutex<BTreeMap<String, Seen>>);
+
+/// When this node's certificates expire.
+pub(crate) fn own_certificates(info: &ServerInfo) -> Option<v1::CertificateExpiry> {
+    let expiry = info.tls()?.expiry();
+    Some(v1::CertificateExpiry { node_seconds: expiry.own_s, authority_seconds: expiry.authority_s })
+}
+
+impl MemberReports {
+    pub(crate) fn record(&self, info: &ServerInfo, address: &str, report: MemberReport) {
+        let own_digest = info.access.local_logins().digest;
+        // Nodes whose users file has no token for them always refuse each other.
+        let is_known = !info.access.has_users() || info.access.nodes_token().is_some();
+        let differs =
+            report.has_refused && is_known || report.logins.as_ref().is_some_and(|l| l.digest != own_digest);
+        let all = &mut *self.0.lock();
+        let before = all
+            .get(address)
+            .filter(|seen| seen.own_digest == own_digest)
+            .map_or(0, |seen| seen.differing_polls);
+        let differing_polls = if differs { before.saturating_add(1) } else { 0 };
+        all.insert(address.to_owned(), Seen { report, own_digest, differing_polls });
+    }
+
+    pub(crate) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|address, _| is_kept(address));
+    }
+
+    pub(crate) fn findings(&self, info: &ServerInfo) -> Vec<Line> {
+        let (all, own) = (self.0.lock(), info.access.local_logins());
+        let is_open =
+            |seen: &Seen| seen.report.logins.as_ref().is_some_and(|logins| logins.digest.is_empty());
+        let differing = all
+            .iter()
+            .filter(|(_, s)| s.differing_polls >= DIFFERING_POLLS_MIN && s.own_digest == own.digest);
+        let (open, other): (Vec<_>, Vec<_>) = differing.partition(|(_, seen)| is_open(seen));
+        let [open, other] = [open, other].map(|nodes| named(&nodes, |(address, _)| (*address).clone()));
+        let fix = "start every node with the same --root-token-file or --users";
+        let open = open
+            .map(|nodes| format!("clients need no login at {nodes}, so the users do not apply there: {fix}"));
+        let other = other.map(|nodes| match own.digest.is_empty() {
+            true => format!("clients need no login at this node, although they need one at {nodes}: {fix}"),
+            false => format!(
+                "the users file or the root token at {nodes} differs from this node's, so a revoked token may still work: give every \
+                 node the same, or move the users into the ring with 'kvnode user import'"
+            ),
+        });
+        let mut problems = BTreeMap::<String, Vec<&String>>::new();
+        for (address, seen) in all.iter() {
+            if let Some(logins) = seen.report.logins.as_ref().filter(|logins| !logins.problem.is_empty()) {
+                problems
+                    .entry(logins.problem.chars().take(PROBLEM_CHARS_MAX).collect())
+                    .or_default()
+                    .push(address);
+            }
+        }
+        let elsewhere = problems
+            .iter()
+            .filter_map(|(problem, at)| Some(format!("at {}, {problem}", named(at, |a| (*a).clone())?)));
+        let own_problem = Some(own.problem).filter(|problem| !problem.is_empty());
+        let mut lines: Vec<Line> =
+            own_problem.into_iter().chain(elsewhere).chain(open).chain(other).map(Line::warning).collect();
+
+        let certificates =
+            all.iter().filter_map(|(address, seen)| Some((address.clone(), seen.report.certificates?)));
+        let own = own_certificates(info).map(|expiry| (info.client_addr.to_string(), expiry));
+        let now_s = i64::try_from(auth::now_s()).unwrap_or(i64::MAX);
+        lines.extend(certificate_findings(&own.into_iter().chain(certificates).collect::<Vec<_>>(), now_s));
+        lines
+    }
+}
+
+fn certificate_findings(all: &[(String, v1::CertificateExpiry)], now_s: i64) -> impl Iterator<Item = Line> {
+    let finding = |what: &str, fix: &str, expiry_s: fn(&v1::CertificateExpiry) -> Option<i64>| {
+        let left = all
+            .iter()
+            .filter_map(|(address, expiry)| Some((expiry_s(expiry)?.saturating_sub(now_s), address)));
+        let mut soon: Vec<_> = left.filter(|(left_s, _)| *left_s < RENEW_BEFORE_S).collect();
+        soon.sort();
+        let (left_s, nodes) = (soon.first()?.0, named(&soon, |(_, address)| (*address).clone())?);
+        Some(match u64::try_from(left_s) {
+            Ok(left_s @ 1..) => {
+                Line::warning(format!("{what} of {nodes} expires in {}: {fix}", age_text(left_s)))
+            }
+            _ => Line::critical(format!("{what} of {nodes} has expired, so new connections fail: {fix}")),
+        })
+    };
+    let node = finding("the certificate", "renew it; nodes reload their files", |expiry| expiry.node_seconds);
+    let fix = "rotate the CA, as docs/guide/security.md describes";
+    node.into_iter().chain(finding("the CA certificate", fix, |expiry| expiry.authority_seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use formats::health::Severity;
+
+    #[test]
+    fn a_certificate_is_a_finding_in_its_last_two_weeks() {
+        let findings = |node_s: [i64; 2], authority_s| {
+            let of = |(address, at): (&str, i64)| {
+                (
+                    address.to_owned(),
+                    v1::CertificateExpiry { node_seconds: Some(at), authority_seconds: Some(authority_s) },
+                )
+            };
+            let lines =
+                certificate_findings(&["a", "b"].into_iter().zip(node_s).map(of).collect::<Vec<_>>(), 0)
+                    .collect::<Vec<_>>();
+            lines
+                .into_iter()
+                .map(|line| (line.severity, line.text.split(':').next().unwrap().to_owned()))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(findings([RENEW_BEFORE_S; 2], RENEW_BEFORE_S), []);
+        assert_eq!(
+            findings([i64::MAX, 86_399], i64::MAX),
+            [(Severity::Warning, "the certificate of b expires in 23 hours".to_owned())]
+        );
+        assert_eq!(findings([i64::MAX; 2], 0)[0].0, Severity::Critical);
+    }
+}

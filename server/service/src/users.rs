@@ -1,0 +1,190 @@
+//! The users and roles that the ring stores: how a node follows them, and the calls of `kvnode.v1.Users`.
+//!
+//! Invariants:
+//! 1. Only a user who may administer the ring and write all keys reads or changes them, because whoever can grant a permission has it.
+//! 2. A node authenticates from its own copy, which it keeps through any outage.
+
+mod change;
+mod confirm;
+mod login;
+
+pub use change::{UserChanges, UserRecords};
+pub use login::LoginError;
+
+use crate::Api;
+use crate::ring_collection::RingRecords;
+use auth::Permission;
+use auth::ring_users::{PREFIX, Record, RingUser, Role};
+use core::time::Duration;
+use errors::{Diagnostic, key_text};
+use messages::api::Phase;
+use messages::storage::RING_COLLECTION_LEVEL;
+use proto::error::ApiError;
+use proto::v1;
+use runtime::offload;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// How often a starting node looks whether it has joined a ring.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The approximate size of a page of a listing.
+const PAGE_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct UserState {
+    /// The state of the ring's own collection whose users are in force.
+    applied: Mutex<Option<Arc<RingRecords>>>,
+    /// Held during a change. Two at once would only make one of them start again.
+    changing: Mutex<()>,
+    logins: login::PasswordLogins,
+}
+
+/// Keeps the node's copy of the ring's users in force until the node stops. `api` has the node's own permissions.
+pub async fn follow(api: Api) {
+    let access = &api.info.access;
+    if !access.has_users() {
+        return;
+    }
+    access.forget_ring_users();
+    let feature_level = loop {
+        match api.node_status().await {
+            Ok(status) if status.phase == Phase::Member => break status.durability.feature_level,
+            Ok(_) => tokio::time::sleep(JOIN_POLL_INTERVAL).await,
+            Err(_) => return,
+        }
+    };
+    if feature_level < RING_COLLECTION_LEVEL {
+        access.update_ring_users([]);
+    }
+    let mut changes = api.ring_collection.subscribe(PREFIX.as_bytes());
+    loop {
+        changes.next().await;
+        api.apply_copy_of_users().await;
+    }
+}
+
+/// The error for a user or a role that the ring does not have.
+fn not_found<R: Record>(name: &str) -> Diagnostic {
+    Diagnostic::new(
+        errors::USER_NOT_FOUND,
+        format!("there is no {} \"{}\"; nothing was changed", R::NOUN, key_text(name)),
+        "the ring has none of this name",
+        "'kvnode user list' and 'kvnode user role list' show the names, and 'kvnode user role set' adds a role",
+    )
+}
+
+/// Checks that a record is at the revision that a client has read.
+fn check_revision<R: Record>(records: &UserRecords, name: &str, read: u64) -> Result<(), Diagnostic> {
+    let now = records.revision_of::<R>(name);
+    if now == read {
+        return Ok(());
+    }
+    let subject = format!("the {} \"{}\"", R::NOUN, key_text(name));
+    let fix = "read it again, and retry with its current revision";
+    Err(Diagnostic::new(
+        errors::VERSION_DIFFERS,
+        format!("{subject} has changed; nothing was applied"),
+        format!("its revision is {now}, not {read}"),
+        fix,
+    ))
+}
+
+/// A page of records as messages, and whether there are more.
+fn page<R: Record, M>(
+    records: &UserRecords,
+    name: &str,
+    after: &str,
+    to_wire: fn(&R, &str, u64) -> M,
+) -> (Vec<M>, bool) {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for (found, stored) in
+        records.stored::<R>().filter(|(found, _)| *found > after && (name.is_empty() || *found == name))
+    {
+        if bytes > PAGE_BYTES {
+            return (page, true);
+        }
+        bytes += found.len() + stored.bytes().len();
+        page.extend(R::decode(stored.bytes()).map(|record| to_wire(&record, found, stored.revision)));
+    }
+    (page, false)
+}
+
+impl Api {
+    /// Puts the users of the node's copy of the ring's own collection in force.
+    async fn apply_copy_of_users(&self) {
+        let (administration, access) = (Arc::clone(&self.administration), Arc::clone(&self.info.access));
+        let collection = Arc::clone(&self.ring_collection);
+        // On another thread, because it takes long with many users, and must not be cancelled halfway.
+        offload::join(tokio::task::spawn_blocking(move || {
+            let mut applied = administration.users.applied.blocking_lock();
+            let Some(records) = collection.copy() else { return };
+            let changed = records
+                .changed_since(applied.as_deref().unwrap_or(&RingRecords::default()), PREFIX.as_bytes());
+            if applied.is_none() || !changed.is_empty() {
+                let keys = changed.iter().map(store::Key::as_bytes);
+                access
+                    .update_ring_users(keys.map(|key| (key, records.get(key).map(|record| record.bytes()))));
+            }
+            *applied = Some(records);
+        }))
+        .await;
+    }
+
+    /// Checks that the caller may read and change the ring's users. `what` names the action for the log.
+    pub fn authorize_user_management(&self, what: &'static str) -> Result<(), Diagnostic> {
+        let caller = self.handle.caller();
+        if !caller.is_user() {
+            return Err(Diagnostic::new(
+                errors::LOGIN_NOT_REQUIRED,
+                "this node does not manage users; nothing was changed",
+                "it requires no login, so anyone could add one",
+                "start every node with --root-token-file FILE (KVNODE_ROOT_TOKEN_FILE), and log in with that token; to edit a \
+                 users file, pass --users FILE to 'kvnode user'",
+            ));
+        }
+        caller.authorize(Permission::Write(&[]))?;
+        caller.authorize(Permission::Administer(what))
+    }
+
+    /// A linearizable read of the ring's users and roles. It checks no permissions.
+    pub async fn user_records(&self) -> Result<UserRecords, ApiError> {
+        Ok(UserRecords(self.ring_collection.sync().await?))
+    }
+
+    /// A page of the ring's users.
+    pub async fn list_users(&self, r: &v1::ListUsersRequest) -> Result<v1::ListUsersResponse, ApiError> {
+        self.authorize_user_management("list users")?;
+        let (users, has_more) = page(&self.user_records().await?, &r.name, &r.after, RingUser::to_wire);
+        Ok(v1::ListUsersResponse { users, has_more })
+    }
+
+    /// A page of the ring's roles.
+    pub async fn list_roles(&self, r: &v1::ListRolesRequest) -> Result<v1::ListRolesResponse, ApiError> {
+        self.authorize_user_management("list roles")?;
+        let (roles, has_more) = page(&self.user_records().await?, &r.name, &r.after, Role::to_wire);
+        Ok(v1::ListRolesResponse { roles, has_more })
+    }
+
+    /// Writes and removes users and roles that are still as the client has read them.
+    pub async fn apply_users(&self, r: &v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, ApiError> {
+        let edit = |records: &UserRecords| {
+            let mut changes = UserChanges::default();
+            for user in &r.put_users {
+                check_revision::<RingUser>(records, &user.name, user.revision)?;
+                let former = user.has_password.then(|| records.get::<RingUser>(&user.name)).flatten();
+                let password = former.and_then(|former| former.password);
+                changes
+                    .users
+                    .insert(user.name.clone(), Some(RingUser { password, ..RingUser::from_wire(user) }));
+            }
+            for role in &r.put_roles {
+                check_revision::<Role>(records, &role.name, role.revision)?;
+                changes.roles.insert(role.name.clone(), Some(Role::from_wire(role)));
+            }
+            changes.users.extend(r.remove_users.iter().map(|name| (name.clone(), None)));
+            changes.roles.extend(r.remove_roles.iter().map(|name| (name.clone(), None)));
+            Ok(changes)
+        };
+        self.change_users("change users", edit).await
+    }
+}

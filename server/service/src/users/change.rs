@@ -1,0 +1,191 @@
+//! Changes of the ring's users and roles.
+//!
+//! Every change rewrites one guard record, on the condition that no other change has done so since it read the users. Changes are
+//! thereby serial, and keep these invariants:
+//! 1. A credential belongs to one user.
+//! 2. The roles of a user exist.
+
+use super::not_found;
+use crate::Api;
+use crate::ring_collection::{RecordWrite, RingRecord, RingRecords};
+use auth::ring_users::{ROOT, Record, RingUser, Role};
+use auth::users_file::is_hash;
+use errors::{Diagnostic, key_text};
+use messages::Failure;
+use proto::error::ApiError;
+use proto::v1;
+use runtime::offload;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::Key;
+
+const GUARD_KEY: &[u8] = b"auth-guard";
+/// How often a change starts again because one at another node came first.
+const ATTEMPTS_MAX: usize = 32;
+
+/// The ring's users and roles at one revision.
+#[derive(Clone, Debug)]
+pub struct UserRecords(pub(super) Arc<RingRecords>);
+
+impl UserRecords {
+    /// Looks up a user or a role.
+    pub fn get<R: Record>(&self, name: &str) -> Option<R> {
+        R::decode(self.0.get(R::key(name).as_bytes())?.bytes())
+    }
+
+    /// The names of all users or roles, in order.
+    pub fn names<R: Record>(&self) -> impl Iterator<Item = &str> {
+        self.stored::<R>().map(|(name, _)| name)
+    }
+
+    /// Whether a role can be granted.
+    pub fn has_role(&self, name: &str) -> bool {
+        name == ROOT || self.revision_of::<Role>(name) > 0
+    }
+
+    pub(super) fn stored<R: Record>(&self) -> impl Iterator<Item = (&str, &RingRecord)> {
+        self.0
+            .with_prefix(R::PREFIX.as_bytes())
+            .filter_map(|(key, record)| Some((R::name_in(key.as_bytes())?, record)))
+    }
+
+    /// 0 if there is no such record.
+    pub(super) fn revision_of<R: Record>(&self, name: &str) -> u64 {
+        self.0.get(R::key(name).as_bytes()).map_or(0, |record| record.revision)
+    }
+
+    fn users(&self) -> impl Iterator<Item = (&str, RingUser)> {
+        self.stored::<RingUser>().filter_map(|(name, record)| Some((name, RingUser::decode(record.bytes())?)))
+    }
+}
+
+/// New users and roles by name. `None` removes one.
+#[derive(Clone, Debug, Default)]
+pub struct UserChanges {
+    /// The users.
+    pub users: BTreeMap<String, Option<RingUser>>,
+    /// The roles. One that is removed is also taken from its users.
+    pub roles: BTreeMap<String, Option<Role>>,
+}
+
+fn invalid<R: Record>(name: &str, cause: String) -> Diagnostic {
+    let message = format!("the {} \"{}\" is not valid; nothing was changed", R::NOUN, key_text(name));
+    Diagnostic::new(
+        errors::REQUEST_MALFORMED,
+        message,
+        cause,
+        "correct it; docs/guide/security.md describes users and roles",
+    )
+}
+
+fn write<R: Record>(
+    records: &UserRecords,
+    name: &str,
+    record: Option<&R>,
+) -> Result<RecordWrite, Diagnostic> {
+    if record.is_none() && records.revision_of::<R>(name) == 0 {
+        return Err(not_found::<R>(name));
+    }
+    let bytes =
+        record.map(|record| record.encode(name)).transpose().map_err(|cause| invalid::<R>(name, cause))?;
+    Ok(RecordWrite { key: Key::new(R::key(name).as_bytes()), bytes })
+}
+
+impl UserChanges {
+    fn written_users(&self) -> impl Iterator<Item = (&String, &RingUser)> {
+        self.users.iter().filter_map(|(name, user)| Some((name, user.as_ref()?)))
+    }
+
+    fn take_removed_roles_from_users(&mut self, records: &UserRecords) {
+        let is_removed = |role: &String| self.roles.get(role).is_some_and(Option::is_none);
+        if !self.roles.keys().any(is_removed) {
+            return;
+        }
+        for (name, user) in records.users().filter(|(_, user)| user.roles.iter().any(is_removed)) {
+            self.users.entry(name.to_owned()).or_insert(Some(user));
+        }
+        self.users.values_mut().flatten().for_each(|user| user.roles.retain(|role| !is_removed(role)));
+    }
+
+    fn check_roles(&self, records: &UserRecords) -> Result<(), Diagnostic> {
+        let mut granted = self.written_users().flat_map(|(_, user)| &user.roles);
+        let missing = granted.find(|role| !self.roles.contains_key(*role) && !records.has_role(role));
+        missing.map_or(Ok(()), |role| Err(not_found::<Role>(role)))
+    }
+
+    fn check_credentials(&self, records: &UserRecords) -> Result<(), Diagnostic> {
+        let shared = |name: &str, other: &str, credential: &str| {
+            let what = if is_hash(credential) {
+                "one of its tokens".to_owned()
+            } else {
+                format!("the certificate name \"{}\"", key_text(credential))
+            };
+            invalid::<RingUser>(name, format!("{what} already belongs to the user \"{}\"", key_text(other)))
+        };
+        let (mut owners, mut has_new) = (BTreeMap::new(), false);
+        for (name, user) in self.written_users() {
+            let former = records.get::<RingUser>(name).unwrap_or_default();
+            for credential in user.credentials() {
+                has_new = has_new || !former.credentials().any(|old| old == credential);
+                if let Some(other) = owners.insert(credential, name) {
+                    return Err(shared(name, other, credential));
+                }
+            }
+        }
+        for (other, user) in has_new.then(|| records.users()).into_iter().flatten() {
+            let taken = user.credentials().find_map(|credential| owners.get_key_value(credential));
+            if let Some((credential, name)) = taken.filter(|_| !self.users.contains_key(other)) {
+                return Err(shared(name, other, credential));
+            }
+        }
+        Ok(())
+    }
+
+    fn into_writes(mut self, records: &UserRecords) -> Result<Vec<RecordWrite>, Diagnostic> {
+        self.take_removed_roles_from_users(records);
+        self.check_roles(records)?;
+        self.check_credentials(records)?;
+        let users = self.users.iter().map(|(name, user)| write(records, name, user.as_ref()));
+        let roles = self.roles.iter().map(|(name, role)| write(records, name, role.as_ref()));
+        users
+            .chain(roles)
+            .chain([Ok(RecordWrite { key: Key::new(GUARD_KEY), bytes: Some(Vec::new()) })])
+            .collect()
+    }
+}
+
+impl Api {
+    /// Atomically makes the changes that `edit` derives from the current users, and waits a bounded time until all members have them.
+    /// `what` names the action for the log.
+    pub async fn change_users<E: From<ApiError>>(
+        &self,
+        what: &'static str,
+        edit: impl Fn(&UserRecords) -> Result<UserChanges, E>,
+    ) -> Result<v1::ApplyUsersResponse, E> {
+        self.authorize_user_management(what).map_err(ApiError::from)?;
+        let turn = self.administration.users.changing.lock().await;
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.user_records().await?;
+            let changes = edit(&records)?;
+            let names: Vec<String> = changes.users.keys().cloned().collect();
+            if self.store_changes(&records, changes).await? {
+                drop(turn);
+                return Ok(self.confirm_users(names).await);
+            }
+        }
+        Err(crate::error::failure(&Failure::Busy, "").into())
+    }
+
+    /// Returns false if another change came first.
+    async fn store_changes(&self, records: &UserRecords, changes: UserChanges) -> Result<bool, ApiError> {
+        let (read, bytes) =
+            (records.clone(), records.0.bytes() + size_of::<RingUser>() * changes.users.len());
+        let writes =
+            offload::convert_if_large(self.account(), bytes, move || changes.into_writes(&read)).await?;
+        Ok(self
+            .ring_collection
+            .write_if_unchanged(&records.0, &[Key::new(GUARD_KEY)], writes)
+            .await?
+            .is_some())
+    }
+}
