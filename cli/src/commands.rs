@@ -41,6 +41,7 @@ use crate::process::block_on;
 use clap::Subcommand;
 use errors::{Diagnostic, Exit};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 // A doc comment on a variant would discard the long description of its arguments' type, so those variants set `about`.
 #[derive(Debug, Subcommand)]
@@ -136,6 +137,8 @@ pub(super) struct Invocation<'a> {
     pub(super) target: &'a ClientOptions,
     pub(super) env: &'a BTreeMap<String, String>,
     pub(super) format: Format,
+    /// The `--config` that came before the command.
+    pub(super) config: Option<PathBuf>,
     /// The commit that the program was built from, if it is known.
     pub(super) commit: Option<&'a str>,
     /// Builds the definition of the whole command line.
@@ -143,11 +146,23 @@ pub(super) struct Invocation<'a> {
 }
 
 impl Command {
+    /// Whether it talks to no node, so that the flags of clients have no effect.
+    pub(super) fn is_offline(&self, env: &BTreeMap<String, String>) -> bool {
+        matches!(
+            self,
+            Command::Config(_)
+                | Command::Completions(_)
+                | Command::Version
+                | Command::Certs(_)
+                | Command::Data(_)
+        ) || matches!(self, Command::User(user) if user.edits_file(env))
+    }
+
     /// Runs the command and prints its result.
     pub(super) fn run(self, invocation: Invocation<'_>) -> Result<Exit, Diagnostic> {
-        let Invocation { target, env, format, commit, definition } = invocation;
+        let Invocation { target, env, format, config, commit, definition } = invocation;
         let output = match self {
-            Command::Config(c) => c.run()?,
+            Command::Config(c) => c.run(config)?,
             Command::User(c) => c.run(target, env)?,
             Command::Completions(c) => c.run(&mut definition()),
             Command::Version => version::run(commit),

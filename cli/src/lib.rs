@@ -34,10 +34,11 @@ mod value_types;
 
 use arguments::Cli;
 use clap::CommandFactory;
-use commands::Invocation;
+use commands::{Command, Invocation};
 use config::{Settings, check_client_variables, environment};
 use errors::{Diagnostic, Exit};
-use output::{Format, print_error};
+use options::Options;
+use output::{Format, print_error, print_stderr};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -60,6 +61,15 @@ pub fn main(serve: Serve, commit: Option<&str>) -> ExitCode {
     ExitCode::from(exit.number())
 }
 
+/// Says which flag has no effect on the command, if one was given.
+fn ignored_flag(command: &Command, options: &Options, env: &BTreeMap<String, String>) -> Option<String> {
+    if options.server.config.is_some() && !matches!(command, Command::Config(_)) {
+        return Some("--config is ignored, because it configures a server; pass --endpoint, or --local for a running node's settings".to_owned());
+    }
+    let flag = options.target.first_flag().filter(|_| command.is_offline(env))?;
+    Some(format!("--{flag} is ignored, because this command talks to no node"))
+}
+
 fn run(
     cli: Cli,
     env: &BTreeMap<String, String>,
@@ -68,8 +78,12 @@ fn run(
     commit: Option<&str>,
 ) -> Result<Exit, Diagnostic> {
     let Cli { mut options, command } = cli;
-    if command.is_some() {
+    if let Some(command) = &command {
         check_client_variables(env)?;
+        // Scripts have always been able to pass these flags. With JSON, stderr may have nothing but an error.
+        if let Some(warning) = ignored_flag(command, &options, env).filter(|_| format != Format::Json) {
+            print_stderr(format!("warning: {warning}"));
+        }
     }
     options.fill_from_env(env)?;
     let Some(command) = command else {
@@ -89,6 +103,13 @@ fn run(
     target.files = options.server.files(env);
     target.prints_json = format == Format::Json;
     let target = target.with_local_settings()?;
-    let invocation = Invocation { target: &target, env, format, commit, definition: Cli::command };
+    let invocation = Invocation {
+        target: &target,
+        env,
+        format,
+        config: options.server.config,
+        commit,
+        definition: Cli::command,
+    };
     command.run(invocation).map_err(|report| outage::explain(report, &target))
 }

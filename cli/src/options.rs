@@ -130,6 +130,18 @@ impl Options {
 }
 
 impl ClientOptions {
+    /// The first of these flags that was given. It must be called before the environment fills in the others.
+    pub(super) fn first_flag(&self) -> Option<&'static str> {
+        let given = [
+            ("endpoint", !self.endpoint.is_empty()),
+            ("timeout", self.timeout.is_some()),
+            ("token", self.token.is_some()),
+            ("token-file", self.token_file.is_some()),
+            ("local", self.local.is_some()),
+        ];
+        given.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
+    }
+
     /// Fills in options that no flag set from the environment.
     fn fill_from_env(&mut self, env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
         if self.endpoint.iter().all(String::is_empty) && self.local.is_none() {

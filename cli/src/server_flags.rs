@@ -13,7 +13,7 @@ use tls::Files;
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServerFlags {
     values: BTreeMap<&'static str, String>,
-    config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
 }
 
 impl ServerFlags {

@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Reading what was written gives the same records, whatever their keys and values.
 //! 2. A reader holds one record at a time, and refuses an oversized or deeply nested one before parsing it.
-//! 3. Input is never guessed at or repaired. An error names the line and the cause.
+//! 3. Input that could have two meanings is never guessed at. An error names the line and the cause.
 
 mod csv;
 mod json;
@@ -37,7 +37,7 @@ impl<R: Read> RecordReader<R> {
         let mut text = Text::new(input)?;
         let is_json = match format {
             Some(format) => format != FileFormat::Csv,
-            None => json::starts_like_json(text.peek()?),
+            None => json::starts_like_json(json::without_comments(text.peek()?)),
         };
         let parser = match is_json {
             true => Parser::Json(json::Parser::new(format)),
@@ -65,7 +65,7 @@ impl<R: Read> RecordReader<R> {
     pub(crate) fn warnings(&self) -> Vec<String> {
         match &self.parser {
             Parser::Csv(parser) => parser.warnings(),
-            Parser::Json(_) => Vec::new(),
+            Parser::Json(parser) => parser.warnings(),
         }
     }
 }
@@ -120,6 +120,46 @@ pub fn round_trip(bytes: &[u8], visit: &mut dyn FnMut(&[u8], &Value)) {
             let written = format!("{}{}", layout.header(), layout.format(&record));
             let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());
             assert_eq!(again.ok().flatten().map(|(_, r)| r).as_ref(), Some(&record), "{written}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(file: &str) -> Result<(String, Vec<String>), String> {
+        let mut reader = RecordReader::new(file.as_bytes(), None).map_err(|e| e.cause)?;
+        let mut values = Vec::new();
+        while let Some((_, record)) = reader.read().map_err(|e| e.cause)? {
+            values.push(value::to_text(&record.value));
+        }
+        Ok((values.join(" "), reader.warnings()))
+    }
+
+    #[test]
+    fn a_file_with_one_meaning_is_read_and_one_with_two_is_refused() {
+        for (file, values) in [
+            ("key;value;type\np;1,5;double\nq;-0,125;double", "1.5 -0.125"),
+            ("```csv\nkey,value\na,1\n```\n", r#""1""#),
+            ("```json\n# first\n{\"key\":\"a\",\"value\":1}\n// last\n```", "1"),
+            (r#"{"key":"a","value":["\\",",]","\"NaN",2, ],}"#, r#"["\\",",]","\"NaN",2]"#),
+            (r#"{"key":"a","value":[NaN,-Infinity]}"#, r#"[{"$double":"NaN"},{"$double":"-inf"}]"#),
+            (r#"[{"key":"a","flags":"0","value":"eA=="},{"key":"b","flags":0.0,"value":""}]"#, r#""x" """#),
+            (r#"[{"Key":"a","Flags":0,"Value":"eA==","ModifyIndex":1}]"#, r#""x""#),
+        ] {
+            assert_eq!(read(file), Ok((values.to_owned(), Vec::new())), "{file}");
+        }
+        let warning = "the member \"note\" is not imported".to_owned();
+        assert_eq!(read(r#"{"note":[1.5],"key":"a","value":1.0}"#), Ok(("1.0".to_owned(), vec![warning])));
+        for (file, cause) in [
+            ("key;value;type\np;1,500;double", "is not a number"),
+            (r#"{"key":"a","value":[,]}"#, "expected value"),
+            (r#"{"key":"a","value":1,"Collection":"c"}"#, "did you mean `collection`"),
+            (r#"{"key":"a","value":1,"ttl_seconds":5}"#, "did you mean `ttl_ms`"),
+            (r#"[{"key":"a","flags":1.5,"value":""}]"#, "\"flags\" is 1.5"),
+        ] {
+            assert!(read(file).is_err_and(|found| found.contains(cause)), "{file}: {:?}", read(file));
         }
     }
 }

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use config::{SETTINGS, Settings};
 use errors::Diagnostic;
 use serde_json::{Map, json};
+use std::path::PathBuf;
 
 /// Inspect the server configuration.
 #[derive(Debug, Args)]
@@ -29,8 +30,10 @@ enum ConfigCommand {
 }
 
 impl Config {
-    pub(super) fn run(self) -> Result<Output, Diagnostic> {
-        let ConfigCommand::Show { origin, server } = self.what;
+    /// `file` is the `--config` that came before the command.
+    pub(super) fn run(self, file: Option<PathBuf>) -> Result<Output, Diagnostic> {
+        let ConfigCommand::Show { origin, mut server } = self.what;
+        server.config = server.config.or(file);
         let layers = server.layers()?;
         let settings = Settings::from_layers(&layers)?;
         let mut table = Vec::new();

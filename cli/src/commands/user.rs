@@ -97,15 +97,23 @@ enum RoleCommand {
 }
 
 impl User {
+    /// The users file that the variable names, if it applies.
+    fn file_of_variable<'a>(&self, env: &'a BTreeMap<String, String>) -> Option<&'a str> {
+        env_value(env, "KVNODE_USERS").filter(|_| !matches!(self.what, UserCommand::Import { .. }))
+    }
+
+    pub(super) fn edits_file(&self, env: &BTreeMap<String, String>) -> bool {
+        self.file.is_some() || self.file_of_variable(env).is_some()
+    }
+
     pub(super) fn run(
         self,
         target: &ClientOptions,
         env: &BTreeMap<String, String>,
     ) -> Result<Output, Diagnostic> {
-        let is_import = matches!(self.what, UserCommand::Import { .. });
-        match (self.file, env_value(env, "KVNODE_USERS").filter(|_| !is_import)) {
-            (Some(path), _) => file::run(self.what, &path, false),
-            (None, Some(path)) => file::run(self.what, path.as_ref(), true),
+        match (self.file_of_variable(env), self.file) {
+            (_, Some(path)) => file::run(self.what, &path, false),
+            (Some(path), None) => file::run(self.what, path.as_ref(), true),
             (None, None) => block_on(false, ring::run(self.what, target))?,
         }
     }

@@ -4,7 +4,7 @@ mod guard;
 mod header;
 mod row;
 
-use super::record::{ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{FENCE, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value;
 use base64::Engine;
@@ -133,6 +133,16 @@ fn integer_text(text: &str) -> &str {
     text.strip_suffix(".0").unwrap_or(text)
 }
 
+/// Replaces a decimal comma, unless it could separate thousands.
+fn with_decimal_point(text: &str) -> String {
+    let Some((whole, fraction)) = text.split_once(',') else { return text.to_owned() };
+    let whole = whole.trim_start_matches(['-', '+']);
+    let may_be_thousands = (1..=3).contains(&whole.len())
+        && whole != "0"
+        && fraction.bytes().take_while(u8::is_ascii_digit).count() == 3;
+    if may_be_thousands { text.to_owned() } else { text.replacen(',', ".", 1) }
+}
+
 fn parse_value(cell: &str, type_name: &str) -> Result<Value, String> {
     let text = cell.trim();
     let json = || value::parse_json(text).map_err(|e| format!("the value is not valid JSON: {}", e.cause));
@@ -149,7 +159,8 @@ fn parse_value(cell: &str, type_name: &str) -> Result<Value, String> {
             Ok(data @ Data::Int(_)) => Ok(Value::encode(&data)),
             Ok(_) | Err(_) => Err(not_a("the value", text, "whole number such as -1234")),
         },
-        "double" => value::double(text).ok_or_else(|| not_a("the value", text, "number such as -1234.5")),
+        "double" => value::double(&with_decimal_point(text))
+            .ok_or_else(|| not_a("the value", text, "number such as -1234.5")),
         "integer" | "list" | "object" => value::from_typed_json(json()?, type_name),
         "json" => value::from_json(json()?),
         _ => Err(not_a(
@@ -178,7 +189,8 @@ impl Parser {
     pub(super) fn read(&self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
         let Some(header) = &self.header else { return Ok(None) };
         while let Some((line, cells)) = Row::new(header.dialect).read(text)? {
-            if header.is_record(line, &cells)? {
+            let is_fence = matches!(cells.as_slice(), [cell] if !cell.is_quoted && cell.text.trim() == FENCE);
+            if !is_fence && header.is_record(line, &cells)? {
                 let cells = header.select(&cells);
                 if header.is_export() {
                     check_encoding(line, cells)?;

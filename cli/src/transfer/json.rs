@@ -2,7 +2,7 @@
 //!
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
-use super::record::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{FENCE, FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value::{self, DEPTH_MAX, JsonError};
 use base64::Engine;
@@ -11,10 +11,16 @@ use client::Value;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 const FIX: &str = r#"correct the record; the shortest one is {"key": "greeting", "value": "hello"}"#;
 pub(super) const BEFORE_JSON_FIX: &str = "remove everything but the records";
+
+/// The starts of the lines between records that are skipped.
+const COMMENTS: [&str; 3] = ["#", "//", FENCE];
+/// The most members that warnings name.
+const IGNORED_MAX: usize = 10;
 
 /// A line of JSON Lines.
 pub(super) fn format(record: &Record) -> String {
@@ -40,6 +46,34 @@ pub(super) fn starts_like_json(text: &str) -> bool {
     text.starts_with('{') || text.strip_prefix('[').is_some_and(is_array)
 }
 
+/// The text after its first lines, as far as they are comments.
+pub(super) fn without_comments(mut text: &str) -> &str {
+    while COMMENTS.iter().any(|start| text.trim_start().starts_with(start)) {
+        text = text.trim_start().split_once(['\n', '\r']).map_or("", |(_, rest)| rest);
+    }
+    text
+}
+
+/// Rewrites what other programs add to JSON: a comma before a closing bracket, and the names of doubles that are not finite.
+fn to_strict_json(text: &str) -> String {
+    const DOUBLES: [(&str, &str); 3] = [("NaN", "NaN"), ("Infinity", "inf"), ("-Infinity", "-inf")];
+    let (mut out, mut rest, mut is_in_string, mut is_escaped) = (String::new(), text, false, false);
+    while let Some(c) = rest.chars().next() {
+        let double = DOUBLES.iter().find(|(name, _)| !is_in_string && rest.starts_with(name));
+        rest = &rest[double.map_or(c.len_utf8(), |(name, _)| name.len())..];
+        let is_trailing =
+            || rest.trim_start().starts_with(['}', ']']) && !out.trim_end().ends_with(['{', '[', ',']);
+        match double {
+            Some((_, name)) => out.push_str(&format!(r#"{{"$double":"{name}"}}"#)),
+            None if c == ',' && !is_in_string && is_trailing() => {}
+            None => out.push(c),
+        }
+        is_in_string ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    out
+}
+
 /// Whether text starts like the output of `etcdctl get -w json`.
 fn starts_like_etcd(text: &str) -> bool {
     text.strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with("\"header\""))
@@ -47,7 +81,6 @@ fn starts_like_etcd(text: &str) -> bool {
 
 /// The members of a record in either format.
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Fields {
     key: Option<String>,
     key_base64: Option<String>,
@@ -61,9 +94,12 @@ struct Fields {
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
     /// Only Consul has these.
+    #[serde(default, deserialize_with = "flags")]
     flags: Option<u64>,
     namespace: Option<String>,
     partition: Option<String>,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, IgnoredAny>,
 }
 
 /// An element of the response of Consul's HTTP API. Its indexes and session are ignored.
@@ -85,6 +121,21 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Json>, D::Error>
     Json::deserialize(from).map(Some)
 }
 
+/// Some tools write a whole number as a string, or as `0.0`.
+fn flags<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    let parse = |json: Json| {
+        let text = json.as_str().map_or_else(|| json.to_string(), str::to_owned);
+        let number = text.strip_suffix(".0").unwrap_or(&text).parse();
+        number.map_err(|_| {
+            serde::de::Error::custom(format!(
+                "\"flags\" is {}, not a whole number from 0",
+                errors::abbreviate(&text)
+            ))
+        })
+    };
+    Option::<Json>::deserialize(from)?.map(parse).transpose()
+}
+
 /// Where the parser is between two objects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
@@ -100,11 +151,23 @@ pub(super) struct Parser {
     was_consul: Option<bool>,
     /// The admin partition and namespace of Consul's first key.
     scope: Option<String>,
+    /// The first members that are not imported.
+    ignored: BTreeSet<String>,
 }
 
 impl Parser {
     pub(super) fn new(format: Option<FileFormat>) -> Parser {
-        Parser { format, position: Position::TopLevel, was_consul: None, scope: None }
+        Parser {
+            format,
+            position: Position::TopLevel,
+            was_consul: None,
+            scope: None,
+            ignored: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.ignored.iter().map(|name| format!("the member \"{name}\" is not imported")).collect()
     }
 
     pub(super) fn read(&mut self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
@@ -119,6 +182,8 @@ impl Parser {
         }
         let fields = Fields::parse(&take_object(text)?)
             .map_err(|e| ReadError::new(line + e.lines_before, e.cause, FIX))?;
+        let room = IGNORED_MAX - self.ignored.len();
+        self.ignored.extend(fields.unknown.keys().take(room).map(|name| errors::abbreviate(name)));
         let is_consul = self.is_consul(line, &fields)?;
         self.was_consul = Some(is_consul);
         if is_consul {
@@ -184,9 +249,14 @@ impl Parser {
                 }
                 (Position::AfterElement, ',') => Position::BeforeElement,
                 (Position::BeforeElement | Position::AfterElement, ']') => Position::TopLevel,
-                (_, '#' | '/') => {
-                    let cause = "this looks like a comment, and JSON has no comments";
-                    return Err(ReadError::new(text.line(), cause, BEFORE_JSON_FIX));
+                (_, '#' | '/' | '`') => {
+                    let (line, mut comment) = (text.line(), String::new());
+                    text.append_line(&mut comment, line)?;
+                    if COMMENTS.iter().any(|start| comment.starts_with(start)) {
+                        continue;
+                    }
+                    let cause = "this is no record, and only a comment that starts with # or // is skipped";
+                    return Err(ReadError::new(line, cause, BEFORE_JSON_FIX));
                 }
                 (position, _) => {
                     let expected = if position == Position::AfterElement { "',' or ']'" } else { "'{'" };
@@ -249,12 +319,32 @@ fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
 
 impl Fields {
     fn parse(object: &str) -> Result<Fields, JsonError> {
-        value::parse_json(object).or_else(|e| {
+        let fields =
+            value::parse_json(object).or_else(|e| value::parse_json(&to_strict_json(object)).map_err(|_| e));
+        fields.and_then(Fields::without_misspellings).or_else(|e| {
             let ConsulPair { key, flags, value, namespace, partition, .. } =
                 value::parse_json(object).map_err(|_| e)?;
             let (key, value, flags) = (Some(key), Some(value), Some(flags));
             Ok(Fields { key, value, flags, namespace, partition, ..Fields::default() })
         })
+    }
+
+    /// Ignoring a member such as `ttl` or `Collection` would import something else than was meant.
+    fn without_misspellings(self) -> Result<Fields, JsonError> {
+        const NAMES: [&str; 7] = ["key", "key_base64", "value", "type", "ttl_ms", "collection", "flags"];
+        let letters = |name: &str| name.to_lowercase().replace(['_', '-', ' '], "");
+        let meant = |name: &String| {
+            let given = letters(name);
+            NAMES.into_iter().find(|known| {
+                given.len() >= 3
+                    && (letters(known).starts_with(&given) || given.starts_with("ttl") && *known == "ttl_ms")
+            })
+        };
+        let Some((name, known)) = self.unknown.keys().find_map(|name| Some((name, meant(name)?))) else {
+            return Ok(self);
+        };
+        let cause = format!("unknown field `{}`; did you mean `{known}`?", errors::abbreviate(name));
+        Err(JsonError { lines_before: 0, cause })
     }
 
     /// Whether it could be a record of Consul that lacks its flags.

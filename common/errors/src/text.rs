@@ -3,8 +3,10 @@
 //! Invariant: decoding is never lossy. Invalid input is rejected with its position and the reason.
 
 mod shell;
+mod toml;
 
 pub use shell::{shell_path, shell_word};
+pub use toml::decode_toml;
 
 use core::fmt;
 

@@ -66,7 +66,8 @@ impl Certificate {
         } else if self.is_ca {
             (
                 "is a CA certificate (CA:TRUE), which cannot identify a node or a client",
-                "pass it as --ca-file, and issue a separate certificate for --cert-file, as 'kvnode certs' does",
+                "if 'openssl req -x509' made it, repeat that with '-addext basicConstraints=CA:FALSE'; otherwise pass it as \
+                 --ca-file, and issue a separate certificate for --cert-file, as 'kvnode certs' does",
             )
         } else {
             return None;

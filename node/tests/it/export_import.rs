@@ -244,7 +244,7 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
     let json =
         |rest: &str| format!("{good}{rest}\n{}", good.replace('a', "z").replace("vzl", "val")).into_bytes();
     let csv = |rest: &str| format!("key,value,type\r\na,\"1\n\",\r\n{rest}\r\n").into_bytes();
-    let cases: [(Vec<u8>, u64, &str); 31] = [
+    let cases: [(Vec<u8>, u64, &str); 32] = [
         (json(r#"{"key":"b","value":1"#), 2, "lacks a '}'"),
         (json(r#"{"key":"b","value":"x"#), 2, "string"),
         (json(r#"{"key":"b"}"#), 2, "no \"value\""),
@@ -258,9 +258,10 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
         (json(&format!(r#"{{"key":"b","value":[{}0]}}"#, r#"{"":0},"#.repeat(300_000))), 2, "256 MiB"),
         (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"\"},\n".to_vec(), 2, "ends inside an array"),
         (br#"[{"key":"a","value":"abcd"}]"#.to_vec(), 1, "may or may not be base64"),
-        ([b"# my keys\n", good.as_bytes()].concat(), 1, "JSON has no comments"),
+        ([b"my keys\n", good.as_bytes()].concat(), 1, "JSON has no titles"),
+        (b"\x89KVBACK\n".to_vec(), 1, "it is a backup"),
         (b"/* my\n keys */\n[\n{\"key\":\"a\",\"flags\":0,\"value\":\"\"}]".to_vec(), 1, "precedes the JSON on line 3"),
-        (json("// more keys"), 2, "JSON has no comments"),
+        (json("/* more keys */"), 2, "this is no record"),
         (br#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"YQ=="}],"count":1}"#.to_vec(), 1, "etcdctl"),
         (json(r#"{"key":"b","value":1,"namespace":"shop"}"#), 2, "only --format consul"),
         (
@@ -274,7 +275,7 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
         (csv("b,\"x\r\nc,\"y\""), 4, "follows the closing quote"),
         (csv("b,\"x"), 4, "never closed"),
         (csv("b,1,string,extra"), 4, "has no column"),
-        (csv("b,\"1,5\",double"), 4, "\"1,5\" is not a number"),
+        (csv("b,\"1,500\",double"), 4, "\"1,500\" is not a number"),
         (csv("b,1.23E+20,integer"), 4, "not a whole number"),
         (csv(&format!("b,{},list", "[".repeat(1 << 20))), 4, "nested deeper"),
         (b"key,value\na,1\nb,K\xf6ln\n".to_vec(), 3, "0xF6"),

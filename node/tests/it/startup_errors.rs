@@ -68,3 +68,19 @@ async fn an_unanswered_join_times_out_and_names_the_seed() {
     assert_eq!((e.catalogue_entry().code, e.catalogue_entry().exit.number()), ("KV-JOIN-001", 11));
     assert!(e.to_string().contains("127.0.0.1:9") && e.fix().contains("--join"), "{e}");
 }
+
+#[test]
+fn a_flag_before_a_command_is_used_or_reported() {
+    let folder = crate::common::folder::Folder::new("ignored-flags");
+    std::fs::write(folder.path("k.toml"), "max-memory = '1GiB'").unwrap();
+    for (line, code, expected) in [
+        ("--config k.toml config show --origin", 0, "k.toml:1"),
+        ("--config missing.toml config show", 2, "missing.toml"),
+        ("--config k.toml version", 0, "warning: --config is ignored"),
+        ("user --users u.toml add a --endpoint 127.0.0.1:1", 0, "warning: --endpoint is ignored"),
+        ("--root-token short", 2, "20 to 1024 printable"),
+    ] {
+        let (exit, printed) = crate::common::folder::run(folder.kvnode().args(line.split(' ')));
+        assert!(exit == Some(code) && printed.contains(expected), "{line}: {printed}");
+    }
+}

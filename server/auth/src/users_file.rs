@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use core::fmt::Write;
 use errors::Diagnostic;
-use errors::text::{decode, look_alike_hint};
+use errors::text::{decode_toml, look_alike_hint};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -154,7 +154,7 @@ impl UsersFile {
 
     /// Parses and validates a file's contents. The second argument is its path, for messages.
     pub fn parse(bytes: &[u8], display_path: &str) -> Result<UsersFile, Diagnostic> {
-        let text = decode(bytes).map_err(|e| unusable_file(display_path, e.to_string(), e.fix()))?;
+        let text = decode_toml(bytes).map_err(|e| unusable_file(display_path, e.to_string(), e.fix()))?;
         let file: UsersFile = toml::from_str(&text).map_err(|e: toml::de::Error| {
             let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
             let line = 1 + before.matches('\n').count();

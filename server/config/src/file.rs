@@ -2,7 +2,7 @@
 
 use super::{FileValues, Origin, SETTINGS, Setting, suggestion};
 use crate::parse::unreadable;
-use errors::text::{decode, look_alike_hint, trimmed};
+use errors::text::{decode, decode_toml, look_alike_hint, trimmed};
 use errors::{Diagnostic, FILE_KEY_UNKNOWN};
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnost
 
 /// Parses a file's contents. The second argument is its path, for messages and origins.
 pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic> {
-    let text = decode(bytes).map_err(|e| unreadable(display_path, e.to_string(), e.fix()))?;
+    let text = decode_toml(bytes).map_err(|e| unreadable(display_path, e.to_string(), e.fix()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| {
         let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
         let line = 1 + before.matches('\n').count();
@@ -143,17 +143,18 @@ mod tests {
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
             [b"\xff\xfe", utf_16.as_slice()].concat(),
             text.into(),
+            format!("```toml\n{}```\n", text.replace(' ', "\u{a0}")).into(),
+            b"# f\xfcr K\xf6ln\njoin = \"10.2.1.3\"\n".into(),
         ] {
             std::fs::write(&path, bytes).unwrap();
             assert_eq!(read(&path).expect("valid").0["join"].0, "10.2.1.3");
         }
-        for odd in ["listen =\u{a0}\"10.2.1.4\"\n", "listen\u{a0}= \"10.2.1.4\"\n", "listen = “10.2.1.4”\n"]
-        {
+        for odd in ["listen =\u{2003}\"10.2.1.4\"\n", "listen = “10.2.1.4”\n"] {
             std::fs::write(&path, odd).unwrap();
             let bad = read(&path).expect_err("refused");
             assert!(bad.cause.contains("found ") && bad.cause.contains("U+"), "{odd}: {bad}");
         }
-        std::fs::write(&path, b"listen = \"10.2.1.4\"\n# f\xfcr K\xf6ln\n").unwrap();
+        std::fs::write(&path, b"listen = \"10.2.1.4\"\nzone = \"K\xf6ln\"\n").unwrap();
         let bad = read(&path).expect_err("refused");
         assert!(bad.cause.contains("line 2") && bad.fix.contains("UTF-8"), "{bad}");
         std::fs::remove_file(&path).unwrap();

@@ -171,8 +171,7 @@ fn missing(line: u64, start: &str, json_line: Option<u64>) -> ReadError {
     match json_line {
         Some(json) if json == line => ReadError::new(line, "the file is JSON, not CSV", "omit --format"),
         Some(json) => {
-            let cause =
-                format!("\"{start}\" precedes the JSON on line {json}, and JSON has no comments or titles");
+            let cause = format!("\"{start}\" precedes the JSON on line {json}, and JSON has no titles");
             ReadError::new(line, cause, BEFORE_JSON_FIX)
         }
         None => ReadError::new(
