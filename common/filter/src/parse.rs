@@ -1,0 +1,317 @@
+//! The parser of expressions, by recursive descent.
+//!
+//! ```text
+//! expression = conjunction { "or" conjunction }
+//! conjunction = negation { "and" negation }
+//! negation = "not" negation | "(" expression ")" | comparison
+//! comparison = selector ( "==" | "!=" | "<" | "<=" | ">" | ">=" ) value
+//!            | selector [ "not" ] ( "contains" | "matches" ) value
+//!            | selector "is" [ "not" ] "empty"
+//!            | value [ "not" ] "in" selector
+//! selector = ( name | "[" value "]" ) { "." name | "[" value "]" } | a quoted JSON Pointer
+//! value = quoted string | number | "true" | "false" | "null" | "$" name | any other selector, as its text
+//! ```
+
+use crate::field::{Field, Number, Scalar};
+use crate::pattern::{Cost, Pattern};
+use crate::selector::{Selector, continues_name, starts_name};
+use crate::{Filter, FilterSource, Node, SOURCE_BYTES_MAX, SyntaxError, Test, json};
+use core::cmp::Ordering;
+use core::str::FromStr;
+use store::Value;
+
+/// The deepest nesting of parentheses and `not`, and the most parts of a selector.
+const DEPTH_MAX: usize = 32;
+/// Each comparison may read the whole document.
+const COMPARISONS_MAX: usize = 500;
+
+type Parsed<T> = Result<T, SyntaxError>;
+
+pub(crate) fn filter(source: &FilterSource) -> Parsed<Filter> {
+    if source.size_bytes() > SOURCE_BYTES_MAX {
+        let size = source.size_bytes();
+        return fail(
+            0,
+            format!("with its parameters it has {size} bytes, and the limit is {SOURCE_BYTES_MAX}"),
+        );
+    }
+    let mut parser = Parser::new(&source.expression, &source.parameters);
+    let root = parser.expression(0)?;
+    if !parser.rest().is_empty() {
+        return parser.expected("'and', 'or' or the end");
+    }
+    Ok(Filter { root, comparisons: parser.comparisons, patterns: parser.patterns })
+}
+
+impl FromStr for Selector {
+    type Err = SyntaxError;
+
+    fn from_str(text: &str) -> Parsed<Selector> {
+        let mut parser = Parser::new(text, &[]);
+        let selector = parser.operand("a field")?.into_selector()?;
+        if parser.rest().is_empty() { Ok(selector) } else { parser.expected("the end of the field") }
+    }
+}
+
+fn fail<T>(offset: usize, problem: impl Into<String>) -> Parsed<T> {
+    Err(SyntaxError { offset, problem: problem.into() })
+}
+
+/// A side of a comparison, before the operator shows whether it is the field or the value.
+struct Operand {
+    offset: usize,
+    value: Scalar<'static>,
+    selector: Option<Selector>,
+}
+
+impl Operand {
+    fn into_selector(self) -> Parsed<Selector> {
+        match self.selector {
+            Some(selector) if selector.0.len() <= DEPTH_MAX => Ok(selector),
+            Some(_) => fail(self.offset, format!("a field may have {DEPTH_MAX} parts")),
+            None => fail(self.offset, r#"expected a field, such as spec.replicas or ["first name"]"#),
+        }
+    }
+}
+
+struct Parser<'a> {
+    text: &'a str,
+    parameters: &'a [(String, Value)],
+    at: usize,
+    comparisons: usize,
+    patterns: Cost,
+}
+
+impl<'a> Parser<'a> {
+    fn new(text: &'a str, parameters: &'a [(String, Value)]) -> Parser<'a> {
+        Parser { text, parameters, at: 0, comparisons: 0, patterns: Cost::default() }
+    }
+
+    /// Skips spaces, and returns the text after them.
+    fn rest(&mut self) -> &'a str {
+        let rest = self.text[self.at..].trim_start();
+        self.at = self.text.len() - rest.len();
+        rest
+    }
+
+    fn take_while(&mut self, belongs: impl Fn(char) -> bool) -> &'a str {
+        let rest = &self.text[self.at..];
+        let taken = &rest[..rest.find(|letter| !belongs(letter)).unwrap_or(rest.len())];
+        self.at += taken.len();
+        taken
+    }
+
+    fn symbol(&mut self, symbol: &str) -> bool {
+        let is_next = self.rest().starts_with(symbol);
+        self.at += if is_next { symbol.len() } else { 0 };
+        is_next
+    }
+
+    fn keyword(&mut self, keyword: &str) -> bool {
+        let is_next = self.rest().split_at_checked(keyword.len()).is_some_and(|(word, after)| {
+            word.eq_ignore_ascii_case(keyword)
+                && !after.starts_with(|next| continues_name(next) || next == '.')
+        });
+        self.at += if is_next { keyword.len() } else { 0 };
+        is_next
+    }
+
+    fn expected<T>(&mut self, what: &str) -> Parsed<T> {
+        let hint = match self.rest().chars().next() {
+            None => ", but the expression ends",
+            Some('=') => "; compare with ==",
+            Some('&' | '|' | '!') => "; the logical operators are 'and', 'or' and 'not'",
+            Some('\'' | '‘' | '’' | '“' | '”' | '„') => "; put text between straight double quotes",
+            Some(_) => "",
+        };
+        fail(self.at, format!("expected {what}{hint}"))
+    }
+
+    fn expression(&mut self, depth: usize) -> Parsed<Node> {
+        self.series("or", Node::Or, |parser| parser.series("and", Node::And, |parser| parser.negation(depth)))
+    }
+
+    fn series(
+        &mut self,
+        keyword: &str,
+        combine: fn(Vec<Node>) -> Node,
+        operand: impl Fn(&mut Self) -> Parsed<Node>,
+    ) -> Parsed<Node> {
+        let mut operands = vec![operand(self)?];
+        while self.keyword(keyword) {
+            operands.push(operand(self)?);
+        }
+        Ok(if operands.len() == 1 { operands.remove(0) } else { combine(operands) })
+    }
+
+    fn negation(&mut self, depth: usize) -> Parsed<Node> {
+        if depth > DEPTH_MAX {
+            fail(self.at, format!("it is nested deeper than {DEPTH_MAX} levels"))
+        } else if self.keyword("not") {
+            Ok(Node::Not(Box::new(self.negation(depth + 1)?)))
+        } else if self.symbol("(") {
+            let inner = self.expression(depth + 1)?;
+            if self.symbol(")") { Ok(inner) } else { self.expected("'and', 'or' or ')'") }
+        } else {
+            self.comparison()
+        }
+    }
+
+    fn comparison(&mut self) -> Parsed<Node> {
+        self.comparisons += 1;
+        if self.comparisons > COMPARISONS_MAX {
+            return fail(self.at, format!("it has more than {COMPARISONS_MAX} comparisons"));
+        }
+        let left = self.operand("a field")?;
+        let mut is_negated = self.keyword("not");
+        let comparison = if self.keyword("in") {
+            if self.rest().starts_with(['(', '[']) {
+                return fail(
+                    self.at,
+                    "expected a field's name; to allow several values, join comparisons with 'or'",
+                );
+            }
+            Node::Comparison(self.operand("a field")?.into_selector()?, Test::Contains(left.value))
+        } else {
+            Node::Comparison(left.into_selector()?, self.test(&mut is_negated)?)
+        };
+        Ok(if is_negated { Node::Not(Box::new(comparison)) } else { comparison })
+    }
+
+    fn test(&mut self, is_negated: &mut bool) -> Parsed<Test> {
+        if self.keyword("contains") {
+            return Ok(Test::Contains(self.operand("a value")?.value));
+        } else if self.keyword("matches") {
+            return self.pattern().map(Test::Matches);
+        } else if *is_negated {
+            return self.expected("'in', 'contains' or 'matches'");
+        } else if self.keyword("is") {
+            *is_negated = self.keyword("not");
+            return if self.keyword("empty") {
+                Ok(Test::IsEmpty)
+            } else {
+                self.expected("'empty' or 'not empty'")
+            };
+        }
+        *is_negated = self.symbol("!=");
+        if *is_negated || self.symbol("==") {
+            return Ok(Test::Equals(self.operand("a value")?.value));
+        }
+        let orders = [("<", Ordering::Less), (">", Ordering::Greater)];
+        let Some((_, order)) = orders.into_iter().find(|(symbol, _)| self.symbol(symbol)) else {
+            return self.expected("an operator: ==, !=, <, <=, >, >=, in, contains, matches or is empty");
+        };
+        let or_equal = self.symbol("=");
+        match self.operand("a value")? {
+            Operand { value: Scalar::Null | Scalar::Bool(_), offset, .. } => {
+                fail(offset, "only numbers and strings have an order")
+            }
+            Operand { value, .. } => Ok(Test::Ordered { order, or_equal, operand: value }),
+        }
+    }
+
+    fn pattern(&mut self) -> Parsed<Pattern> {
+        let Operand { offset, value, .. } = self.operand("a regular expression")?;
+        let Scalar::String(text) = value else {
+            return fail(offset, "a regular expression must be a string");
+        };
+        Pattern::compile(&text, &mut self.patterns).or_else(|problem| fail(offset, problem))
+    }
+
+    fn operand(&mut self, what: &str) -> Parsed<Operand> {
+        let (rest, offset) = (self.rest(), self.at);
+        if rest.starts_with(starts_name) || rest.starts_with('[') {
+            let selector = Some(self.selector()?);
+            let value = match &self.text[offset..self.at] {
+                "null" => Scalar::Null,
+                word @ ("true" | "false") => Scalar::Bool(word == "true"),
+                word if word.contains('[') && what != "a field" => {
+                    return fail(offset, format!("expected {what}"));
+                }
+                word => Scalar::String(word.to_owned().into()),
+            };
+            return Ok(Operand { offset, value, selector });
+        } else if !rest.starts_with(|first: char| first.is_ascii_digit() || "-\"`$".contains(first)) {
+            return self.expected(what);
+        }
+        let value = self.literal()?;
+        let selector = if let (Scalar::String(text), true) = (&value, rest.starts_with('"')) {
+            pointer(text)
+        } else {
+            None
+        };
+        Ok(Operand { offset, value, selector })
+    }
+
+    fn selector(&mut self) -> Parsed<Selector> {
+        let mut names =
+            Vec::from_iter(Some(self.take_while(continues_name).to_owned()).filter(|n| !n.is_empty()));
+        loop {
+            if self.text[self.at..].starts_with('.') {
+                self.at += 1;
+                match self.take_while(continues_name) {
+                    "" => return fail(self.at, "expected a name after the dot"),
+                    name => names.push(name.to_owned()),
+                }
+            } else if self.text[self.at..].starts_with('[') {
+                self.at += 1;
+                let offset = self.at;
+                names.push(match self.literal()? {
+                    Scalar::String(name) => name.into_owned(),
+                    Scalar::Number(Number::Integer(index @ 0..)) => index.to_string(),
+                    Scalar::Number(_) | Scalar::Null | Scalar::Bool(_) => {
+                        return fail(offset, "expected a name or an index");
+                    }
+                });
+                if !self.symbol("]") {
+                    return self.expected("']'");
+                }
+            } else {
+                return Ok(Selector(names));
+            }
+        }
+    }
+
+    /// A quoted string, a number or a parameter.
+    fn literal(&mut self) -> Parsed<Scalar<'static>> {
+        let (rest, offset) = (self.rest(), self.at);
+        if rest.starts_with('"') {
+            let Some(quoted) = json::first_value(rest) else {
+                return fail(offset, "the string has no closing quote");
+            };
+            self.at += quoted.len();
+            let problem =
+                "the string has an unknown escape; double each backslash, or put the text between backticks";
+            json::unquote(quoted)
+                .map_or_else(|| fail(offset, problem), |text| Ok(Scalar::String(text).into_owned()))
+        } else if self.symbol("`") {
+            let text = self.take_while(|letter| letter != '`').to_owned();
+            if self.symbol("`") {
+                Ok(Scalar::String(text.into()))
+            } else {
+                fail(offset, "the string has no closing backtick")
+            }
+        } else if self.symbol("$") {
+            let name = self.take_while(|letter| letter.is_alphanumeric() || letter == '_');
+            let bound = self.parameters.iter().find(|(bound, _)| bound == name);
+            match bound.map(|(_, value)| Field::of_view(value.view())) {
+                Some(Field::Scalar(scalar)) => Ok(scalar.into_owned()),
+                Some(_) => fail(offset, format!("${name} must be a string, a number, a boolean or null")),
+                None => fail(offset, format!("no value is bound to ${name}")),
+            }
+        } else {
+            let word = self.take_while(|letter| continues_name(letter) || ".+:".contains(letter));
+            let number = Number::parse(word).filter(|_| word.ends_with(|last: char| last.is_ascii_digit()));
+            number.map_or_else(
+                || fail(offset, "expected a number, or text between double quotes"),
+                |n| Ok(Scalar::Number(n)),
+            )
+        }
+    }
+}
+
+/// The selector that a JSON Pointer stands for.
+fn pointer(text: &str) -> Option<Selector> {
+    let names = text.strip_prefix('/')?.split('/');
+    Some(Selector(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect()))
+}
