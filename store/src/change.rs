@@ -87,7 +87,7 @@ pub enum Change {
 pub type TypeName = &'static str;
 
 /// Why a change was not applied. Every variant describes the key's current state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeRefusal {
     /// The key does not exist.
     NotFound,
@@ -204,6 +204,11 @@ impl Change {
             Change::Patch { patch, .. } => len(patch.value()),
             Change::AddDelOnList { add, remove } => len(add) + len(remove),
         }
+    }
+
+    /// How much more than its own size it may add to a value.
+    pub fn amplification_bytes(&self) -> usize {
+        if let Change::Patch { patch, .. } = self { patch.amplification_bytes() } else { 0 }
     }
 
     /// The number of items that it asks to remove from a list.

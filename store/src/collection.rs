@@ -19,6 +19,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod update;
+mod versions;
 mod work;
 
 use history::KeyHistory;
@@ -29,7 +31,10 @@ pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
 pub use txn::{
     Compare, CompareOperand, KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Relation, Txn, TxnOpResult, TxnResult,
 };
+pub use update::Update;
+pub use versions::VersionPage;
 
+use crate::change::ChangeRefusal;
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::Value;
@@ -71,6 +76,19 @@ pub enum StoreError {
     /// The transaction scans too many keys or returns too many bytes.
     #[error("the request scans more than {KEYS_MAX} keys or returns more than {RESULT_BYTES_MAX} bytes")]
     TooLarge,
+    /// An update does not apply to its key's state.
+    #[error("an update does not apply to its key")]
+    Refused {
+        /// Its place in [`Txn::updates`].
+        update: usize,
+        /// The reason.
+        refusal: ChangeRefusal,
+        /// The revision that last modified the key; 0 if it does not exist.
+        version: Index,
+    },
+    /// The updates of the transaction process too many bytes together.
+    #[error("the updates process more than {} MiB", crate::patch::WORK_BYTES_MAX >> 20)]
+    TooMuchUpdated,
 }
 
 /// A change of a collection.
@@ -101,6 +119,11 @@ impl CollectionEdit {
     /// Approximate size of the payload.
     pub fn size_bytes(&self) -> usize {
         if let CollectionEdit::Txn(t) = self { t.size_bytes() } else { 16 }
+    }
+
+    /// The updates in it.
+    pub fn updates(&self) -> Vec<&Update> {
+        if let CollectionEdit::Txn(txn) = self { txn.updates() } else { Vec::new() }
     }
 
     /// Whether a node accepts this edit even when its memory is full.

@@ -264,7 +264,7 @@ impl CommandResult {
         match self {
             CommandResult::Done { version, .. } => CommandResult::Done { version: *version, value: None },
             CommandResult::Refused { refusal, version, value: Some(_) } => {
-                CommandResult::Refused { refusal: refusal.clone(), version: (*version).max(1), value: None }
+                CommandResult::Refused { refusal: *refusal, version: (*version).max(1), value: None }
             }
             CommandResult::Edited(edited) => {
                 let without_txn = |e: &EditResult| EditResult { revision: e.revision, txn: None };
@@ -356,8 +356,10 @@ impl Action {
 
     /// How much more than its own size it may add to the data.
     pub fn amplification_bytes(&self) -> usize {
-        if let Action::Change { change: Change::Patch { patch, .. }, .. } = self {
-            patch.amplification_bytes()
+        if let Action::Change { change, .. } = self {
+            change.amplification_bytes()
+        } else if let Action::Edit { edit, .. } = self {
+            edit.updates().iter().map(|update| update.change.amplification_bytes()).sum()
         } else {
             0
         }

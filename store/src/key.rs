@@ -52,6 +52,12 @@ impl Key {
         self.as_bytes() == RING_COLLECTION
     }
 
+    /// The memory that it keeps alive besides its own size.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        if let KeyRepr::Shared(bytes) = &self.0 { 2 * size_of::<usize>() + bytes.len() } else { 0 }
+    }
+
     /// The key's bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {

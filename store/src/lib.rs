@@ -6,6 +6,7 @@
 pub mod admin;
 pub mod backup;
 pub mod change;
+pub mod change_log;
 pub mod collection;
 pub mod collections;
 pub mod command;

@@ -15,12 +15,16 @@
 
 mod admin;
 mod backup;
+mod replaced;
 mod restore;
 #[cfg(test)]
 mod tests;
 mod work;
 
+pub use replaced::Replaced;
+
 use crate::change::{Change, ChangeOutcome};
+use crate::change_log::ChangeLog;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::key::Key;
@@ -69,6 +73,10 @@ pub struct Records {
     pub(crate) pins: Vec<Pin>,
     /// The last entry that was applied to this copy of the state.
     applied: Index,
+    /// The latest changes of plain keys. Its owner trims it, and starts it again when the state comes from a snapshot.
+    pub change_log: ChangeLog,
+    /// Collects the plain keys that the current command writes, if they are asked for.
+    replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,
 }
 
@@ -81,6 +89,13 @@ pub struct KeyView<'a> {
     pub lock: Option<&'a Lock>,
     /// The index of the last removal in this partition.
     pub removed: Index,
+}
+
+impl KeyView<'_> {
+    /// Whether a transaction has locked the key in order to write or delete it.
+    pub fn is_write_locked(&self) -> bool {
+        self.lock.is_some_and(|lock| lock.intent != Intent::Keep)
+    }
 }
 
 /// The status of a transaction.
@@ -185,17 +200,27 @@ impl Records {
     }
 
     /// The plain keys from `start` on, in order, with those that a transaction has locked in order to create them.
-    pub fn keys_from<'a>(&'a self, start: Bound<&Key>) -> impl Iterator<Item = &'a Key> + use<'a> {
+    pub fn keys_from<'a>(
+        &'a self,
+        start: Bound<&Key>,
+    ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> + use<'a> {
         let range = (start, Bound::Unbounded);
-        let mut stored = self.records.range::<Key, _>(range).map(|(key, _)| key).peekable();
-        let created =
-            self.locks.range::<Key, _>(range).filter(|(_, lock)| matches!(lock.intent, Intent::Put(_)));
-        let mut created = created.map(|(key, _)| key).peekable();
-        core::iter::from_fn(move || {
-            let next = *stored.peek().into_iter().chain(created.peek()).min()?;
-            stored.next_if_eq(&next);
-            created.next_if_eq(&next);
-            Some(next)
+        let mut stored = self.records.range::<Key, _>(range).peekable();
+        let mut locked = self.locks.range::<Key, _>(range).peekable();
+        let merged = core::iter::from_fn(move || {
+            let next = stored
+                .peek()
+                .map(|(key, _)| *key)
+                .into_iter()
+                .chain(locked.peek().map(|(key, _)| *key))
+                .min()?;
+            let is_next = |key: &Key| core::ptr::eq(key, next) || key == next;
+            let record = stored.next_if(|(key, _)| is_next(key)).map(|(_, record)| record);
+            let lock = locked.next_if(|(key, _)| is_next(key)).map(|(_, lock)| lock);
+            Some((next, KeyView { record, lock, removed: self.removed }))
+        });
+        merged.filter(|(_, view)| {
+            view.record.is_some() || view.lock.is_some_and(|l| matches!(l.intent, Intent::Put(_)))
         })
     }
 
@@ -517,8 +542,16 @@ impl Records {
                 self.records.remove(key)
             }
         };
-        if let Some(old) = old {
-            self.release_bytes(record_bytes(key, &old));
+        if let Some(old) = &old {
+            self.release_bytes(record_bytes(key, old));
+        }
+        self.change_log.record(self.applied, key);
+        if let Some(replaced) = &mut self.replaced {
+            replaced.push(Replaced {
+                collection: None,
+                key: key.clone(),
+                previous: old.and_then(|old| old.value),
+            });
         }
     }
 

@@ -26,7 +26,13 @@ pub struct KeyVersion {
 }
 
 impl KeyVersion {
-    pub(super) fn item(&self, key: &Key) -> CollectionItem {
+    /// The value, unless this is a tombstone.
+    pub fn value(&self) -> Option<&Value> {
+        self.value.as_ref()
+    }
+
+    /// This version of `key`, as reads return it.
+    pub fn item(&self, key: &Key) -> CollectionItem {
         CollectionItem {
             key: key.clone(),
             value: self.value.clone(),
@@ -69,7 +75,7 @@ impl KeyHistory {
     }
 
     /// The latest version at or before `revision`.
-    fn up_to(&self, revision: Index) -> Option<&KeyVersion> {
+    pub(super) fn up_to(&self, revision: Index) -> Option<&KeyVersion> {
         if self.last().is_some_and(|v| v.mod_revision <= revision) {
             return self.last();
         }

@@ -48,6 +48,11 @@ pub struct KeyEvent {
 }
 
 impl KeyEvent {
+    /// Whether the key existed before this event, but the event does not carry its previous value.
+    pub fn lacks_previous(&self) -> bool {
+        self.previous.is_none() && (self.current.value.is_none() || self.current.version > 1)
+    }
+
     /// Approximate size on the wire.
     pub fn size_bytes(&self) -> usize {
         self.current.size_bytes() + self.previous.as_ref().map_or(0, CollectionItem::size_bytes)
@@ -124,6 +129,16 @@ impl KeyRange {
             RangeEnd::Before(end) => *key >= self.from && key < end,
             RangeEnd::Unbounded => *key >= self.from,
         }
+    }
+
+    /// Whether all its keys have this prefix.
+    pub fn has_prefix(&self, prefix: &[u8]) -> bool {
+        self.from.as_bytes().starts_with(prefix)
+            && match (&self.until, KeyRange::prefix(prefix).until) {
+                (RangeEnd::Before(end), RangeEnd::Before(limit)) => *end <= limit,
+                (RangeEnd::Unbounded, RangeEnd::Before(_)) => false,
+                (RangeEnd::SingleKey, _) | (_, RangeEnd::Unbounded | RangeEnd::SingleKey) => true,
+            }
     }
 
     /// Bytes of its bounds.

@@ -178,7 +178,7 @@ pub struct PageBudget {
 
 impl Collection {
     /// Checks that `revision` is readable; 0 means the latest.
-    pub(super) fn check_revision(&self, revision: Index) -> Result<(), StoreError> {
+    pub fn check_revision(&self, revision: Index) -> Result<(), StoreError> {
         if revision > self.revision() {
             Err(StoreError::FutureRevision(self.revision()))
         } else if revision > 0 && revision < self.compacted.min(self.revision()) {

@@ -9,6 +9,7 @@
 
 use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
 use super::query::{PageBudget, Projection, RangePage, RangeQuery, RangeResult};
+use super::update::{PlannedUpdate, PlannedUpdates, Update};
 use super::{Collection, KeyVersion, StoreError, comparable_bytes};
 use crate::key::Key;
 use crate::record::Index;
@@ -35,6 +36,27 @@ pub enum CompareOperand {
     Lease(i64),
     /// The key's value, compared bytewise. The comparison is always false for a missing key.
     Value(Value),
+    /// Like `Value` with a text, which also equals the typed value that is written as this text. Needs feature level 3.
+    Text {
+        /// The text.
+        text: Value,
+        /// The typed value.
+        typed: Value,
+    },
+}
+
+impl CompareOperand {
+    /// Bytes of its values.
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            CompareOperand::Value(value) => value.as_bytes().len(),
+            CompareOperand::Text { text, typed } => text.as_bytes().len() + typed.as_bytes().len(),
+            CompareOperand::Version(_)
+            | CompareOperand::CreateRevision(_)
+            | CompareOperand::ModRevision(_)
+            | CompareOperand::Lease(_) => 0,
+        }
+    }
 }
 
 /// A comparison operator. The key's field is the left operand.
@@ -102,6 +124,8 @@ pub enum Op {
     },
     /// A nested transaction.
     Txn(Box<Txn>),
+    /// Computes a key's new value from its current one.
+    Update(Box<Update>),
 }
 
 /// A transaction on one collection.
@@ -133,7 +157,7 @@ impl Txn {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
             Op::Txn(t) => t.is_read_only(),
-            Op::Put(_) | Op::Delete { .. } => false,
+            Op::Put(_) | Op::Delete { .. } | Op::Update(_) => false,
         })
     }
 
@@ -142,22 +166,33 @@ impl Txn {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) | Op::Delete { .. } => true,
             Op::Txn(t) => t.is_allowed_when_full(),
-            Op::Put(_) => false,
+            Op::Put(_) | Op::Update(_) => false,
         })
+    }
+
+    /// The updates of both branches and of nested transactions, in order.
+    pub fn updates(&self) -> Vec<&Update> {
+        let mut updates = Vec::new();
+        for op in self.success.iter().chain(&self.failure) {
+            match op {
+                Op::Update(update) => updates.push(&**update),
+                Op::Txn(nested) => updates.extend(nested.updates()),
+                Op::Range(_) | Op::Put(_) | Op::Delete { .. } => {}
+            }
+        }
+        updates
     }
 
     /// An upper bound of its encoded comparisons and operations.
     pub fn size_bytes(&self) -> usize {
         let value = |v: &Value| v.as_bytes().len();
-        let compares = self.compares.iter().map(|c| {
-            let of_value = if let CompareOperand::Value(v) = &c.target { value(v) } else { 0 };
-            24 + c.span.size_bytes() + of_value
-        });
+        let compares = self.compares.iter().map(|c| 24 + c.span.size_bytes() + c.target.size_bytes());
         let ops = self.success.iter().chain(&self.failure).map(|op| match op {
             Op::Range(r) => 80 + r.span.size_bytes(),
             Op::Put(p) => 24 + p.key.as_bytes().len() + p.value.as_ref().map_or(0, value),
             Op::Delete { span, .. } => 16 + span.size_bytes(),
             Op::Txn(t) => 16 + t.size_bytes(),
+            Op::Update(u) => 48 + u.key.as_bytes().len() + u.change.size_bytes(),
         });
         compares.chain(ops).sum()
     }
@@ -171,6 +206,7 @@ fn write_set(ops: &[Op]) -> Option<(BTreeSet<Key>, Vec<KeyRange>)> {
         let (new_keys, new_spans) = match op {
             Op::Range(_) => continue,
             Op::Put(p) => ([p.key.clone()].into(), Vec::new()),
+            Op::Update(u) => ([u.key.clone()].into(), Vec::new()),
             Op::Delete { span, .. } => (BTreeSet::new(), vec![span.clone()]),
             Op::Txn(t) => {
                 let (mut keys, mut spans) = write_set(&t.success)?;
@@ -218,6 +254,13 @@ pub enum TxnOpResult {
     },
     /// The result of [`Op::Txn`].
     Txn(TxnResult),
+    /// The result of [`Op::Update`].
+    Updated {
+        /// The revision that last modified the key.
+        mod_revision: Index,
+        /// The sum, if a number was added.
+        value: Option<Value>,
+    },
 }
 
 /// The result of a transaction.
@@ -248,6 +291,7 @@ impl TxnResult {
             TxnOpResult::Put { previous } => of_items(previous.as_slice()),
             TxnOpResult::Deleted { previous, .. } => of_items(previous),
             TxnOpResult::Txn(t) => t.weigh(per_result, per_item),
+            TxnOpResult::Updated { value, .. } => value.as_ref().map_or(0, |v| per_item + v.as_bytes().len()),
         };
         self.results.iter().map(|done| per_result + result_bytes(done)).sum()
     }
@@ -259,6 +303,28 @@ struct TxnPlan<'a> {
     steps: Vec<(&'a Op, Option<TxnPlan<'a>>)>,
 }
 
+/// What is left of a transaction's limits while it is checked, and the values that the check has computed.
+struct TxnCheck<'a> {
+    txn: &'a Txn,
+    left: PageBudget,
+    updates: PlannedUpdates,
+}
+
+impl TxnCheck<'_> {
+    fn spend(&mut self, keys: u64, result_bytes: usize) -> Result<(), StoreError> {
+        let left = &mut self.left;
+        left.keys_max = left.keys_max.saturating_sub(keys);
+        left.bytes_max = left.bytes_max.saturating_sub(u64::try_from(result_bytes).unwrap_or(u64::MAX));
+        if left.keys_max == 0 || left.bytes_max == 0 { Err(StoreError::TooLarge) } else { Ok(()) }
+    }
+
+    fn spend_page(&mut self, page: &RangePage, returns_items: bool) -> Result<(), StoreError> {
+        let items = page.items.iter().filter(|_| returns_items);
+        self.spend(page.count, items.map(CollectionItem::size_bytes).sum())?;
+        if page.next.is_some() { Err(StoreError::TooLarge) } else { Ok(()) }
+    }
+}
+
 /// A revision under construction, with the keys changed so far.
 pub(super) struct PendingRevision {
     pub(super) index: Index,
@@ -268,10 +334,11 @@ pub(super) struct PendingRevision {
 impl Collection {
     pub(super) fn txn(&mut self, index: Index, txn: &Txn) -> Result<TxnResult, StoreError> {
         let plan = self.plan(txn);
-        let (mut keys, mut bytes) = (KEYS_MAX, RESULT_BYTES_MAX);
-        self.check(&plan, &mut keys, &mut bytes)?;
+        let left = PageBudget { keys_max: KEYS_MAX, bytes_max: RESULT_BYTES_MAX };
+        let mut check = TxnCheck { txn, left, updates: PlannedUpdates::default() };
+        self.check(&plan, &mut check)?;
         let mut pending = PendingRevision { index, keys: Vec::new() };
-        let done = self.run(&plan, &mut pending);
+        let done = self.run(&plan, &mut pending, &mut check.updates.all.into_iter());
         if done.is_err() {
             self.violate("a transaction failed after it had passed its check");
         }
@@ -289,13 +356,15 @@ impl Collection {
     fn holds(&self, compare: &Compare) -> bool {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let holds = |v: Option<&KeyVersion>| {
+            let stored = v.and_then(|v| v.value.as_ref());
             let order = match &compare.target {
                 CompareOperand::Version(n) => v.map_or(0, |v| i64::from(v.version)).cmp(n),
                 CompareOperand::CreateRevision(n) => v.map_or(0, |v| signed(v.create_revision)).cmp(n),
                 CompareOperand::ModRevision(n) => v.map_or(0, |v| signed(v.mod_revision)).cmp(n),
                 CompareOperand::Lease(n) => v.map_or(0, |v| v.lease.0).cmp(n),
-                CompareOperand::Value(value) => match v.and_then(|v| v.value.as_ref()) {
-                    Some(v) => comparable_bytes(v).cmp(comparable_bytes(value)),
+                CompareOperand::Text { typed, .. } if stored == Some(typed) => Ordering::Equal,
+                CompareOperand::Value(value) | CompareOperand::Text { text: value, .. } => match stored {
+                    Some(stored) => comparable_bytes(stored).cmp(comparable_bytes(value)),
                     None => return false,
                 },
             };
@@ -306,12 +375,11 @@ impl Collection {
     }
 
     /// Checks, before anything is written, that every operation will succeed within the limits.
-    fn check(&self, plan: &TxnPlan<'_>, keys: &mut u64, bytes: &mut u64) -> Result<(), StoreError> {
+    fn check(&self, plan: &TxnPlan<'_>, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
         for (op, nested) in &plan.steps {
             match op {
                 Op::Range(r) => {
-                    let page = self.page(r, PageBudget { keys_max: *keys, bytes_max: *bytes })?;
-                    Self::spend(&page, r.projection != Projection::Count, keys, bytes)?;
+                    check.spend_page(&self.page(r, check.left)?, r.projection != Projection::Count)?
                 }
                 Op::Put(p) => {
                     let exists = || self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
@@ -325,12 +393,19 @@ impl Collection {
                 Op::Delete { span, include_previous } => {
                     let projection = if *include_previous { Projection::All } else { Projection::Count };
                     let range = RangeQuery { projection, ..RangeQuery::of(span.clone()) };
-                    let page = self.page(&range, PageBudget { keys_max: *keys, bytes_max: *bytes })?;
-                    Self::spend(&page, *include_previous, keys, bytes)?;
+                    check.spend_page(&self.page(&range, check.left)?, *include_previous)?;
+                }
+                Op::Update(update) => {
+                    let position =
+                        || check.txn.updates().iter().take_while(|u| !core::ptr::eq(**u, &**update)).count();
+                    let planned = self.plan_update(update, &mut check.updates, position)?;
+                    let returned = planned.value.as_ref().filter(|_| update.change.returns_value());
+                    let result_bytes = returned.map_or(0, |value| value.as_bytes().len());
+                    check.spend(1, result_bytes)?;
                 }
                 Op::Txn(_) => {
                     if let Some(plan) = nested {
-                        self.check(plan, keys, bytes)?;
+                        self.check(plan, check)?;
                     }
                 }
             }
@@ -338,20 +413,12 @@ impl Collection {
         Ok(())
     }
 
-    fn spend(
-        page: &RangePage,
-        returns_items: bool,
-        keys: &mut u64,
-        bytes: &mut u64,
-    ) -> Result<(), StoreError> {
-        let result_bytes: usize =
-            if returns_items { page.items.iter().map(CollectionItem::size_bytes).sum() } else { 0 };
-        *keys = keys.saturating_sub(page.count);
-        *bytes = bytes.saturating_sub(u64::try_from(result_bytes).unwrap_or(u64::MAX));
-        if page.next.is_some() || *keys == 0 || *bytes == 0 { Err(StoreError::TooLarge) } else { Ok(()) }
-    }
-
-    fn run(&mut self, plan: &TxnPlan<'_>, pending: &mut PendingRevision) -> Result<TxnResult, StoreError> {
+    fn run(
+        &mut self,
+        plan: &TxnPlan<'_>,
+        pending: &mut PendingRevision,
+        updates: &mut impl Iterator<Item = PlannedUpdate>,
+    ) -> Result<TxnResult, StoreError> {
         let mut results = Vec::with_capacity(plan.steps.len());
         for (op, nested) in &plan.steps {
             results.push(match op {
@@ -376,12 +443,32 @@ impl Collection {
                     TxnOpResult::Deleted { count, previous: before }
                 }
                 Op::Txn(_) => match nested {
-                    Some(plan) => TxnOpResult::Txn(self.run(plan, pending)?),
+                    Some(plan) => TxnOpResult::Txn(self.run(plan, pending, updates)?),
+                    None => continue,
+                },
+                Op::Update(update) => match updates.next() {
+                    Some(planned) => self.update(pending, update, planned),
                     None => continue,
                 },
             });
         }
         Ok(TxnResult { succeeded: plan.succeeded, results })
+    }
+
+    fn update(
+        &mut self,
+        pending: &mut PendingRevision,
+        update: &Update,
+        planned: PlannedUpdate,
+    ) -> TxnOpResult {
+        let (key, PlannedUpdate { value, unchanged_since }) = (update.key.clone(), planned);
+        let result = value.clone().filter(|_| update.change.returns_value());
+        match (unchanged_since, value) {
+            (Some(_), _) => {}
+            (None, None) => _ = self.delete(pending, key),
+            (None, value) => _ = self.put(pending, &Put { key, value, lease: None, include_previous: false }),
+        }
+        TxnOpResult::Updated { mod_revision: unchanged_since.unwrap_or(pending.index), value: result }
     }
 
     /// Returns the previous item, if there is one and the put asks for it.

@@ -1,8 +1,7 @@
 //! The cost of editing a collection, in the unit of `records::work`.
 
 use super::{
-    Collection, CompareOperand, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, PURGE_BATCH_MAX, RangeEnd,
-    RangeOrder, Txn,
+    Collection, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, PURGE_BATCH_MAX, RangeEnd, RangeOrder, Txn,
 };
 use crate::record::Index;
 
@@ -22,21 +21,22 @@ const COUNTED_KEYS_MAX: usize = 4096;
 const PUT_BYTES_MIN: usize = 24;
 
 impl Txn {
-    /// Whether no comparison or operation names a range.
-    pub(crate) fn has_only_single_keys(&self) -> bool {
+    /// Whether it costs no more than its own size: it names no range, and computes no value.
+    pub(crate) fn is_cheap(&self) -> bool {
         let is_single = |span: &KeyRange| span.until == RangeEnd::SingleKey;
         self.compares.iter().all(|c| is_single(&c.span))
             && self.success.iter().chain(&self.failure).all(|op| match op {
                 Op::Range(range) => is_single(&range.span),
                 Op::Delete { span, .. } => is_single(span),
                 Op::Put(_) => true,
-                Op::Txn(nested) => nested.has_only_single_keys(),
+                Op::Update(_) => false,
+                Op::Txn(nested) => nested.is_cheap(),
             })
     }
 
     fn put_count(&self) -> usize {
         let puts = self.success.iter().chain(&self.failure).map(|op| match op {
-            Op::Put(_) => 1,
+            Op::Put(_) | Op::Update(_) => 1,
             Op::Txn(nested) => nested.put_count(),
             Op::Range(_) | Op::Delete { .. } => 0,
         });
@@ -51,6 +51,8 @@ struct Estimate<'a> {
     added: usize,
     /// How many more keys may be counted.
     countable: usize,
+    /// What the entries before the transaction may write.
+    pending_bytes: usize,
 }
 
 impl Estimate<'_> {
@@ -68,8 +70,7 @@ impl Estimate<'_> {
     fn txn(&mut self, txn: &Txn) -> usize {
         let mut bytes = 0_usize;
         for compare in &txn.compares {
-            let operand = if let CompareOperand::Value(v) = &compare.target { v.as_bytes().len() } else { 0 };
-            let per_key = COMPARE_BYTES + operand / COMPARED_PER_BYTE;
+            let per_key = COMPARE_BYTES + compare.target.size_bytes() / COMPARED_PER_BYTE;
             bytes = bytes.saturating_add(self.keys(&compare.span).saturating_mul(per_key));
         }
         bytes.saturating_add(self.branch(&txn.success).max(self.branch(&txn.failure)))
@@ -80,6 +81,9 @@ impl Estimate<'_> {
         let scanned_max = usize::try_from(KEYS_MAX).unwrap_or(usize::MAX);
         let op_bytes = |op: &Op| match op {
             Op::Put(_) => 0,
+            Op::Update(update) => {
+                update.change.work_bytes(self.collection.value(&update.key), self.pending_bytes)
+            }
             Op::Txn(nested) => self.txn(nested),
             Op::Delete { span, .. } => self.keys(span).min(scanned_max) * (READ_BYTES + DELETE_BYTES),
             Op::Range(range) => {
@@ -100,7 +104,7 @@ impl Collection {
     pub(crate) fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
         // Large pending entries are mostly values, so their share is limited.
         let added = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(COUNTED_KEYS_MAX);
-        Estimate { collection: self, added, countable: COUNTED_KEYS_MAX }.txn(txn)
+        Estimate { collection: self, added, countable: COUNTED_KEYS_MAX, pending_bytes }.txn(txn)
     }
 
     /// About how many versions of keys it holds.

@@ -14,6 +14,7 @@
 
 use super::{Records, change_tracker};
 use crate::backup::BackupEntry;
+use crate::change_log::ChangeLog;
 use crate::command::CommandResult;
 use crate::key::Key;
 use crate::record::Index;
@@ -98,6 +99,8 @@ impl Records {
                 return CommandResult::Aborted;
             }
         }
+        // Watchers list the keys again.
+        self.change_log = ChangeLog::starting_at(self.applied);
         CommandResult::Done { version, value: None }
     }
 

@@ -12,6 +12,7 @@ use crate::command::{Action, Command};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
 use crate::restore::RestoreStep;
+use crate::value::Value;
 
 /// Less work than this is part of what any entry costs.
 const NEGLIGIBLE_BYTES: usize = 256;
@@ -51,9 +52,11 @@ impl Records {
     /// Like [`Records::work_bytes`] for an action, if the entries before it may write up to `pending_bytes`.
     pub fn action_work_bytes(&self, action: &Action, pending_bytes: usize) -> usize {
         significant(match action {
-            Action::Change { key, change, .. } => self.change_work_bytes(key, change, pending_bytes),
+            Action::Change { change: Change::Put { .. }, .. } => 0,
+            Action::Change { key, change, .. } => change
+                .work_bytes(self.records.get(key).and_then(|record| record.value.as_ref()), pending_bytes),
             Action::Edit { collection, edit } => match edit {
-                CollectionEdit::Txn(txn) if txn.has_only_single_keys() => 0,
+                CollectionEdit::Txn(txn) if txn.is_cheap() => 0,
                 CollectionEdit::Txn(txn) => {
                     self.collections.get(collection).txn_work_bytes(txn, pending_bytes)
                 }
@@ -87,11 +90,21 @@ impl Records {
         REMOVAL_BYTES * self.collections.get(collection).version_count()
     }
 
-    fn change_work_bytes(&self, key: &Key, change: &Change, pending_bytes: usize) -> usize {
+    /// The bytes of the values that an action updates in a collection. Each stays in the history, beside its new version.
+    pub fn updated_bytes(&self, action: &Action) -> usize {
+        let Action::Edit { collection, edit } = action else { return 0 };
         let stored =
-            || self.records.get(key).and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len());
-        let largest = || stored().saturating_add(pending_bytes).saturating_add(change.size_bytes());
-        match change {
+            |key| self.collections.get(collection).value(key).map_or(0, |value| value.as_bytes().len());
+        edit.updates().iter().map(|update| stored(&update.key)).sum()
+    }
+}
+
+impl Change {
+    /// The work of changing the value `current`, if the entries before the change may write up to `pending_bytes`.
+    pub(crate) fn work_bytes(&self, current: Option<&Value>, pending_bytes: usize) -> usize {
+        let stored = || current.map_or(0, |v| v.as_bytes().len());
+        let largest = || stored().saturating_add(pending_bytes).saturating_add(self.size_bytes());
+        match self {
             Change::Put { .. }
             | Change::PutFor { .. }
             | Change::Delete { .. }

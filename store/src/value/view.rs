@@ -88,6 +88,19 @@ impl<'a> Iterator for ObjectMembers<'a> {
     }
 }
 
+impl<'a> ObjectMembers<'a> {
+    /// The member with this name. The others are skipped without being decoded.
+    pub fn get(&self, name: &str) -> Option<View<'a>> {
+        let mut rest = self.0;
+        loop {
+            let (found, encoding) = (take_slice(&mut rest).ok()?, take_slice(&mut rest).ok()?);
+            if found == name.as_bytes() {
+                return Some(View::of(encoding));
+            }
+        }
+    }
+}
+
 impl Shape {
     fn add(&mut self, encoding: &[u8], level: usize) {
         let Some((&kind @ (LIST | OBJECT), mut rest)) = encoding.split_first() else { return };

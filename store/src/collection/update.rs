@@ -1,0 +1,97 @@
+//! Updates: writes that compute a key's new value from its current one, as those of plain keys do.
+//!
+//! Invariants:
+//! 1. All new values of a transaction are computed before it writes anything, so a refusal changes nothing.
+//! 2. The limits on that work depend only on the entry and on the keys that it names.
+
+use super::{Collection, StoreError};
+use crate::change::{Change, ChangeOutcome};
+use crate::key::Key;
+use crate::patch::{Patch, WORK_BYTES_MAX};
+use crate::record::{Index, Record};
+use crate::value::Value;
+use serde::{Deserialize, Serialize};
+
+/// Changes a key as a plain key is changed. The key keeps its lease. Needs feature level 3.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Update {
+    /// The key.
+    pub key: Key,
+    /// The change.
+    pub change: Change,
+    /// The transaction is refused if the new value would be larger than this. The gateway lowers it to its own limit.
+    pub value_bytes_max: u64,
+}
+
+impl Update {
+    /// An update within the gateway's limit on values.
+    pub fn new(key: Key, change: Change) -> Update {
+        Update { key, change, value_bytes_max: u64::MAX }
+    }
+
+    /// What it counts towards the limit of its transaction. This is part of a logged command's effect, so it never changes.
+    fn counted_bytes(&self, current: Option<&Value>) -> usize {
+        let Change::Patch { patch, .. } = &self.change else {
+            return self.change.edited_bytes(current).max(current.map_or(0, |v| v.as_bytes().len()));
+        };
+        let passes = match patch {
+            Patch::Merge(value) => value.shape().depth,
+            Patch::Operations(list) => list.items().map_or(0, Iterator::count),
+        };
+        let largest = current.map_or(0, |v| v.as_bytes().len())
+            + self.change.size_bytes()
+            + patch.amplification_bytes();
+        largest.saturating_mul(passes.max(1))
+    }
+}
+
+/// What an update will do.
+#[derive(Debug)]
+pub(super) struct PlannedUpdate {
+    /// The key's value afterwards.
+    pub(super) value: Option<Value>,
+    /// The key's revision, if the update leaves it as it is.
+    pub(super) unchanged_since: Option<Index>,
+}
+
+/// The updates of one transaction that have been computed so far.
+#[derive(Debug, Default)]
+pub(super) struct PlannedUpdates {
+    pub(super) all: Vec<PlannedUpdate>,
+    counted_bytes: usize,
+}
+
+impl Collection {
+    /// The current value of a key.
+    pub fn value(&self, key: &Key) -> Option<&Value> {
+        self.histories.get(key)?.last()?.value.as_ref()
+    }
+
+    /// Computes an update. `position` gives its place among those of its transaction, for the error.
+    pub(super) fn plan_update<'a>(
+        &self,
+        update: &Update,
+        planned: &'a mut PlannedUpdates,
+        position: impl FnOnce() -> usize,
+    ) -> Result<&'a PlannedUpdate, StoreError> {
+        let live = self.histories.get(&update.key).and_then(|history| history.live());
+        let record =
+            live.map_or_else(Record::default, |v| Record { version: v.mod_revision, value: v.value.clone() });
+        planned.counted_bytes =
+            planned.counted_bytes.saturating_add(update.counted_bytes(record.value.as_ref()));
+        // A single update may do whatever it may do to a plain key.
+        if planned.counted_bytes > WORK_BYTES_MAX && !planned.all.is_empty() {
+            return Err(StoreError::TooMuchUpdated);
+        }
+        let value =
+            match update.change.apply(&record, update.value_bytes_max.try_into().unwrap_or(usize::MAX)) {
+                ChangeOutcome::Write(value) => value,
+                ChangeOutcome::Unchanged => record.value.clone(),
+                ChangeOutcome::Refused(refusal) => {
+                    return Err(StoreError::Refused { update: position(), refusal, version: record.version });
+                }
+            };
+        let unchanged_since = (value == record.value).then_some(record.version);
+        Ok(planned.all.push_mut(PlannedUpdate { value, unchanged_since }))
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads of a collection's versions in place, for finds and for the history of a key.
+
+use super::{Collection, CollectionItem, KeyRange, KeyVersion, PageBudget};
+use crate::key::Key;
+use crate::record::Index;
+use serde::{Deserialize, Serialize};
+
+/// Some versions of one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionPage {
+    /// The versions, newest first. A deletion has no value.
+    pub versions: Vec<CollectionItem>,
+    /// Whether older ones follow.
+    pub has_more: bool,
+    /// The compaction revision.
+    pub compacted: Index,
+}
+
+impl Collection {
+    /// The keys of a range that have a history, each with its version at a readable revision unless it was absent.
+    pub fn versions_at<'a>(
+        &'a self,
+        span: &KeyRange,
+        revision: Index,
+    ) -> impl Iterator<Item = (&'a Key, Option<&'a KeyVersion>)> {
+        self.span(span).map(move |(key, history)| (key, history.live_at(revision)))
+    }
+
+    /// The version of a key at a readable revision, unless it was absent.
+    pub fn version_at(&self, key: &Key, revision: Index) -> Option<&KeyVersion> {
+        self.histories.get(key)?.live_at(revision)
+    }
+
+    /// The keys that have changed after a readable revision. They may repeat.
+    pub fn keys_changed_after(&self, revision: Index) -> impl Iterator<Item = &Key> {
+        let first = self.changes.partition_point(|(changed, _)| *changed <= revision);
+        self.changes.range(first..).flat_map(|(_, keys)| keys)
+    }
+
+    /// The versions of a key before a revision that are not compacted. The last may exceed the limit on bytes.
+    pub fn versions(&self, key: &Key, before: Index, budget: PageBudget) -> VersionPage {
+        let mut page = VersionPage { compacted: self.compacted, ..VersionPage::default() };
+        let Some(history) = self.histories.get(key) else { return page };
+        let (mut next, mut bytes) = (before.checked_sub(1), 0);
+        while let Some(version) =
+            next.filter(|revision| *revision >= self.compacted).and_then(|r| history.up_to(r))
+        {
+            if version.value.is_none() && version.mod_revision < self.compacted {
+                break;
+            } else if ring::to_u64(page.versions.len()) >= budget.keys_max || bytes >= budget.bytes_max {
+                page.has_more = true;
+                break;
+            }
+            bytes += ring::to_u64(page.versions.push_mut(version.item(key)).size_bytes());
+            next = version.mod_revision.checked_sub(1);
+        }
+        page
+    }
+}
