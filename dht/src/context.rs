@@ -76,6 +76,8 @@ pub(crate) struct Context {
     pub(crate) loopback: VecDeque<(Message, Option<Trace>)>,
     /// Results of this gateway's operations, as applied by this node's follower replicas.
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
+    /// The partition of each find that waits for a time slice, in the order of their turns.
+    pub(crate) find_turns: VecDeque<PartitionId>,
     /// The trace context of the current input.
     pub(crate) trace: Option<Trace>,
     /// How much of its deadline the current request has spent before it reached the core.
@@ -117,6 +119,7 @@ impl Context {
             effects: VecDeque::new(),
             loopback: VecDeque::new(),
             local_results: VecDeque::new(),
+            find_turns: VecDeque::new(),
             trace: None,
             waited: Duration::ZERO,
             rounds: Rounds::default(),

@@ -215,6 +215,7 @@ impl Gateway {
             GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
+            GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
             GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
@@ -402,6 +403,7 @@ impl Gateway {
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
+            | AttemptResult::Found(_)
             | AttemptResult::Backup(_) => {
                 if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {
                     self.sessions.set_leader(partition, Some(from));

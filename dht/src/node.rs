@@ -28,8 +28,11 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::context::memory::MemoryUsage;
 use crate::durability::{self, WalWriter};
+use crate::find::Finds;
 use crate::gateway::limits;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
+use crate::key_watch::publisher::Publisher;
+use crate::key_watch::subscriber::Subscriber;
 use crate::membership::death_proof::DeathProofs;
 use crate::membership::fitness_report::FitnessReporter;
 use crate::membership::greetings::{self, Greetings};
@@ -56,6 +59,8 @@ use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::collections::Query;
+use messages::find::FindQuery;
+use messages::key_watch::KeyWatch;
 use messages::keys::KeyQuery;
 use messages::link::LinkEvent;
 use messages::message::Message;
@@ -94,6 +99,9 @@ pub struct DhtNode {
     inspections: Inspections,
     listings: Listings,
     rates: CollectionRates,
+    finds: Finds,
+    publisher: Publisher,
+    subscriber: Subscriber,
     stale_reads: StaleReads,
     freshness: FreshnessChecks,
     recovery: ForcedRecovery,
@@ -180,6 +188,9 @@ impl DhtNode {
             inspections: Inspections::default(),
             listings: Listings::default(),
             rates: CollectionRates::default(),
+            finds: Finds::default(),
+            publisher: Publisher::default(),
+            subscriber: Subscriber::default(),
             stale_reads: StaleReads::default(),
             freshness: FreshnessChecks::default(),
             recovery: ForcedRecovery::default(),
@@ -205,10 +216,9 @@ impl DhtNode {
 
     /// Bytes of records, retained log, pending writes and incoming snapshots.
     pub fn memory_usage(&self) -> MemoryUsage {
-        let (live_bytes, reclaimable_bytes) = (self.replicas.live_bytes(), self.replicas.reclaimable_bytes());
         MemoryUsage {
-            live_bytes,
-            reclaimable_bytes,
+            live_bytes: self.replicas.live_bytes(),
+            reclaimable_bytes: self.replicas.reclaimable_bytes() + self.replicas.index_bytes(),
             in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
         }
     }
@@ -338,6 +348,12 @@ impl DhtNode {
             Request::Edit { collection, edit } => self.begin_edit(id, collection, edit),
             Request::Query { collection, query } => self.begin_query(id, collection, query),
             Request::Keys(query) => self.begin_key_query(id, query),
+            Request::Find(query) => self.begin_find(id, query),
+            Request::SetIndexes(definitions) => {
+                self.finds.set_definitions(ctx, &mut self.replicas, definitions);
+                ctx.reply(id, Reply::Ok);
+            }
+            Request::WatchKeys(watch) => self.begin_key_watch(id, *watch),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
                 None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *tx_request),
@@ -508,8 +524,11 @@ impl DhtNode {
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
     }
 
-    fn begin_edit(&mut self, id: RequestId, collection: Key, edit: CollectionEdit) {
-        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit))
+    fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {
+        let too_new =
+            if let CollectionEdit::Txn(txn) = &mut edit { limits::adapt_txn(&self.ctx, txn) } else { None };
+        let invalid = too_new
+            .or_else(|| limits::check_edit(&self.ctx.config, &collection, Some(&edit)))
             .or_else(|| limits::check_collection_level(self.ctx.peers.feature_level, &collection));
         let partition = self.ctx.partition(&collection);
         self.rates.count(&collection);
@@ -557,6 +576,21 @@ impl DhtNode {
         match self.not_ready().map_or_else(|| limits::check_key_query(&self.ctx, &query), Err) {
             Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Keys(query)),
             Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        }
+    }
+
+    fn begin_find(&mut self, id: RequestId, query: Box<FindQuery>) {
+        match self.not_ready().map_or_else(|| limits::check_find(&self.ctx, &query), Err) {
+            Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Find(query)),
+            Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        }
+    }
+
+    fn begin_key_watch(&mut self, id: RequestId, watch: KeyWatch) {
+        let is_too_new = self.ctx.has_member_below(limits::DOCUMENTS_PROTOCOL);
+        match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
+            None => self.subscriber.begin(&mut self.ctx, &self.replicas, id, watch),
+            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
     }
 

@@ -11,7 +11,9 @@
 mod backup;
 mod blocked;
 mod expiry;
+mod find;
 mod freshness;
+pub(crate) mod index;
 mod keys;
 mod probes;
 mod query;
@@ -23,7 +25,9 @@ mod undecided;
 use crate::context::{Context, OwnEntry};
 use backup::Holds;
 use expiry::Expiry;
+use find::RunningFind;
 use freshness::Freshness;
+use index::Indexes;
 use messages::backup::BackupOp;
 use messages::link::size::size_estimate;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
@@ -35,6 +39,7 @@ use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use smallvec::{SmallVec, smallvec};
 use std::collections::{BTreeMap, VecDeque};
+use store::change_log::ChangeLog;
 use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
 use undecided::UndecidedWork;
 
@@ -69,7 +74,10 @@ impl Caller {
         let (operation, attempt) = (self.operation, self.attempt);
         let is_read = matches!(
             outcome,
-            AttemptResult::Read { .. } | AttemptResult::Queried(_) | AttemptResult::Keys(_)
+            AttemptResult::Read { .. }
+                | AttemptResult::Queried(_)
+                | AttemptResult::Keys(_)
+                | AttemptResult::Found(_)
         );
         let mut reply = Message::AttemptReply { operation, attempt, result: outcome };
         if is_read
@@ -115,6 +123,9 @@ const ANNOUNCEMENT_PROTOCOL: u32 = 4;
 /// Larger entries are accounted for individually instead of by the average size.
 const LARGE_ENTRY_BYTES: usize = 64 << 10;
 
+/// The limit on a change log during a replay, in which nothing else trims it.
+const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
+
 /// Matches an applied command with the callers that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ProposalKey {
@@ -151,6 +162,7 @@ struct PendingRequests {
     proposals: BTreeMap<ProposalKey, SmallVec<[Caller; 1]>>,
     blocked: Vec<BlockedRequest>,
     watches: Vec<ParkedWatch>,
+    finds: VecDeque<RunningFind>,
     holds: Holds,
 }
 
@@ -178,6 +190,8 @@ pub(crate) struct ReplicaUsage {
     /// The part of `bytes` that compaction can free.
     pub(crate) history_bytes: usize,
     pub(crate) log_bytes: usize,
+    pub(crate) change_log_bytes: usize,
+    pub(crate) index_bytes: usize,
 }
 
 /// This node's replica of a partition.
@@ -189,6 +203,7 @@ pub struct Partition {
     pub log: Replica<Command>,
     /// The state that results from applying the log.
     pub records: Records,
+    pub(crate) indexes: Indexes,
     pending: PendingRequests,
     /// When this replica was last known to be current.
     pub(crate) freshness: Freshness,
@@ -235,11 +250,13 @@ pub(crate) enum AttemptEffect {
 }
 
 impl Partition {
-    pub(crate) fn new(id: PartitionId, log: Replica<Command>, records: Records) -> Partition {
+    pub(crate) fn new(id: PartitionId, log: Replica<Command>, mut records: Records) -> Partition {
+        records.change_log = ChangeLog::starting_at(log.chosen());
         Partition {
             id,
             log,
             records,
+            indexes: Indexes::default(),
             pending: PendingRequests::default(),
             freshness: Freshness::default(),
             expiry: Expiry::default(),
@@ -258,6 +275,12 @@ impl Partition {
             entry_bytes: 0,
             large_entries: VecDeque::new(),
         }
+    }
+
+    /// Takes the records of a snapshot that the log has just installed.
+    pub(crate) fn replace_records(&mut self, records: Records) {
+        (self.records, self.indexes) = (records, Indexes::default());
+        self.records.change_log = ChangeLog::starting_at(self.log.chosen());
     }
 
     /// The numbers of pending reads, proposals and blocked requests, for debugging.
@@ -281,6 +304,8 @@ impl Partition {
             bytes: self.records.bytes() + self.records.pinned_bytes() + self.proposed_bytes,
             history_bytes: self.records.collections().history_bytes(),
             log_bytes: self.log_bytes(),
+            change_log_bytes: self.records.change_log.bytes(),
+            index_bytes: self.indexes.bytes(),
         }
     }
 
@@ -336,6 +361,7 @@ impl Partition {
         match op {
             PartitionOp::Read(key) => self.handle_read(ctx, caller, ReadTarget::Key(key)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
+            PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
             PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
@@ -464,6 +490,7 @@ impl Partition {
                 self.records.apply(index, command);
             }
         }
+        self.records.change_log.trim(REPLAYED_CHANGES_BYTES_MAX);
         work_bytes
     }
 
@@ -476,7 +503,7 @@ impl Partition {
             if self.log.is_stale(&entry) {
                 continue;
             }
-            let answer = self.records.apply(index, command);
+            let answer = self.indexes.apply(&mut self.records, index, command);
             if let Command::FinishTxn { tx, .. } = command {
                 self.unblock(ctx, *tx);
             }
@@ -525,6 +552,7 @@ impl Partition {
         let refused =
             pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
+        let refused = refused.chain(pending.finds.into_iter().map(|find| find.caller));
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }

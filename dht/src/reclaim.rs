@@ -1,15 +1,17 @@
-//! Frees retained log and the history of collections when memory is short.
+//! Frees retained log, change logs and the history of collections when memory is short.
 //!
 //! Each node enforces its own limit, as leader or follower. It trims its logs by itself. History is
 //! replicated state, so the node asks the collection's leader for a compaction, as a client would.
 //!
 //! Invariants:
-//! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`].
+//! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`], and the
+//!    change logs within their own limit.
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
 //!    a quiet one its history.
 //!
 //! Source: `docs/design/protocol.md`, "Memory".
 
+use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
 use crate::replication::Replicas;
@@ -34,7 +36,8 @@ pub(crate) struct Reclaim {
 
 impl Reclaim {
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        let is_over = replicas.reclaimable_bytes() > replicas.reclaimable_bytes_max(ctx);
+        let is_over = replicas.reclaimable_bytes() > replicas.reclaimable_bytes_max(ctx)
+            || replicas.change_log_bytes() > ctx.config.change_log_bytes_max();
         (is_over && matches!(ctx.phase, Phase::Member | Phase::Leaving)).then(|| self.next_pass.max(ctx.now))
     }
 
@@ -48,12 +51,22 @@ impl Reclaim {
             return;
         }
         self.next_pass = ctx.now + PASS_INTERVAL;
-        // Going a quarter below the limit makes passes rare.
-        let target = replicas.reclaimable_bytes_max(ctx) / 4 * 3;
+        let bytes_max = replicas.reclaimable_bytes_max(ctx);
         replicas.deferred_bytes = 0;
+        trim_change_logs(
+            ctx,
+            replicas,
+            ctx.config.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4),
+        );
+        if replicas.reclaimable_bytes() <= bytes_max {
+            return;
+        }
+        // Going a quarter below the limit makes passes rare.
+        let change_bytes = replicas.change_log_bytes().saturating_sub(CHANGE_LOG_BYTES_MIN);
+        let target = (bytes_max / 4 * 3).saturating_sub(change_bytes);
         // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
         // gets the smaller share.
-        let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes();
+        let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
         replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4));
         // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up
         // for them.
@@ -104,6 +117,15 @@ impl Reclaim {
         if let Some(i) = self.in_flight.iter().position(|other| *other == id) {
             self.in_flight.swap_remove(i);
         }
+    }
+}
+
+/// Trims the longest change logs until all fit into `bytes_max`, so that a busy partition does not cost a quiet one its changes.
+fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
+    if replicas.change_log_bytes() > bytes_max {
+        let mut sizes: Vec<usize> = replicas.iter().map(|p| p.counted.change_log_bytes).collect();
+        sizes.sort_unstable();
+        replicas.trim_change_logs(ctx, fair_share(sizes.into_iter(), bytes_max / 4 * 3));
     }
 }
 

@@ -89,6 +89,7 @@ pub(crate) struct Replicas {
     pin_deadlines: BTreeMap<u64, Time>,
     flush_queue: FlushQueue,
     usage: ReplicaUsage,
+    steps: u64,
     /// The largest write that waits for history or log to be freed.
     pub(crate) deferred_bytes: usize,
     pub(crate) notices: Vec<PartitionNotice>,
@@ -110,6 +111,11 @@ impl Replicas {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.damaged.is_empty()
+    }
+
+    /// A counter that moves whenever a replica may have applied an entry, or gained or lost its leadership.
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
     }
 
     /// Bytes of all records.
@@ -189,7 +195,7 @@ impl Replicas {
             Some(p) => {
                 let is_newer = p.log.install_snapshot(snapshot, &mut out);
                 if is_newer {
-                    p.records = records;
+                    p.replace_records(records);
                 }
                 is_newer
             }
@@ -420,6 +426,7 @@ impl Replicas {
     fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
         let events = core::mem::take(&mut out.events);
         self.out = out;
+        self.steps += 1;
         let Some(p) = self.all.get_mut(id) else { return };
         if p.is_stopped || p.log.violation(&ctx.process).is_some() {
             return self.stop(ctx, id);

@@ -19,6 +19,8 @@ pub use status::{
 };
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
+use crate::find::{FindPage, FindQuery, IndexDefinition};
+use crate::key_watch::{KeyChanges, KeyWatch};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
@@ -80,6 +82,12 @@ pub enum Request {
     },
     /// A linearizable query of the plain keys of one partition.
     Keys(Box<KeyQuery>),
+    /// A linearizable find in one partition.
+    Find(Box<FindQuery>),
+    /// Replaces the definitions of this node's indexes.
+    SetIndexes(Vec<IndexDefinition>),
+    /// Waits for changes of plain keys.
+    WatchKeys(Box<KeyWatch>),
     /// A read from any reachable replica, without a quorum.
     ReadStale {
         /// What to read.
@@ -153,7 +161,7 @@ pub enum Request {
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To `Start`, `Seeds` and `SeedsUnresolved`.
+    /// To `Start`, `Seeds`, `SeedsUnresolved` and `SetIndexes`.
     Ok,
     /// To `Get`. Version 0 means that the key does not exist.
     Value {
@@ -184,6 +192,12 @@ pub enum Reply {
     Queried(Box<Result<QueryResult, StoreError>>),
     /// To `Keys`.
     Keys(KeyPage),
+    /// To `Find`.
+    Found(Box<Result<FindPage, StoreError>>),
+    /// To `WatchKeys`.
+    KeyChanges(Box<KeyChanges>),
+    /// To `WatchKeys`: the changes after its position are no longer known, so the watcher has to list the keys again.
+    PositionLost,
     /// To `ReadStale`.
     Stale {
         /// The age of the data, if it is known: see [`crate::stale`].

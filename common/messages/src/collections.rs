@@ -5,7 +5,7 @@
 use paxos::Index;
 use ring::NodeRef;
 use serde::{Deserialize, Serialize};
-use store::collection::{CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents};
+use store::collection::{CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents, VersionPage};
 use store::{Key, LeaseId};
 
 /// A query of a collection, normally served by the leader of its partition.
@@ -31,6 +31,8 @@ pub enum Query {
     /// Like [`Query::Lease`], but of its keys only the first that has none of these sorted prefixes. Below protocol 5 it is sent as
     /// that query, so the reply may have all keys.
     LeaseOutside(LeaseId, Vec<Key>),
+    /// The versions of a key before a revision. Needs protocol 5.
+    Versions(Key, Index, PageBudget),
 }
 
 impl Query {
@@ -60,6 +62,8 @@ pub enum QueryData {
     Renewed(Vec<(LeaseId, Option<u64>)>),
     /// To [`Query::Summary`], without the rate.
     Summary(Box<CollectionSummary>),
+    /// To [`Query::Versions`].
+    Versions(VersionPage),
 }
 
 impl QueryResult {
@@ -74,6 +78,7 @@ impl QueryResult {
             }
             QueryData::Renewed(leases) => 16 * leases.len(),
             QueryData::Summary(summary) => summary.size_bytes(),
+            QueryData::Versions(page) => page.versions.iter().map(CollectionItem::size_bytes).sum(),
         }
     }
 }

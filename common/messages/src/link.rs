@@ -50,7 +50,7 @@ impl Lane {
             Message::Attempt { partition, .. } | Message::StaleRead { partition, .. } => {
                 Lane::Attempts(*partition)
             }
-            Message::AttemptReply { .. } | Message::StaleReadReply { .. } => {
+            Message::AttemptReply { .. } | Message::StaleReadReply { .. } | Message::ChangePollReply(_) => {
                 Lane::Replies(size_bytes.next_power_of_two().ilog2())
             }
             Message::SnapshotChunk { .. } | Message::LastCopy { .. } | Message::SnapshotAbort { .. } => {
@@ -72,6 +72,7 @@ impl Lane {
             | Message::LeadershipCheckReply { .. } => Lane::Control,
             Message::FreshnessCheck { .. }
             | Message::FreshnessCheckReply { .. }
+            | Message::ChangePoll(_)
             | Message::LeaderHint { .. }
             | Message::NoRoom { .. }
             | Message::Balance(_)

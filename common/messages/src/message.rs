@@ -7,6 +7,7 @@
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
+//! | watches of plain keys | `ChangePoll`, `ChangePollReply` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply`, `LocalCollections` |
@@ -17,7 +18,9 @@
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{LegacyListing, LocalCollections, Query, QueryData, QueryResult};
+use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
+use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleData, StaleTarget};
 use core::time::Duration;
@@ -99,6 +102,8 @@ pub enum PartitionOp {
     Keys(Box<KeyQuery>),
     /// Stands for the repetition of a large `Execute`. Needs protocol 5.
     Probe(WriteProbe),
+    /// Find documents. Needs protocol 5.
+    Find(Box<FindQuery>),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -155,6 +160,8 @@ pub enum AttemptResult {
     Backup(Box<BackupOpResult>),
     /// To [`PartitionOp::Keys`].
     Keys(KeyPage),
+    /// To [`PartitionOp::Find`].
+    Found(Box<Result<FindPage, StoreError>>),
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.
@@ -430,6 +437,10 @@ pub enum Message {
         /// The id of the transfer.
         transfer: u64,
     },
+    /// Asks for the plain keys that have changed. Needs protocol 5.
+    ChangePoll(Box<ChangePoll>),
+    /// Replies to a `ChangePoll`.
+    ChangePollReply(Box<ChangePollReply>),
 }
 
 impl Message {
@@ -458,10 +469,19 @@ impl Message {
         let needs_version_5 = matches!(
             self,
             Message::SnapshotAbort { .. }
-                | Message::Attempt { op: PartitionOp::Probe(_), .. }
-                | Message::Attempt { op: PartitionOp::Query(_, Query::LeaseOutside(..)), .. }
-                | Message::AttemptReply { result: AttemptResult::Rejected(Rejection::NotReceived), .. }
-        );
+                | Message::ChangePoll(_)
+                | Message::ChangePollReply(_)
+                | Message::Attempt { op: PartitionOp::Probe(_) | PartitionOp::Find(_), .. }
+                | Message::Attempt {
+                    op: PartitionOp::Query(_, Query::LeaseOutside(..) | Query::Versions(..)),
+                    ..
+                }
+                | Message::AttemptReply {
+                    result: AttemptResult::Rejected(Rejection::NotReceived) | AttemptResult::Found(_),
+                    ..
+                }
+        ) || matches!(self, Message::AttemptReply { result: AttemptResult::Queried(result), .. }
+            if matches!(**result, Ok(QueryResult { data: QueryData::Versions(_), .. })));
         if needs_version_5 || self.members().iter().any(|m| m.leadership.is_some()) {
             return 5;
         }

@@ -35,7 +35,11 @@ impl CollectionRates {
     pub(crate) fn count_query(&mut self, name: &Key, query: &Query) {
         match query {
             Query::Page(range, _) => self.count_range(name, range),
-            Query::Leases | Query::Lease(_) | Query::LeaseOutside(..) | Query::Renew(_) => self.count(name),
+            Query::Leases
+            | Query::Lease(_)
+            | Query::LeaseOutside(..)
+            | Query::Renew(_)
+            | Query::Versions(..) => self.count(name),
             Query::Changes { .. } | Query::Summary => {}
         }
     }

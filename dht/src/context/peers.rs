@@ -78,6 +78,11 @@ impl Peers {
         self.older.get(&id).copied().unwrap_or(PROTOCOL_NEWEST)
     }
 
+    /// Whether any node has negotiated a protocol other than the newest.
+    pub(crate) fn knows_older_node(&self) -> bool {
+        !self.older.is_empty()
+    }
+
     /// Whether a node speaks only peer protocol 2.
     pub(crate) fn is_legacy(&self, id: NodeId) -> bool {
         self.protocol(id) < 3

@@ -4,12 +4,48 @@ use crate::config::Config;
 use crate::context::Context;
 use messages::api::Failure;
 use messages::collections::Query;
+use messages::find::{FindQuery, FindScope};
 use messages::keys::KeyQuery;
 use messages::storage::RING_COLLECTION_LEVEL;
 use ring::PartitionId;
 use store::backup::BackupEntry;
-use store::collection::{Op, Txn};
+use store::collection::{CompareOperand, Op, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
+
+/// The peer protocol that has finds, the versions of a key, and watches of plain keys.
+pub(crate) const DOCUMENTS_PROTOCOL: u32 = 5;
+
+/// Gives a transaction's updates this node's limit, and lowers its comparisons to the ring's feature level. Returns the reason to
+/// reject it, if there is one.
+pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
+    let is_current = ctx.peers.feature_level >= 3;
+    for compare in txn.compares.iter_mut().filter(|_| !is_current) {
+        if let CompareOperand::Text { text, .. } = &compare.target {
+            compare.target = CompareOperand::Value(text.clone());
+        }
+    }
+    txn.success.iter_mut().chain(&mut txn.failure).find_map(|op| match op {
+        Op::Update(update) => {
+            update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
+            (!is_current).then_some(Failure::UpgradeNotFinished)
+        }
+        Op::Txn(nested) => adapt_txn(ctx, nested),
+        Op::Range(_) | Op::Put(_) | Op::Delete { .. } => None,
+    })
+}
+
+/// The partition of a find, or the reason to reject it.
+pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId, Failure> {
+    let partition = match &query.scope {
+        FindScope::Plain(partition) => *partition,
+        FindScope::Collection { name, .. } => ctx.partition(name),
+    };
+    let failure = key_too_long(&ctx.config, &query.span.from)
+        .or_else(|| check(&ctx.config, query.collection()?, None))
+        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
+        .or_else(|| ctx.has_member_below(DOCUMENTS_PROTOCOL).then_some(Failure::UpgradeNotFinished));
+    failure.map_or(Ok(partition), Err)
+}
 
 /// The reason to reject an action of this size, whose entry could not be replicated.
 pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option<Failure> {
@@ -35,7 +71,8 @@ pub(crate) fn check_edit(
 /// The reason to reject a query of this collection, if there is one.
 pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
     // The protocol that gossips health is the first that has summaries.
-    let is_too_new = matches!(query, Query::Summary) && ctx.has_member_without_health();
+    let is_too_new = matches!(query, Query::Summary) && ctx.has_member_without_health()
+        || matches!(query, Query::Versions(..)) && ctx.has_member_below(DOCUMENTS_PROTOCOL);
     check(&ctx.config, collection, None).or(is_too_new.then_some(Failure::UpgradeNotFinished))
 }
 
@@ -56,6 +93,7 @@ fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {
     txn.success.iter().chain(&txn.failure).find_map(|op| match op {
         Op::Put(p) => key_too_long(config, &p.key)
             .or_else(|| value_too_long(config, p.value.as_ref().map_or(0, |v| v.as_bytes().len()))),
+        Op::Update(update) => check(config, &update.key, Some(&update.change)),
         Op::Txn(t) => check_ops(config, t),
         Op::Range(_) | Op::Delete { .. } => None,
     })

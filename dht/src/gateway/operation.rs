@@ -4,6 +4,7 @@ use super::SessionKey;
 use core::time::Duration;
 use messages::backup::BackupOp;
 use messages::collections::Query;
+use messages::find::FindQuery;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, PartitionId};
@@ -43,6 +44,7 @@ pub(crate) enum GatewayOp {
     Query(Key, Query),
     /// Query plain keys at their leader.
     Keys(Box<KeyQuery>),
+    Find(Box<FindQuery>),
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
     FinishTxn(TxId, bool),
@@ -69,6 +71,7 @@ impl GatewayOp {
             | GatewayOp::TxnStatus(_)
             | GatewayOp::Query(..)
             | GatewayOp::Keys(_)
+            | GatewayOp::Find(_)
             | GatewayOp::FollowerRead(..)
             | GatewayOp::FinishTxn(..)
             | GatewayOp::Backup(..)

@@ -61,6 +61,7 @@ impl PendingOperation {
                 | GatewayOp::TxnStatus(_)
                 | GatewayOp::Query(..)
                 | GatewayOp::Keys(_)
+                | GatewayOp::Find(_)
                 | GatewayOp::FollowerRead(..)
                 | GatewayOp::Backup(..)
         );

@@ -107,6 +107,12 @@ impl DhtNode {
             Message::AttemptReply { operation, attempt, result } => {
                 self.gateway.on_attempt_reply(ctx, from, operation, attempt, result);
             }
+            Message::ChangePoll(poll) => {
+                if ctx.ring.is_some() {
+                    self.publisher.on_poll(ctx, &self.replicas, from, *poll);
+                }
+            }
+            Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
             Message::FreshnessCheck { check_id } => freshness::on_check(ctx, &self.replicas, from, check_id),
             Message::FreshnessCheckReply { check_id, votes_ends } => {
                 freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
@@ -202,6 +208,7 @@ impl DhtNode {
     /// Drops the state that belongs to this node's previous ring.
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
+        self.subscriber.forget_ring(&mut self.ctx);
         self.snapshots = SnapshotTransfers::default();
         self.snapshot_sender = SnapshotSender::default();
         self.ctx.placement.overrides_mut().clear();
@@ -215,6 +222,7 @@ impl DhtNode {
         self.replicas.clear(&mut self.ctx);
         self.leaving.abort(&mut self.ctx);
         self.gateway.forget_ring(&mut self.ctx);
+        self.subscriber.forget_ring(&mut self.ctx);
     }
 
     /// Passes queued items between components until the queues are empty or the budget is used up.
@@ -445,6 +453,7 @@ impl DhtNode {
         self.backups.maintain(ctx);
         self.claim_history.update(ctx);
         self.rates.maintain(ctx.now);
+        self.finds.maintain(ctx, &mut self.replicas);
         self.replicas.request_repairs(ctx);
         let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
@@ -502,6 +511,7 @@ fn client_reply(result: OperationResult) -> Reply {
         }
         OperationResult::Answered(AttemptResult::Queried(queried)) => Reply::Queried(queried),
         OperationResult::Answered(AttemptResult::Keys(page)) => Reply::Keys(page),
+        OperationResult::Answered(AttemptResult::Found(found)) => Reply::Found(found),
         OperationResult::Rejected(Rejection::Locked) => {
             Reply::Refused { refusal: store::ChangeRefusal::Locked, version: 0, value: None }
         }

@@ -45,6 +45,7 @@ timers! {
     Wal,
     Routing,
     Replicas,
+    Finds,
     Reclaim,
     Gateway,
     Snapshots,
@@ -54,6 +55,8 @@ timers! {
     TxnRecovery,
     Inspections,
     Listings,
+    Publisher,
+    Subscriber,
     Freshness,
     StaleReads,
     ForcedRecovery,
@@ -68,7 +71,12 @@ impl Timer {
     pub(super) fn runs_after_leaving(self) -> bool {
         matches!(
             self,
-            Timer::Gateway | Timer::Transactions | Timer::StaleReads | Timer::Upgrade | Timer::Stopping
+            Timer::Gateway
+                | Timer::Transactions
+                | Timer::Subscriber
+                | Timer::StaleReads
+                | Timer::Upgrade
+                | Timer::Stopping
         )
     }
 }
@@ -93,6 +101,7 @@ impl DhtNode {
             Timer::Wal => self.wal.next_timeout(ctx),
             Timer::Routing => self.routing.next_timeout(),
             Timer::Replicas => self.replicas.next_timeout(ctx),
+            Timer::Finds => self.finds.next_timeout(ctx, &self.replicas),
             Timer::Reclaim => self.reclaim.next_timeout(ctx, &self.replicas),
             Timer::Gateway => self.gateway.next_timeout(),
             Timer::Snapshots => self.snapshots.next_timeout(),
@@ -102,6 +111,8 @@ impl DhtNode {
             Timer::TxnRecovery => self.tx_recovery.next_timeout(),
             Timer::Inspections => self.inspections.next_timeout(),
             Timer::Listings => self.listings.next_timeout(),
+            Timer::Publisher => self.publisher.next_timeout(ctx, &self.replicas),
+            Timer::Subscriber => self.subscriber.next_timeout(ctx),
             Timer::Freshness => self.freshness.next_timeout(),
             Timer::StaleReads => self.stale_reads.next_timeout(),
             Timer::ForcedRecovery => self.recovery.next_timeout(),
@@ -132,6 +143,7 @@ impl DhtNode {
             Timer::Wal => self.wal.handle_timeout(ctx),
             Timer::Routing => self.routing.handle_timeout(ctx, replicas),
             Timer::Replicas => replicas.handle_timeout(ctx),
+            Timer::Finds => self.finds.handle_timeout(ctx, replicas),
             Timer::Reclaim => self.reclaim.handle_timeout(ctx, replicas, gateway),
             Timer::Gateway => gateway.handle_timeout(ctx),
             Timer::Snapshots => self.snapshots.handle_timeout(ctx),
@@ -141,6 +153,8 @@ impl DhtNode {
             Timer::TxnRecovery => self.tx_recovery.handle_timeout(ctx, replicas, gateway),
             Timer::Inspections => self.inspections.handle_timeout(ctx),
             Timer::Listings => self.listings.handle_timeout(ctx),
+            Timer::Publisher => self.publisher.handle_timeout(ctx, replicas),
+            Timer::Subscriber => self.subscriber.handle_timeout(ctx),
             Timer::Freshness => self.freshness.handle_timeout(ctx, replicas),
             Timer::StaleReads => self.stale_reads.handle_timeout(Components { ctx, replicas, gateway }),
             Timer::ForcedRecovery => self.recovery.handle_timeout(ctx, replicas),

@@ -78,7 +78,11 @@ impl Partition {
         let waits = match &query {
             Query::Lease(id) | Query::LeaseOutside(id, _) => is_expiring(*id),
             Query::Renew(ids) => ids.iter().copied().any(is_expiring),
-            Query::Page(..) | Query::Changes { .. } | Query::Leases | Query::Summary => false,
+            Query::Page(..)
+            | Query::Changes { .. }
+            | Query::Leases
+            | Query::Summary
+            | Query::Versions(..) => false,
         };
         if waits {
             self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
@@ -98,6 +102,14 @@ impl Partition {
                 // The last item of a page may exceed the budget.
                 let bytes_max = budget.bytes_max.min(u64::try_from(bytes_max / 2).unwrap_or(u64::MAX));
                 collection.page(range, PageBudget { bytes_max, ..*budget }).map(QueryData::Page)
+            }
+            Query::Versions(key, before, budget) => {
+                let bytes_max = budget.bytes_max.min(to_u64(bytes_max / 2));
+                Ok(QueryData::Versions(collection.versions(
+                    key,
+                    *before,
+                    PageBudget { bytes_max, ..*budget },
+                )))
             }
             Query::Changes { after, include_previous } => {
                 changes(&ctx.config, &collection, self.position(), *after, *include_previous)

@@ -52,7 +52,10 @@ impl Partition {
     fn undecided_edit_bytes(&self, name: &Key) -> usize {
         let is_own =
             |action: &&Action| matches!(action, Action::Edit { collection, .. } if collection == name);
-        self.undecided_actions().filter(is_own).map(Action::size_bytes).sum()
+        self.undecided_actions()
+            .filter(is_own)
+            .map(|action| action.size_bytes() + action.amplification_bytes())
+            .sum()
     }
 
     fn undecided_actions(&self) -> impl Iterator<Item = &Action> {
@@ -87,7 +90,7 @@ fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
             }
             Op::Delete { span, .. } if !span.is_empty() => freed += old_bytes.remove(&span.from).unwrap_or(0),
             Op::Delete { .. } | Op::Range(_) => {}
-            Op::Put(_) | Op::Txn(_) => return false,
+            Op::Put(_) | Op::Txn(_) | Op::Update(_) => return false,
         }
     }
     added <= freed && txn.failure.iter().all(|op| matches!(op, Op::Range(_)))

@@ -7,6 +7,7 @@ use super::{AttemptEffect, BlockedOp, BlockedRequest, Caller, Partition};
 use crate::context::Context;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
+use messages::find::FindQuery;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
@@ -40,6 +41,7 @@ pub(super) enum LeadershipProof {
 pub(super) enum ReadTarget {
     Key(Key),
     Keys(Box<KeyQuery>),
+    Find(Box<FindQuery>),
     TxnStatus(TxId),
     Query(Key, Box<Query>),
     ReadIndex,
@@ -178,6 +180,7 @@ impl Partition {
                 let page = self.query_keys(ctx, &query);
                 return caller.respond(ctx, AttemptResult::Keys(page));
             }
+            ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
             ReadTarget::Key(key) => key,
         };
         let state = self.records.lookup(&key);

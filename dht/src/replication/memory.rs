@@ -4,14 +4,16 @@
 //! Source: `docs/design/protocol.md`, "Memory".
 
 use super::Replicas;
+use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
 use crate::context::fitness::LeaderRank;
+use crate::partition::index::Indexes;
 use crate::partition::{Partition, ReplicaUsage};
 use core::cmp::Reverse;
 use messages::message::Rejection;
 use ring::members::Impairment;
 use ring::{NodeRef, PartitionId};
-use store::{Action, CollectionEdit, Command, Key, SessionSeq};
+use store::{Action, CollectionEdit, Command, Key, Records, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
@@ -28,6 +30,8 @@ impl ReplicaUsage {
         self.bytes = self.bytes + now.bytes - before.bytes;
         self.history_bytes = self.history_bytes + now.history_bytes - before.history_bytes;
         self.log_bytes = self.log_bytes + now.log_bytes - before.log_bytes;
+        self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
+        self.index_bytes = self.index_bytes + now.index_bytes - before.index_bytes;
     }
 
     /// Updates a node's total with the current usage of one partition.
@@ -38,9 +42,53 @@ impl ReplicaUsage {
 }
 
 impl Replicas {
-    /// Bytes of history and retained log.
+    /// Bytes of history and retained log, and those of the change logs above their minimum.
     pub(crate) fn reclaimable_bytes(&self) -> usize {
-        self.usage.history_bytes + self.usage.log_bytes
+        self.usage.history_bytes
+            + self.usage.log_bytes
+            + self.usage.change_log_bytes.saturating_sub(CHANGE_LOG_BYTES_MIN)
+    }
+
+    /// Bytes of the change logs of plain keys.
+    pub(crate) fn change_log_bytes(&self) -> usize {
+        self.usage.change_log_bytes
+    }
+
+    /// Bytes of all indexes.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.usage.index_bytes
+    }
+
+    /// The limit on the indexes. They leave some of the unused memory to history, and to the next writes.
+    pub(crate) fn index_bytes_max(&self, ctx: &Context) -> usize {
+        self.unused_bytes(ctx) / 4 * 3
+    }
+
+    /// The headroom that calls have not borrowed, and no write waits for.
+    fn unused_bytes(&self, ctx: &Context) -> usize {
+        self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes + ctx.memory.borrowed_bytes())
+    }
+
+    /// Changes the indexes of a replica, if there is one. Returns whether some of them have yet to be built.
+    pub(crate) fn change_indexes(
+        &mut self,
+        id: PartitionId,
+        change: impl FnOnce(&mut Indexes, &Records),
+    ) -> bool {
+        let Some(p) = self.all.get_mut(id) else { return false };
+        change(&mut p.indexes, &p.records);
+        self.usage.recount(p);
+        !p.indexes.are_complete()
+    }
+
+    /// Trims the change logs that take more than `bytes_max` each.
+    pub(crate) fn trim_change_logs(&mut self, ctx: &Context, bytes_max: usize) {
+        for id in ctx.partitions.all() {
+            if let Some(p) = self.all.get_mut(id).filter(|p| p.counted.change_log_bytes > bytes_max) {
+                p.records.change_log.trim(bytes_max);
+                self.usage.recount(p);
+            }
+        }
     }
 
     /// Bytes of all records, without their history.
@@ -56,8 +104,7 @@ impl Replicas {
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
     /// of the headroom. The rest absorbs the writes that arrive during a compaction.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
-        let headroom =
-            self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes + ctx.memory.borrowed_bytes());
+        let headroom = self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes);
         (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
     }
 
@@ -75,7 +122,8 @@ impl Replicas {
         action: &Action,
     ) -> Option<Rejection> {
         let p = self.all.get(id).filter(|p| p.log.is_leader())?;
-        let (size, headroom) = (action.size_bytes() + action.amplification_bytes(), self.headroom_bytes(ctx));
+        let size = action.size_bytes() + action.amplification_bytes() + p.records.updated_bytes(action);
+        let headroom = self.headroom_bytes(ctx);
         if ctx.is_sidelined(&p.log) {
             return Some(Rejection::Busy);
         } else if let Some(rejection) = p.check_quota(ctx, seq, action) {
@@ -88,9 +136,8 @@ impl Replicas {
         // or has learnt that the other disks are full too.
         let leads_better = |n: &NodeRef| ctx.leader_rank(n.id) < LeaderRank::DiskFull;
         let saves_reserve = ctx.disk.is_full() && p.log.members().nodes.iter().any(leads_better);
-        let borrowed_bytes = ctx.memory.borrowed_bytes();
-        let fits =
-            !is_member_full && !saves_reserve && size + self.reclaimable_bytes() + borrowed_bytes < headroom;
+        let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
+        let fits = !is_member_full && !saves_reserve && size + used_bytes < headroom;
         if fits || action.is_allowed_when_full() || unpins_tombstones(p, action) {
             None
         } else if is_member_full || size >= headroom {

@@ -12,6 +12,8 @@ pub struct Leadership {
     pub fitness: Fitness,
     /// The partitions that it leads.
     pub claims: Claims,
+    /// Whether it has dropped an index for lack of memory, so that it scans for the finds that it serves as leader.
+    pub lacks_index: bool,
 }
 
 /// A member's verdict on how well it would lead, and the measurements with which the others compare theirs.

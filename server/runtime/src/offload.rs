@@ -91,10 +91,15 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         Reply::Transacted(done) => done.results.iter().map(|result| sum_values(result, bytes)).sum(),
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| bytes(&h.value)).sum(),
         Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(bytes).sum(),
+        Reply::Found(page) => {
+            page.iter().flat_map(|page| &page.found).flat_map(|f| &f.item.value).map(bytes).sum()
+        }
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
         Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok
         | Reply::Failed(_)
+        | Reply::KeyChanges(_)
+        | Reply::PositionLost
         | Reply::Status(_)
         | Reply::Stats(_)
         | Reply::Inspected(_)

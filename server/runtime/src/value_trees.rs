@@ -38,11 +38,13 @@ fn txn_tree_bytes(txn: &TxnResult) -> usize {
         TxnOpResult::Range(ranged) => items_tree_bytes(&ranged.items),
         TxnOpResult::Put { previous: before } => items_tree_bytes(before),
         TxnOpResult::Deleted { previous: before, .. } => items_tree_bytes(before),
+        TxnOpResult::Updated { .. } => 0,
         TxnOpResult::Txn(nested) => txn_tree_bytes(nested),
     };
     txn.results.iter().map(result_bytes).sum()
 }
 
-fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a CollectionItem>) -> usize {
+/// The same for some items.
+pub fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a CollectionItem>) -> usize {
     items.into_iter().flat_map(|item| &item.value).map(wire_tree_bytes).sum()
 }

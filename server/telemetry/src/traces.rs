@@ -228,6 +228,7 @@ impl Tracer {
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
+            | AttemptResult::Found(_)
             | AttemptResult::Backup(_)
             | AttemptResult::ReadIndex(_) => ("done", false),
             AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),

@@ -3,6 +3,7 @@
 use crate::Message;
 use crate::balance::BalanceMessage;
 use crate::collections::{CollectionSummary, QueryResult};
+use crate::find::FindPage;
 use crate::message::{AttemptResult, PartitionOp};
 use crate::stale::StaleAnswer;
 use paxos::{Entry, EntryPayload, PaxosBody};
@@ -40,6 +41,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Read(key) => key.as_bytes().len(),
                 PartitionOp::Query(collection, _) => collection.as_bytes().len(),
                 PartitionOp::Keys(query) => query.size_bytes(),
+                PartitionOp::Find(query) => query.size_bytes(),
                 PartitionOp::TxnStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::Probe(_)
@@ -63,6 +65,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 }
                 AttemptResult::Backup(result) => result.size_bytes(),
                 AttemptResult::Keys(page) => page.size_bytes(),
+                AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxnStatus(_)
                 | AttemptResult::ReadIndex(_)
@@ -80,6 +83,8 @@ pub fn size_estimate(message: &Message) -> usize {
                 }
             }
             Message::Relay { messages, .. } => messages.iter().map(size_estimate).sum(),
+            Message::ChangePoll(poll) => poll.size_bytes(),
+            Message::ChangePollReply(reply) => reply.size_bytes(),
             Message::NoRoom { partitions } => partitions.len() * 2,
             Message::LastCopy { .. } | Message::SnapshotAbort { .. } => 0,
             Message::Greeting(g) => 2 * MEMBER + g.retired.len() * 10,

@@ -36,6 +36,7 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
     let of = |collection: &Key| identity(collection.as_bytes());
     Some(match request {
         Request::Edit { collection, .. } | Request::Query { collection, .. } => of(collection),
+        Request::Find(query) => query.collection().map_or(PLAIN_KEYS, of),
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, ..) | StaleTarget::Leases(collection) => of(collection),
             StaleTarget::Key(_) | StaleTarget::Keys(_) => PLAIN_KEYS,

@@ -69,6 +69,7 @@ pub(super) fn request_bytes(request: &Request) -> usize {
         Request::Edit { edit, .. } => edit.size_bytes(),
         Request::Query { query: Query::Page(range, _), .. } => range.span.size_bytes(),
         Request::Keys(query) => query.size_bytes(),
+        Request::Find(query) => query.size_bytes(),
         Request::ReadStale { target, .. } => target.size_bytes(),
         Request::Transact(transaction) => {
             let steps = transaction
@@ -93,14 +94,16 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Transact(_) => Some(OperationKind::Transaction),
         Request::Edit { .. } => Some(OperationKind::Change),
         // A watch's waiting time is not this node's latency.
-        Request::Query { query: Query::Changes { .. }, .. } => None,
+        Request::Query { query: Query::Changes { .. }, .. } | Request::WatchKeys(_) => None,
         Request::Query { query: Query::Page(range, _), .. }
             if range.span.from.as_bytes() == PROBE_KEY && range.span.until == RangeEnd::SingleKey =>
         {
             Some(OperationKind::Probe)
         }
+        Request::Query { collection, .. } if collection.is_ring_collection() => Some(OperationKind::Probe),
         Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
-        // A listing reads every partition, and would look like a burst of reads.
+        // A listing or a find reads every partition, and would look like a burst of reads.
+        Request::Find(_) => None,
         Request::Keys(query) if matches!(**query, KeyQuery::Page { .. }) => None,
         Request::ReadStale { target, .. } if matches!(**target, StaleTarget::Keys(KeyQuery::Page { .. })) => {
             None
@@ -120,6 +123,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::ForceRecovery { .. }
         | Request::Dissolve { .. }
         | Request::SeedsUnresolved(_)
+        | Request::SetIndexes(_)
         | Request::Stop
         | Request::Remove { .. }
         | Request::FinishUpgrade { .. }

@@ -1,0 +1,152 @@
+//! The time slices in which a node runs finds and builds indexes.
+//!
+//! One slice runs in each loop iteration, so other requests wait for one at most. Finds take turns, and share the slices with indexes.
+//!
+//! Invariants:
+//! 1. An index gives way to data: it is dropped before a write is refused, and built again when there is room.
+//!
+//! Source: `docs/design/documents.md`.
+
+use crate::context::Context;
+use crate::replication::Replicas;
+use core::time::Duration;
+use filter::{Filter, FilterSource};
+use messages::find::IndexDefinition;
+use ring::{PartitionId, Time};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The compiled filters that are kept. A find of plain keys brings the same one to each partition.
+const CACHED_FILTERS_MAX: usize = 4;
+/// The work of compiling one byte of an expression.
+const COMPILE_WORK_BYTES: usize = 16;
+/// An index that was dropped stays so for this long, at least.
+const DROPPED_FOR: Duration = Duration::from_secs(10);
+
+/// An index that did not fit.
+#[derive(Debug)]
+struct DroppedIndex {
+    definition: Arc<IndexDefinition>,
+    bytes: usize,
+    at: Time,
+}
+
+/// The finds and indexes of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Finds {
+    filters: VecDeque<(Arc<FilterSource>, Arc<Filter>)>,
+    /// The indexes that the replicas should have.
+    definitions: Vec<Arc<IndexDefinition>>,
+    dropped: Vec<DroppedIndex>,
+    /// The replicas with an incomplete index.
+    building: Vec<PartitionId>,
+    /// Whether the next slice is for indexes, if finds are waiting too.
+    builds_next: bool,
+}
+
+impl Finds {
+    /// Whether there is an index that this node has no room for.
+    pub(crate) fn has_dropped_index(&self) -> bool {
+        !self.dropped.is_empty()
+    }
+
+    pub(crate) fn set_definitions(
+        &mut self,
+        ctx: &Context,
+        replicas: &mut Replicas,
+        definitions: Vec<IndexDefinition>,
+    ) {
+        self.dropped.retain(|dropped| definitions.contains(&dropped.definition));
+        let fitting =
+            definitions.into_iter().filter(|new| self.dropped.iter().all(|d| *d.definition != *new));
+        self.definitions = fitting.map(Arc::new).collect();
+        self.update_replicas(ctx, replicas);
+    }
+
+    /// Gives indexes to the replicas that have come from a snapshot or a restore, and tries a dropped index again.
+    pub(crate) fn maintain(&mut self, ctx: &Context, replicas: &mut Replicas) {
+        let room = || replicas.index_bytes_max(ctx).saturating_sub(replicas.index_bytes());
+        let fits =
+            |d: &DroppedIndex| ctx.now.since(d.at) >= DROPPED_FOR && d.bytes.saturating_mul(3) / 2 < room();
+        if let Some(position) = self.dropped.iter().position(fits).filter(|_| self.building.is_empty()) {
+            self.definitions.push(self.dropped.swap_remove(position).definition);
+        }
+        if !self.definitions.is_empty() {
+            self.update_replicas(ctx, replicas);
+        }
+    }
+
+    fn update_replicas(&mut self, ctx: &Context, replicas: &mut Replicas) {
+        let homes: Vec<_> =
+            self.definitions.iter().map(|d| d.collection.as_ref().map(|name| ctx.partition(name))).collect();
+        self.building.clear();
+        for id in ctx.partitions.all() {
+            let wanted =
+                self.definitions.iter().zip(&homes).filter(|(_, home)| home.is_none_or(|home| home == id));
+            if replicas
+                .change_indexes(id, |indexes, _| indexes.define(wanted.map(|(definition, _)| definition)))
+            {
+                self.building.push(id);
+            }
+        }
+    }
+
+    pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        (!ctx.find_turns.is_empty() || !self.building.is_empty() || is_short_of_memory(ctx, replicas))
+            .then_some(ctx.now)
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        if is_short_of_memory(ctx, replicas) {
+            self.drop_largest_index(ctx, replicas);
+        }
+        let mut work_left = ctx.config.find_slice_bytes();
+        self.builds_next = !self.builds_next;
+        while (self.builds_next || ctx.find_turns.is_empty())
+            && work_left > 0
+            && let Some(&id) = self.building.last()
+        {
+            if !replicas.change_indexes(id, |indexes, records| indexes.build(records, &mut work_left)) {
+                self.building.pop();
+            }
+        }
+        while work_left > 0
+            && let Some(id) = ctx.find_turns.pop_front()
+        {
+            if let Some(p) = replicas.get_mut(id) {
+                p.continue_find(ctx, &mut work_left, |source| self.compile(source));
+            }
+        }
+    }
+
+    fn drop_largest_index(&mut self, ctx: &Context, replicas: &mut Replicas) {
+        let bytes_of = |definition: &IndexDefinition| {
+            replicas.iter().map(|p| p.indexes.bytes_of(definition)).sum::<usize>()
+        };
+        let sizes = self.definitions.iter().map(|definition| bytes_of(definition)).enumerate();
+        if let Some((position, bytes)) = sizes.max_by_key(|(_, bytes)| *bytes) {
+            self.dropped.push(DroppedIndex {
+                definition: self.definitions.remove(position),
+                bytes,
+                at: ctx.now,
+            });
+        }
+        self.update_replicas(ctx, replicas);
+    }
+
+    /// A filter, and the work that compiling it has taken. Gateways send no malformed one.
+    fn compile(&mut self, source: &Arc<FilterSource>) -> Option<(Arc<Filter>, usize)> {
+        if let Some((_, filter)) = self.filters.iter().find(|(cached, _)| cached == source) {
+            return Some((Arc::clone(filter), 0));
+        }
+        let filter = Arc::new(Filter::compile(source).ok()?);
+        self.filters.truncate(CACHED_FILTERS_MAX - 1);
+        self.filters.push_front((Arc::clone(source), Arc::clone(&filter)));
+        let work_bytes = COMPILE_WORK_BYTES * source.size_bytes() + filter.pattern_work_bytes();
+        Some((filter, work_bytes))
+    }
+}
+
+fn is_short_of_memory(ctx: &Context, replicas: &Replicas) -> bool {
+    replicas.index_bytes() > 0 && replicas.index_bytes() > replicas.index_bytes_max(ctx)
+}

@@ -1,0 +1,268 @@
+//! A find at a leader: after its leadership check, it reads keys in time slices until its page is full.
+//!
+//! Invariants:
+//! 1. A page has every match from the start of its range up to its `next` key, and `next` is after that start.
+//! 2. An index only supplies candidates, which are then filtered like any key. They include the keys that it may not list under
+//!    their value: the locked ones, and those that have changed since the revision being read.
+
+use super::index::Candidates;
+use super::{Caller, Partition};
+use crate::context::Context;
+use core::ops::Bound;
+use core::time::Duration;
+use filter::{Filter, FilterSource};
+use messages::find::{FindPage, FindQuery, FindScope, Found};
+use messages::message::{AttemptResult, Rejection};
+use ring::{Time, to_u64};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use store::collection::{CollectionItem, KeyVersion};
+use store::{Intent, Key, KeyView, StoreError, Value};
+
+/// A find replies after this time, however few matches it has, so that its gateway does not take it for lost.
+const TIME_MAX: Duration = Duration::from_millis(200);
+/// The finds that a node works on at once, and the memory that they may keep between their slices.
+const FINDS_MAX: usize = 1024;
+const HELD_BYTES_MAX: usize = 8 << 20;
+/// The upper limits of a page.
+const PAGE_KEYS_MAX: u64 = 10_000;
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+/// A find scans if its candidates would take this many slices to collect, or more.
+const CANDIDATE_SLICES_MAX: usize = 4;
+/// A value that takes this many slices to filter is left to the gateway, which has other threads for it.
+const VALUE_SLICES_MAX: usize = 32;
+/// The work of stepping to a key, and of looking one up, in the unit of `store::records::work`.
+const STEP_WORK_BYTES: usize = 64;
+const LOOKUP_WORK_BYTES: usize = 512;
+
+/// A find whose leadership check has passed.
+#[derive(Debug)]
+pub(super) struct RunningFind {
+    pub(super) caller: Caller,
+    /// Its range starts at the first key that has not been read.
+    query: FindQuery,
+    filter: Option<Arc<Filter>>,
+    page: FindPage,
+    page_bytes: u64,
+    /// The candidates that are left, in order, if an index has supplied any.
+    candidates: Option<(VecDeque<Key>, Option<Key>)>,
+    began: Time,
+}
+
+/// A key as a find sees it.
+enum Visited<'a> {
+    Plain(KeyView<'a>),
+    Collection(Option<&'a KeyVersion>),
+}
+
+impl Visited<'_> {
+    fn value(&self) -> Option<&Value> {
+        match self {
+            Visited::Plain(state) => state.record?.value.as_ref(),
+            Visited::Collection(version) => (*version)?.value(),
+        }
+    }
+
+    fn item(&self, key: &Key) -> CollectionItem {
+        match self {
+            Visited::Collection(Some(version)) => version.item(key),
+            Visited::Plain(KeyView { record: Some(record), .. }) => {
+                Found::plain_item(key.clone(), record.version, record.value.clone())
+            }
+            Visited::Plain(_) | Visited::Collection(None) => Found::plain_item(key.clone(), 0, None),
+        }
+    }
+}
+
+impl RunningFind {
+    fn is_full(&self) -> bool {
+        to_u64(self.page.found.len()) >= self.query.budget.keys_max
+            || self.page_bytes >= self.query.budget.bytes_max
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.page.found.len() * size_of::<Found>()
+            + self.candidates.as_ref().map_or(0, |(keys, _)| keys.capacity() * size_of::<Key>())
+            + self.filter.as_ref().map_or(0, |filter| filter.pattern_bytes())
+    }
+
+    /// Reads keys until they end, the page is full or the work is used up. Returns the first key that was not read.
+    fn read<'a>(
+        &mut self,
+        ctx: &Context,
+        mut keys: impl Iterator<Item = (&'a Key, Visited<'a>)>,
+        step_work_bytes: usize,
+        work_left: &mut usize,
+    ) -> Option<Key> {
+        let value_work_max = ctx.config.find_slice_bytes() * VALUE_SLICES_MAX;
+        loop {
+            let (key, visited) = keys.next()?;
+            if self.is_full() || *work_left == 0 && self.page.keys_read > 0 {
+                return Some(key.clone());
+            }
+            self.page.keys_read += 1;
+            let (value, filter) = (visited.value(), self.filter.as_deref());
+            let work_bytes = value.zip(filter).map_or(0, |(value, filter)| filter.work_bytes(value));
+            let is_deferred =
+                work_bytes > value_work_max || matches!(&visited, Visited::Plain(s) if s.is_write_locked());
+            *work_left = work_left.saturating_sub(step_work_bytes + if is_deferred { 0 } else { work_bytes });
+            if is_deferred || value.is_some_and(|value| filter.is_none_or(|filter| filter.matches(value))) {
+                self.add(visited.item(key), is_deferred);
+            }
+        }
+    }
+
+    fn add(&mut self, mut item: CollectionItem, is_deferred: bool) {
+        let value_bytes = item.value.as_ref().map_or(0, |value| to_u64(value.as_bytes().len()));
+        let is_unresolved =
+            is_deferred || self.query.include_values && value_bytes > self.query.budget.bytes_max;
+        item.value.take_if(|_| is_unresolved || !self.query.include_values);
+        self.page_bytes += to_u64(item.size_bytes());
+        self.page.found.push(Found { item, value_bytes, ttl: None, is_unresolved });
+    }
+}
+
+impl Partition {
+    /// Queues a find for the node's time slices.
+    pub(super) fn begin_find(&mut self, ctx: &mut Context, caller: Caller, mut query: FindQuery) {
+        let is_same = |find: &&mut RunningFind| {
+            (find.caller.node.id, find.caller.operation) == (caller.node.id, caller.operation)
+        };
+        if let Some(earlier) = self.pending.finds.iter_mut().find(is_same) {
+            earlier.caller = caller;
+            return;
+        } else if ctx.find_turns.len() >= FINDS_MAX {
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+        }
+        let revision = match &query.scope {
+            FindScope::Plain(_) => 0,
+            FindScope::Collection { name, revision: 0 } => self.records.collections().get(name).revision(),
+            FindScope::Collection { revision, .. } => *revision,
+        };
+        query.budget.keys_max = query.budget.keys_max.clamp(1, PAGE_KEYS_MAX);
+        query.budget.bytes_max =
+            query.budget.bytes_max.min(PAGE_BYTES_MAX).min(to_u64(ctx.config.payload_bytes_max() / 4)).max(1);
+        let page = FindPage { revision, ..FindPage::default() };
+        let find = RunningFind {
+            caller,
+            query,
+            filter: None,
+            page,
+            page_bytes: 0,
+            candidates: None,
+            began: ctx.now,
+        };
+        self.pending.finds.push_back(find);
+        ctx.find_turns.push_back(self.id);
+    }
+
+    /// Gives the find whose turn it is the work that is left in the slice. `compile` returns its filter and the work of that.
+    pub(crate) fn continue_find(
+        &mut self,
+        ctx: &mut Context,
+        work_left: &mut usize,
+        compile: impl FnOnce(&Arc<FilterSource>) -> Option<(Arc<Filter>, usize)>,
+    ) {
+        let Some(mut find) = self.pending.finds.pop_front() else { return };
+        let mut is_servable = !self.records.is_restoring();
+        if let (Some(source), None) = (&find.query.filter, &find.filter) {
+            let (filter, work_bytes) = compile(source).unzip();
+            is_servable &= filter.is_some();
+            *work_left = work_left.saturating_sub(work_bytes.unwrap_or(0));
+            find.filter = filter;
+            self.choose_index(ctx, &mut find, work_left);
+        }
+        if !is_servable {
+            return find.caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+        }
+        let read = self.read_slice(ctx, &mut find, work_left);
+        let may_continue = !find.is_full()
+            && ctx.now.since(find.began) < TIME_MAX
+            && find.held_bytes() * (ctx.find_turns.len() + 1) <= HELD_BYTES_MAX;
+        match read {
+            Ok(Some(next)) if may_continue => {
+                find.query.span.from = next;
+                self.pending.finds.push_back(find);
+                ctx.find_turns.push_back(self.id);
+            }
+            Ok(next) => {
+                find.page.next = next.or(find.candidates.and_then(|(_, end)| end));
+                if find.query.collection().is_none() {
+                    find.page.found.iter_mut().for_each(|found| found.ttl = self.ttl(ctx, &found.item.key));
+                }
+                find.caller.respond(ctx, AttemptResult::Found(Box::new(Ok(find.page))));
+            }
+            Err(error) => find.caller.respond(ctx, AttemptResult::Found(Box::new(Err(error)))),
+        }
+    }
+
+    /// Takes the candidates of the index that has the fewest, unless there are too many.
+    fn choose_index(&self, ctx: &Context, find: &mut RunningFind, work_left: &mut usize) {
+        let (Some(filter), span) = (&find.filter, &find.query.span) else { return };
+        let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
+        let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
+            let found = index.candidates(&filter.term_ranges(&index.definition.field)?, span, visits_max);
+            *work_left = work_left
+                .saturating_sub(STEP_WORK_BYTES * found.as_ref().map_or(visits_max, |c| c.keys.len()));
+            Some((index, found?))
+        });
+        let Some((index, Candidates { mut keys, end })) =
+            usable.min_by_key(|(_, c)| (c.end.is_some(), c.keys.len()))
+        else {
+            return;
+        };
+        let unlisted: Vec<Key> =
+            match find.query.collection().map(|name| self.records.collections().get(name)) {
+                Some(collection) => {
+                    collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
+                }
+                None => {
+                    let locked = self.records.locks().filter(|(_, lock)| lock.intent != Intent::Keep);
+                    locked.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
+                }
+            };
+        if unlisted.len() <= visits_max {
+            keys.extend(unlisted);
+            keys.retain(|key| span.contains(key) && end.as_ref().is_none_or(|end| key < end));
+            keys.sort_unstable();
+            keys.dedup();
+            find.page.index = Some(index.definition.field.to_string());
+            find.candidates = Some((keys.into(), end));
+        }
+    }
+
+    fn read_slice(
+        &self,
+        ctx: &Context,
+        find: &mut RunningFind,
+        work_left: &mut usize,
+    ) -> Result<Option<Key>, StoreError> {
+        let (span, revision) = (find.query.span.clone(), find.page.revision);
+        let collection = find.query.collection().map(|name| self.records.collections().get(name));
+        collection.iter().try_for_each(|collection| collection.check_revision(revision))?;
+        if let Some((mut keys, end)) = find.candidates.take() {
+            let visit = |key| match &collection {
+                Some(collection) => (key, Visited::Collection(collection.version_at(key, revision))),
+                None => (key, Visited::Plain(self.records.lookup(key))),
+            };
+            let next = find.read(ctx, keys.iter().map(visit), LOOKUP_WORK_BYTES, work_left);
+            keys.drain(..keys.partition_point(|key| next.as_ref().is_none_or(|next| key < next)));
+            find.candidates = Some((keys, end));
+            Ok(next)
+        } else if let Some(collection) = &collection {
+            let keys = collection
+                .versions_at(&span, revision)
+                .map(|(key, version)| (key, Visited::Collection(version)));
+            Ok(find.read(ctx, keys, STEP_WORK_BYTES, work_left))
+        } else {
+            let keys =
+                self.records.keys_from(Bound::Included(&span.from)).take_while(|(key, _)| span.contains(key));
+            Ok(find.read(
+                ctx,
+                keys.map(|(key, state)| (key, Visited::Plain(state))),
+                STEP_WORK_BYTES,
+                work_left,
+            ))
+        }
+    }
+}
