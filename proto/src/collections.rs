@@ -4,17 +4,19 @@
 //! 1. Every request converts to a core query or edit, or to an error.
 //! 2. etcd clients can write keys that are not UTF-8. Their invalid bytes are returned as U+FFFD.
 
-use crate::client_api::{WireError, value_from_wire, value_to_wire};
+use crate::client_api::{WireError, list_from_wire, value_from_wire, value_to_wire};
 use crate::v1;
 use crate::v1::compare::{Relation as Wire, Target as Other};
 use crate::v1::edit_operation::Kind as Operation;
 use crate::v1::edit_result::Kind as Outcome;
 use crate::v1::span::Kind as Keys;
+use crate::v1::update_item::Kind as Computation;
 use store::collection::{
     CollectionItem, Compare, CompareOperand, KeyRange, Op, Projection, Put, RangeEnd, RangeQuery,
-    RangeResult, Relation, RevisionEvents, Txn, TxnOpResult, TxnResult,
+    RangeResult, Relation, RevisionEvents, Txn, TxnOpResult, TxnResult, Update,
 };
-use store::{Key, LeaseId};
+use store::patch::Patch;
+use store::{Change, Condition, Key, LeaseId};
 
 fn key(text: &str) -> Key {
     Key::new(text.as_bytes())
@@ -93,6 +95,19 @@ fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
         Operation::Range(r) if r.stale.is_some() => return Err(WireError::StaleInTransaction),
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
         Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e)?)),
+        Operation::Update(u) => Op::Update(Box::new(Update::new(key(&u.key), change(u.kind)?))),
+    })
+}
+
+fn change(wire: Option<Computation>) -> Result<Change, WireError> {
+    let patch = |patch| Change::Patch { patch, condition: Condition::Always };
+    Ok(match wire.ok_or(WireError::NoKind("UpdateItem"))? {
+        Computation::MergePatch(value) => patch(Patch::Merge(value_from_wire(Some(value))?)),
+        Computation::JsonPatch(value) => patch(Patch::Operations(value_from_wire(Some(value))?)),
+        Computation::Add(by) => Change::AddOnNumber { by: value_from_wire(Some(by))? },
+        Computation::List(v1::ListChange { add, remove }) => {
+            Change::AddDelOnList { add: list_from_wire(add)?, remove: list_from_wire(remove)? }
+        }
     })
 }
 
@@ -135,9 +150,15 @@ pub fn edited_to_wire(done: &TxnResult, revision: u64) -> v1::EditResponse {
     let result = |done: &TxnOpResult| {
         let kind = match done {
             TxnOpResult::Range(r) => Outcome::Range(range_to_wire(r)),
-            TxnOpResult::Put { previous: before } => {
-                Outcome::Put(v1::PutItemResult { before: before.as_ref().map(item_to_wire) })
-            }
+            TxnOpResult::Put { previous: before } => Outcome::Put(v1::PutItemResult {
+                before: before.as_ref().map(item_to_wire),
+                ..Default::default()
+            }),
+            TxnOpResult::Updated { mod_revision, value } => Outcome::Put(v1::PutItemResult {
+                before: None,
+                changed: *mod_revision,
+                sum: value.as_ref().map(value_to_wire),
+            }),
             TxnOpResult::Deleted { count, previous: before } => Outcome::Delete(v1::DeleteItemsResult {
                 count: *count,
                 before: before.iter().map(item_to_wire).collect(),
@@ -160,7 +181,7 @@ pub fn revision_to_wire(revision: &RevisionEvents) -> v1::WatchResponse {
         before: e.previous.as_ref().map(item_to_wire),
     };
     let events = revision.events.iter().map(event).collect();
-    v1::WatchResponse { revision: revision.revision, events, ring: String::new() }
+    v1::WatchResponse { revision: revision.revision, events, ..Default::default() }
 }
 
 #[cfg(test)]

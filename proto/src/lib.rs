@@ -10,6 +10,7 @@ pub mod framing;
 pub mod peer;
 pub mod scan;
 pub mod stale;
+pub mod tokens;
 pub mod transaction_log;
 pub mod unary;
 

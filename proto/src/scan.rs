@@ -286,9 +286,9 @@ mod tests {
         assert_eq!(Schema::get().scan(BATCH, &[0x0a, 2, 0x32, 2, 0x12, 0]), Err(ScanError::Truncated));
     }
 
-    /// Only unary calls are scanned.
+    /// A stream of requests is not scanned.
     #[test]
-    fn no_streaming_method_takes_repeated_messages() {
+    fn no_stream_of_requests_has_repeated_messages() {
         fn is_flat(schema: &Schema, kind: usize) -> bool {
             let is_cheap = |f: &Field| f.cost.next_bytes <= NUMBER_BYTES;
             schema.messages[kind].iter().all(|f| is_cheap(f) && f.message.is_none_or(|m| is_flat(schema, m)))
@@ -296,7 +296,7 @@ mod tests {
         let schema = Schema::get();
         for file in descriptors() {
             for service in &file.service {
-                for method in service.method.iter().filter(|m| m.client_streaming() || m.server_streaming()) {
+                for method in service.method.iter().filter(|m| m.client_streaming()) {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     assert!(is_flat(schema, schema.requests[&path]), "{path}");
                 }

@@ -3,14 +3,15 @@
 //! tonic monomorphizes its whole call path, from message to socket, for each pair of message types. Here only
 //! encoding and decoding know the types, and all methods share the rest through a boxed message and raw bytes.
 
-use crate::codec::{AnyMessage, Codec, Encoded, malformed};
+use crate::codec::{AnyMessage, Codec, Encoded, Outgoing, malformed};
+use core::marker::PhantomData;
 use prost::Message;
 use std::sync::Arc;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::{Body as HttpBody, BoxFuture, Bytes, StdError, http};
-use tonic::server::UnaryService;
+use tonic::server::{ServerStreamingService, UnaryService};
 use tonic::{Request, Response, Status};
 
 type AnyCodec = Codec<AnyMessage, Encoded>;
@@ -41,6 +42,53 @@ impl UnaryService<Encoded> for Method<'_> {
     }
 }
 
+fn decode_checked<M: Message + Default>(
+    uri: &http::Uri,
+    request: Request<Encoded>,
+) -> Result<Request<M>, Status> {
+    let (metadata, extensions, Encoded(bytes)) = request.into_parts();
+    extensions.get::<RequestCheck>().map_or(Ok(()), |check| (check.0)(uri.path(), &bytes))?;
+    Ok(Request::from_parts(metadata, extensions, M::decode(bytes).map_err(|e| malformed(&e))?))
+}
+
+/// A method that takes one `M` and responds with a stream.
+struct StreamingMethod<S, M>(S, http::Uri, PhantomData<fn(M)>);
+
+impl<S, M> ServerStreamingService<Encoded> for StreamingMethod<S, M>
+where
+    S: ServerStreamingService<M, Future: Send + 'static>,
+    M: Message + Default,
+{
+    type Response = S::Response;
+    type ResponseStream = S::ResponseStream;
+    type Future = BoxFuture<Response<S::ResponseStream>, Status>;
+
+    fn call(&mut self, request: Request<Encoded>) -> Self::Future {
+        let answer = decode_checked(&self.1, request).map(|request| self.0.call(request));
+        Box::pin(async { answer?.await })
+    }
+}
+
+/// Serves a request whose response is a stream. It passes the same [`RequestCheck`] as a unary one.
+pub async fn serve_stream<S, M, B>(
+    grpc: &mut tonic::server::Grpc<Codec<S::Response, Encoded>>,
+    method: S,
+    request: http::Request<B>,
+) -> http::Response<Body>
+where
+    S: ServerStreamingService<
+            M,
+            Response: Outgoing + 'static,
+            ResponseStream: Send + 'static,
+            Future: Send + 'static,
+        >,
+    M: Message + Default,
+    B: HttpBody + Send + 'static,
+    B::Error: Into<StdError> + Send,
+{
+    grpc.server_streaming(StreamingMethod(method, request.uri().clone(), PhantomData), request).await
+}
+
 /// Serves a unary request with `method`.
 pub async fn serve<S, M, B>(
     grpc: &mut tonic::server::Grpc<AnyCodec>,
@@ -57,11 +105,9 @@ where
 {
     let uri = request.uri().clone();
     let mut call = |request: Request<Encoded>| -> UnaryFuture {
-        let (metadata, extensions, Encoded(bytes)) = request.into_parts();
-        let checked = extensions.get::<RequestCheck>().map_or(Ok(()), |check| (check.0)(uri.path(), &bytes));
-        match checked.and_then(|()| M::decode(bytes).map_err(|e| malformed(&e))) {
-            Ok(message) => {
-                let answer = method.call(Request::from_parts(metadata, extensions, message));
+        match decode_checked(&uri, request) {
+            Ok(request) => {
+                let answer = method.call(request);
                 Box::pin(async { answer.await.map(|response| response.map(AnyMessage::new)) })
             }
             Err(status) => Box::pin(core::future::ready(Err(status))),

@@ -42,7 +42,7 @@ fn generate(out: &Path) {
     share_calls(out);
 }
 
-/// Rewrites the generated unary calls to use the type-erased ones in `proto::unary`.
+/// Rewrites the generated unary calls to use the type-erased ones in `proto::unary`, which also checks the request of a stream.
 fn share_calls(out: &Path) {
     for (path, code) in contents(out) {
         let Ok(code) = String::from_utf8(code) else { continue };
@@ -51,6 +51,10 @@ fn share_calls(out: &Path) {
                 "self.inner.unary(req, path, codec)",
                 "crate::unary::call(&mut self.inner, req, path, codec)",
             );
+        let code = code.replace(
+            "grpc.server_streaming(method, req)",
+            "crate::unary::serve_stream(&mut grpc, method, req)",
+        );
         fs::write(out.join(path), code).unwrap();
     }
 }

@@ -174,7 +174,7 @@ catalogue! {
     TOO_MANY_KEYS = "KV-TX-003", ResourceExhausted, 413, Usage, NotDone;
     /// The Rust client did not commit a transaction, because its closure ignored the error of an operation.
     TRANSACTION_OPERATION_FAILED = "KV-TX-004", FailedPrecondition, 409, Condition, NotDone;
-    /// The requested revision has been compacted.
+    /// The requested revision has been compacted, or a watch has missed changes.
     REVISION_COMPACTED = "KV-COL-001", OutOfRange, 410, Condition, NotDone;
     /// The requested revision is in the future.
     REVISION_FUTURE = "KV-COL-002", OutOfRange, 400, Usage, NotDone;
@@ -194,6 +194,14 @@ catalogue! {
     COLLECTION_NOT_FOUND = "KV-COL-009", NotFound, 404, NotFound, NotDone;
     /// A restore would replace a collection that has keys or leases.
     COLLECTION_NOT_EMPTY = "KV-COL-010", FailedPrecondition, 409, Condition, NotDone;
+    /// The collection has no such revision: nothing in it changed then.
+    REVISION_NOT_FOUND = "KV-COL-011", NotFound, 404, NotFound, NotDone;
+    /// An expression, or the field of an index, is malformed or too complex.
+    EXPRESSION_MALFORMED = "KV-FIND-001", InvalidArgument, 400, Usage, NotDone;
+    /// The ring or the key space has the most indexes that it may have.
+    TOO_MANY_INDEXES = "KV-FIND-002", ResourceExhausted, 413, Usage, NotDone;
+    /// The index does not exist.
+    INDEX_NOT_FOUND = "KV-FIND-003", NotFound, 404, NotFound, NotDone;
     /// No quorum responded. The operation was not applied.
     NO_QUORUM = "KV-OP-001", Unavailable, 503, Timeout, NotDone;
     /// The operation timed out and may have been applied.

@@ -3767,7 +3767,7 @@ pub mod maintenance_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.server_streaming(method, req).await;
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

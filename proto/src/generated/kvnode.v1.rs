@@ -1557,7 +1557,7 @@ pub mod backups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.server_streaming(method, req).await;
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1826,7 +1826,7 @@ pub mod backups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.server_streaming(method, req).await;
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4416,6 +4416,24 @@ impl NullValue {
         }
     }
 }
+/// Selects documents by their fields. A document is an object, or a string or
+/// bytes that hold a JSON object. No other value matches.
+///
+/// A malformed expression is INVALID_ARGUMENT. The metadata "offset" has the
+/// place of the mistake, in characters from 0.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Filter {
+    /// Such as: city == $city and age >= 30
+    #[prost(string, tag = "1")]
+    pub expression: ::prost::alloc::string::String,
+    /// The value of each $name in the expression: a string, a number, a boolean or
+    /// null. A parameter is never parsed, so pass all text from users this way.
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub parameters: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
+}
 /// The precondition of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Condition {
@@ -6102,7 +6120,7 @@ pub mod compare {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditOperation {
     /// The operation.
-    #[prost(oneof = "edit_operation::Kind", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "edit_operation::Kind", tags = "1, 2, 3, 4, 5")]
     pub kind: ::core::option::Option<edit_operation::Kind>,
 }
 /// Nested message and enum types in `EditOperation`.
@@ -6122,7 +6140,51 @@ pub mod edit_operation {
         /// A nested edit.
         #[prost(message, tag = "4")]
         Edit(super::EditRequest),
+        /// Computes a key's new value from its current one. It needs feature level 3.
+        #[prost(message, tag = "5")]
+        Update(super::UpdateItem),
     }
+}
+/// Computes a key's new value as Kv.Patch, Kv.AddOnNumber and Kv.AddDelOnList do.
+/// If that fails, the whole edit changes nothing, and returns their error. The key
+/// keeps its lease. An update that does not change the value makes no event.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateItem {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The update.
+    #[prost(oneof = "update_item::Kind", tags = "2, 3, 4, 5")]
+    pub kind: ::core::option::Option<update_item::Kind>,
+}
+/// Nested message and enum types in `UpdateItem`.
+pub mod update_item {
+    /// The update.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        /// A JSON Merge Patch (RFC 7396). It creates a missing key.
+        #[prost(message, tag = "2")]
+        MergePatch(super::Value),
+        /// A JSON Patch (RFC 6902). The key must exist.
+        #[prost(message, tag = "3")]
+        JsonPatch(super::Value),
+        /// An integer or a double to add. A missing key counts as zero.
+        #[prost(message, tag = "4")]
+        Add(super::Value),
+        /// A change of a list. A missing key counts as the empty list.
+        #[prost(message, tag = "5")]
+        List(super::ListChange),
+    }
+}
+/// Changes a list.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListChange {
+    /// Elements to prepend, in this order.
+    #[prost(message, repeated, tag = "1")]
+    pub add: ::prost::alloc::vec::Vec<Value>,
+    /// After that, the first occurrence of each of these elements is removed.
+    #[prost(message, repeated, tag = "2")]
+    pub remove: ::prost::alloc::vec::Vec<Value>,
 }
 /// Writes a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6178,7 +6240,7 @@ pub mod edit_result {
     /// Matches the kind of the operation.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        /// The result of a put.
+        /// The result of a put or an update.
         #[prost(message, tag = "1")]
         Put(super::PutItemResult),
         /// The result of a delete.
@@ -6198,6 +6260,13 @@ pub struct PutItemResult {
     /// The previous version of the key, if it existed and was requested.
     #[prost(message, optional, tag = "1")]
     pub before: ::core::option::Option<Item>,
+    /// After an update, the revision that last modified the key: that of the edit,
+    /// unless the value did not change.
+    #[prost(uint64, tag = "2")]
+    pub changed: u64,
+    /// The sum, if an update added a number.
+    #[prost(message, optional, tag = "3")]
+    pub sum: ::core::option::Option<Value>,
 }
 /// Keys were deleted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6347,7 +6416,7 @@ pub struct UnlockResponse {
     pub existed: bool,
 }
 /// Watches keys.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchRequest {
     /// The collection.
     #[prost(string, tag = "1")]
@@ -6361,6 +6430,10 @@ pub struct WatchRequest {
     /// Whether events include the previous version of the key, if it is retained.
     #[prost(bool, tag = "4")]
     pub shows_before: bool,
+    /// If set, a key that stops matching is reported as deleted, and the changes of
+    /// a key that does not match are left out.
+    #[prost(message, optional, tag = "5")]
+    pub filter: ::core::option::Option<Filter>,
 }
 /// The events of one revision. The first response is sent immediately, has no
 /// events and reports the collection's revision. Progress notifications without
@@ -6379,6 +6452,10 @@ pub struct WatchResponse {
     /// it, and read the keys again if it differs. Older nodes leave it empty.
     #[prost(string, tag = "3")]
     pub ring: ::prost::alloc::string::String,
+    /// In the first message: whether the filter applies. A node of a release before
+    /// 0.5 ignores it.
+    #[prost(bool, tag = "4")]
+    pub is_filtered: bool,
 }
 /// A change of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7546,7 +7623,7 @@ pub mod collections_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.server_streaming(method, req).await;
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -7814,6 +7891,1104 @@ pub mod collections_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "kvnode.v1.Collections";
     impl<T> tonic::server::NamedService for CollectionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Finds documents.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindRequest {
+    /// The collection; empty for the plain keys.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// Only keys with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// If unset, every key matches, whatever its value.
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    /// The maximum number of keys in the page, at most 10,000; 0 means 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// The "next_page" of the previous response; empty for the first page.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub page: ::prost::bytes::Bytes,
+    /// Whether to leave out the values.
+    #[prost(bool, tag = "6")]
+    pub keys_only: bool,
+    /// In a collection, the revision to read at; 0 means the latest.
+    #[prost(uint64, tag = "7")]
+    pub revision: u64,
+}
+/// One page of matches.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindResponse {
+    /// The matches. A page may be short, or even empty, although more follow.
+    #[prost(message, repeated, tag = "1")]
+    pub documents: ::prost::alloc::vec::Vec<Document>,
+    /// An opaque token for the next page; empty if this is the last.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next_page: ::prost::bytes::Bytes,
+    /// In a collection, the revision that was read.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// How this page was found.
+    #[prost(message, optional, tag = "4")]
+    pub plan: ::core::option::Option<FindPlan>,
+}
+/// A key and its value.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Document {
+    /// The key. Bytes that are not valid UTF-8 are returned as U+FFFD.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The value. Unset if only keys were requested.
+    #[prost(message, optional, tag = "2")]
+    pub value: ::core::option::Option<Value>,
+    /// The version of a plain key; in a collection, the revision that last
+    /// modified the key.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// The encoded size of the value.
+    #[prost(uint64, tag = "4")]
+    pub value_bytes: u64,
+    /// The remaining TTL of a plain key, if it has one.
+    #[prost(uint64, optional, tag = "5")]
+    pub ttl_milliseconds: ::core::option::Option<u64>,
+    /// In a collection, the revision that created the key.
+    #[prost(uint64, tag = "6")]
+    pub created: u64,
+    /// In a collection, the number of writes since the key was created.
+    #[prost(uint32, tag = "7")]
+    pub puts: u32,
+    /// In a collection, the lease that the key is attached to; 0 if none.
+    #[prost(int64, tag = "8")]
+    pub lease: i64,
+}
+/// The work that a page of a find took.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindPlan {
+    /// The fields of the indexes that were used; empty if none was.
+    #[prost(string, repeated, tag = "1")]
+    pub indexes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of keys that the replicas read.
+    #[prost(uint64, tag = "2")]
+    pub keys_read: u64,
+    /// The number of reads of a partition that used an index.
+    #[prost(uint32, tag = "3")]
+    pub indexed_reads: u32,
+    /// The number that scanned instead.
+    #[prost(uint32, tag = "4")]
+    pub scans: u32,
+}
+/// Watches plain keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchKeysRequest {
+    /// Only keys with this prefix.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// If set, a key that changes and does not match is reported without a value.
+    #[prost(message, optional, tag = "2")]
+    pub filter: ::core::option::Option<Filter>,
+    /// The position to resume from. If empty, the watch starts now.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub position: ::prost::bytes::Bytes,
+    /// Whether to send the current values first. Not allowed with a position.
+    #[prost(bool, tag = "4")]
+    pub with_values: bool,
+}
+/// Changes of plain keys. The first response is sent as soon as the watch has
+/// started. Responses without events follow every few seconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchKeysResponse {
+    /// The new states of some keys.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<KeyEvent>,
+    /// An opaque token of a few kilobytes, from which a watch of the same prefix
+    /// can resume. Only some responses have one, and none during the listing.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub position: ::prost::bytes::Bytes,
+    /// Whether the current values are still being sent. The first response without
+    /// this flag ends them, and has a position.
+    #[prost(bool, tag = "3")]
+    pub is_listing: bool,
+    /// The number of partitions that this node cannot reach at the moment. Their
+    /// changes follow when it can.
+    #[prost(uint32, tag = "4")]
+    pub partitions_unreachable: u32,
+}
+/// The state of a plain key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyEvent {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The value. Unset if the key is gone, or does not match the filter.
+    #[prost(message, optional, tag = "2")]
+    pub value: ::core::option::Option<Value>,
+    /// The version of the value; 0 if there is none.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+}
+/// Reads the history of a key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyHistoryRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The key.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// Only versions before this revision; 0 means all. To paginate, pass the
+    /// "changed" of the last version of the previous page.
+    #[prost(uint64, tag = "3")]
+    pub before: u64,
+    /// The maximum number of versions, at most 10,000; 0 means 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+/// One page of a key's history.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyHistoryResponse {
+    /// The versions, newest first. A deletion has no value.
+    #[prost(message, repeated, tag = "1")]
+    pub versions: ::prost::alloc::vec::Vec<Item>,
+    /// Whether older versions follow.
+    #[prost(bool, tag = "2")]
+    pub is_more: bool,
+    /// The collection's revision.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// The versions that were replaced before this revision are no longer
+    /// retained; 0 if all are.
+    #[prost(uint64, tag = "4")]
+    pub compacted: u64,
+}
+/// Undoes a revision.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The revision.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Only reports what would be done.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+/// What an undo has changed, or would change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UndoResponse {
+    /// The revision of the undo; 0 if it changed nothing.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The number of keys that get their earlier value back.
+    #[prost(uint64, tag = "2")]
+    pub restored: u64,
+    /// The number of keys that are deleted, because the revision created them.
+    #[prost(uint64, tag = "3")]
+    pub deleted: u64,
+    /// The number of keys that are left as they are: locks, sessions, and the keys
+    /// of leases that have ended.
+    #[prost(uint64, tag = "4")]
+    pub skipped: u64,
+    /// The first 1000 of all those keys.
+    #[prost(message, repeated, tag = "5")]
+    pub changes: ::prost::alloc::vec::Vec<UndoChange>,
+}
+/// What an undo does to one key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UndoChange {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// What is done to it.
+    #[prost(enumeration = "undo_change::Action", tag = "2")]
+    pub action: i32,
+    /// The value that the revision wrote, if it has at most 1 KiB.
+    #[prost(message, optional, tag = "3")]
+    pub written: ::core::option::Option<Value>,
+    /// The value before the revision, if it has at most 1 KiB.
+    #[prost(message, optional, tag = "4")]
+    pub earlier: ::core::option::Option<Value>,
+    /// Why the key is skipped.
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `UndoChange`.
+pub mod undo_change {
+    /// The kinds of change.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        /// The key gets its earlier value back.
+        Restore = 0,
+        /// The key is deleted.
+        Delete = 1,
+        /// The key is left as it is.
+        Skip = 2,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Restore => "RESTORE",
+                Self::Delete => "DELETE",
+                Self::Skip => "SKIP",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RESTORE" => Some(Self::Restore),
+                "DELETE" => Some(Self::Delete),
+                "SKIP" => Some(Self::Skip),
+                _ => None,
+            }
+        }
+    }
+}
+/// An index of one field of the documents with a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Index {
+    /// The collection; empty for the plain keys.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The prefix. A find uses the index if its own prefix starts with this one.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The field as an expression names it, such as "spec.replicas".
+    #[prost(string, tag = "3")]
+    pub field: ::prost::alloc::string::String,
+}
+/// The request for AddIndex.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddIndexRequest {
+    /// The index.
+    #[prost(message, optional, tag = "1")]
+    pub index: ::core::option::Option<Index>,
+}
+/// The index is defined.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddIndexResponse {
+    /// Whether it was before.
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+}
+/// The request for RemoveIndex.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveIndexRequest {
+    /// The index.
+    #[prost(message, optional, tag = "1")]
+    pub index: ::core::option::Option<Index>,
+}
+/// The index is not defined.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveIndexResponse {
+    /// Whether it was before.
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+}
+/// The request for ListIndexes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListIndexesRequest {}
+/// The ring's indexes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListIndexesResponse {
+    /// Ordered by collection, prefix and field.
+    #[prost(message, repeated, tag = "1")]
+    pub indexes: ::prost::alloc::vec::Vec<Index>,
+}
+/// Generated client implementations.
+pub mod documents_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Finds documents by their fields, watches plain keys, and undoes changes.
+    ///
+    /// Errors are those of the services Kv and Collections. Each call returns
+    /// FAILED_PRECONDITION while a member runs a release before 0.5.
+    #[derive(Debug, Clone)]
+    pub struct DocumentsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> DocumentsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DocumentsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DocumentsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the keys whose values match a filter, in byte order and in pages.
+        /// In a collection, all pages are read at one revision. Over plain keys, a key
+        /// that matches throughout is returned, but a page is no snapshot. A partition
+        /// without a quorum is an error, never a shorter answer.
+        pub async fn find(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindRequest>,
+        ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Documents/Find");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Documents", "Find"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Streams the changes of the plain keys with a prefix that the caller may
+        /// read. A copy that applies the events converges on the ring's state, and no
+        /// key goes back in time. Intermediate values may be skipped, a state may be
+        /// repeated, and different keys have no common order.
+        ///
+        /// OUT_OF_RANGE means that changes were missed: drop the copy, and start again
+        /// with "with_values". After UNAVAILABLE, resume from the last position at any
+        /// node.
+        pub async fn watch_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchKeysResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/WatchKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "WatchKeys"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns the retained versions of a key in a collection, newest first.
+        pub async fn history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeyHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/History",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "History"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Puts back what one revision of a collection replaced, in one new revision.
+        /// Returns ABORTED, with a kvnode.v1.Conflict for some of the keys, if any of
+        /// them has changed since. Returns OUT_OF_RANGE if the earlier values are
+        /// compacted, and NOT_FOUND if the collection has no such revision.
+        pub async fn undo(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndoRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndoResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Documents/Undo");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Documents", "Undo"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Defines an index, which the replicas then build in the background. It makes
+        /// Find faster, and never changes its result. It needs the administer
+        /// permission, and feature level 3.
+        pub async fn add_index(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddIndexResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/AddIndex",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "AddIndex"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Removes an index. It needs the administer permission.
+        pub async fn remove_index(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveIndexResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/RemoveIndex",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "RemoveIndex"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Lists the indexes. It needs the administer permission.
+        pub async fn list_indexes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListIndexesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListIndexesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/ListIndexes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "ListIndexes"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod documents_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DocumentsServer.
+    #[async_trait]
+    pub trait Documents: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the keys whose values match a filter, in byte order and in pages.
+        /// In a collection, all pages are read at one revision. Over plain keys, a key
+        /// that matches throughout is returned, but a page is no snapshot. A partition
+        /// without a quorum is an error, never a shorter answer.
+        async fn find(
+            &self,
+            request: tonic::Request<super::FindRequest>,
+        ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status>;
+        /// Server streaming response type for the WatchKeys method.
+        type WatchKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchKeysResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the changes of the plain keys with a prefix that the caller may
+        /// read. A copy that applies the events converges on the ring's state, and no
+        /// key goes back in time. Intermediate values may be skipped, a state may be
+        /// repeated, and different keys have no common order.
+        ///
+        /// OUT_OF_RANGE means that changes were missed: drop the copy, and start again
+        /// with "with_values". After UNAVAILABLE, resume from the last position at any
+        /// node.
+        async fn watch_keys(
+            &self,
+            request: tonic::Request<super::WatchKeysRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchKeysStream>, tonic::Status>;
+        /// Returns the retained versions of a key in a collection, newest first.
+        async fn history(
+            &self,
+            request: tonic::Request<super::KeyHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyHistoryResponse>,
+            tonic::Status,
+        >;
+        /// Puts back what one revision of a collection replaced, in one new revision.
+        /// Returns ABORTED, with a kvnode.v1.Conflict for some of the keys, if any of
+        /// them has changed since. Returns OUT_OF_RANGE if the earlier values are
+        /// compacted, and NOT_FOUND if the collection has no such revision.
+        async fn undo(
+            &self,
+            request: tonic::Request<super::UndoRequest>,
+        ) -> std::result::Result<tonic::Response<super::UndoResponse>, tonic::Status>;
+        /// Defines an index, which the replicas then build in the background. It makes
+        /// Find faster, and never changes its result. It needs the administer
+        /// permission, and feature level 3.
+        async fn add_index(
+            &self,
+            request: tonic::Request<super::AddIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddIndexResponse>,
+            tonic::Status,
+        >;
+        /// Removes an index. It needs the administer permission.
+        async fn remove_index(
+            &self,
+            request: tonic::Request<super::RemoveIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveIndexResponse>,
+            tonic::Status,
+        >;
+        /// Lists the indexes. It needs the administer permission.
+        async fn list_indexes(
+            &self,
+            request: tonic::Request<super::ListIndexesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListIndexesResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Finds documents by their fields, watches plain keys, and undoes changes.
+    ///
+    /// Errors are those of the services Kv and Collections. Each call returns
+    /// FAILED_PRECONDITION while a member runs a release before 0.5.
+    #[derive(Debug)]
+    pub struct DocumentsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DocumentsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DocumentsServer<T>
+    where
+        T: Documents,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/kvnode.v1.Documents/Find" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindSvc<T: Documents>(pub Arc<T>);
+                    impl<T: Documents> tonic::server::UnaryService<super::FindRequest>
+                    for FindSvc<T> {
+                        type Response = super::FindResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FindRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::find(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/WatchKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchKeysSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::ServerStreamingService<super::WatchKeysRequest>
+                    for WatchKeysSvc<T> {
+                        type Response = super::WatchKeysResponse;
+                        type ResponseStream = T::WatchKeysStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::watch_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchKeysSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/History" => {
+                    #[allow(non_camel_case_types)]
+                    struct HistorySvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::KeyHistoryRequest>
+                    for HistorySvc<T> {
+                        type Response = super::KeyHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeyHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HistorySvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/Undo" => {
+                    #[allow(non_camel_case_types)]
+                    struct UndoSvc<T: Documents>(pub Arc<T>);
+                    impl<T: Documents> tonic::server::UnaryService<super::UndoRequest>
+                    for UndoSvc<T> {
+                        type Response = super::UndoResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UndoRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::undo(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UndoSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/AddIndex" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddIndexSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::AddIndexRequest>
+                    for AddIndexSvc<T> {
+                        type Response = super::AddIndexResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddIndexRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::add_index(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddIndexSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/RemoveIndex" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveIndexSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::RemoveIndexRequest>
+                    for RemoveIndexSvc<T> {
+                        type Response = super::RemoveIndexResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveIndexRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::remove_index(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveIndexSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/ListIndexes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListIndexesSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::ListIndexesRequest>
+                    for ListIndexesSvc<T> {
+                        type Response = super::ListIndexesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListIndexesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::list_indexes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListIndexesSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DocumentsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "kvnode.v1.Documents";
+    impl<T> tonic::server::NamedService for DocumentsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

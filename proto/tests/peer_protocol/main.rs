@@ -9,6 +9,7 @@ mod log;
 mod patch;
 mod samples;
 mod stale;
+mod update;
 mod version_4;
 mod version_5;
 
@@ -109,6 +110,11 @@ fn a_restore_and_a_backup_keep_their_bytes() {
 #[test]
 fn patches_keep_their_bytes_and_their_effect() {
     assert_frames("patch", &patch::all());
+}
+
+#[test]
+fn updates_in_a_collection_keep_their_bytes_and_their_effect() {
+    assert_frames("update", &update::all());
 }
 
 #[test]

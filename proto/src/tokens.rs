@@ -1,0 +1,94 @@
+//! The opaque tokens of `kvnode.v1.Documents`. Clients may store them, so their first byte is a format.
+//!
+//! Invariant: any bytes decode to a token or to `None`, and take memory in proportion to their length.
+
+use messages::key_watch::WatchPosition;
+use prost::encoding::{decode_varint, encode_varint};
+use ring::RingId;
+use store::Key;
+
+const PAGE_FORMAT: u8 = 1;
+const POSITION_FORMAT: u8 = 2;
+
+/// Where the next page of a find starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PageToken {
+    /// The revision of the collection; 0 for plain keys.
+    pub revision: u64,
+    /// The first key.
+    pub from: Key,
+}
+
+impl PageToken {
+    /// Its bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![PAGE_FORMAT];
+        encode_varint(self.revision, &mut out);
+        out.extend_from_slice(self.from.as_bytes());
+        out
+    }
+
+    /// The token with these bytes.
+    pub fn decode(bytes: &[u8]) -> Option<PageToken> {
+        let mut rest = bytes.strip_prefix(&[PAGE_FORMAT])?;
+        Some(PageToken { revision: decode_varint(&mut rest).ok()?, from: Key::new(rest) })
+    }
+}
+
+/// The 64-bit FNV-1a hash of a token's content, and of the prefixes for which it holds.
+fn checksum(content: &[u8], prefixes: &[Key]) -> [u8; 8] {
+    let bytes =
+        content.iter().chain(prefixes.iter().flat_map(|prefix| prefix.as_bytes().iter().chain(&[0xff])));
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    bytes.fold(0xcbf2_9ce4_8422_2325, step).to_be_bytes()
+}
+
+/// The token of a position in a watch of these prefixes.
+pub fn encode_position(position: &WatchPosition, prefixes: &[Key]) -> Vec<u8> {
+    let mut out = vec![POSITION_FORMAT];
+    [position.ring.0].iter().chain(&position.indexes).for_each(|number| encode_varint(*number, &mut out));
+    out.extend(checksum(&out, prefixes));
+    out
+}
+
+/// The position in a token, unless that is damaged or belongs to other prefixes.
+pub fn decode_position(token: &[u8], prefixes: &[Key]) -> Option<WatchPosition> {
+    let (content, _) =
+        token.split_last_chunk().filter(|(content, sum)| checksum(content, prefixes) == **sum)?;
+    let mut rest = content.strip_prefix(&[POSITION_FORMAT])?;
+    let (ring, mut indexes) = (RingId(decode_varint(&mut rest).ok()?), Vec::new());
+    while !rest.is_empty() {
+        indexes.push(decode_varint(&mut rest).ok()?);
+        u32::try_from(indexes.len()).ok().filter(|count| *count <= ring::Partitions::COUNT_MAX)?;
+    }
+    Some(WatchPosition { ring, indexes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_holds_only_undamaged_and_for_its_prefixes() {
+        let (position, prefixes) =
+            (WatchPosition { ring: RingId(7), indexes: vec![0, 300] }, [Key::new(b"a/")]);
+        let token = encode_position(&position, &prefixes);
+        assert_eq!(token[..5], [2, 7, 0, 0xac, 2]);
+        assert_eq!(decode_position(&token, &prefixes), Some(position));
+        assert_eq!(decode_position(&token, &[Key::new(b"a")]), None);
+        for at in 0..token.len() {
+            let mut damaged = token.clone();
+            damaged[at] ^= 1;
+            assert_eq!(
+                [&damaged[..], &token[..at]].map(|bytes| decode_position(bytes, &prefixes)),
+                [None, None]
+            );
+        }
+    }
+
+    #[test]
+    fn a_page_token_keeps_a_key_that_is_not_utf_8() {
+        let token = PageToken { revision: 5, from: Key::new(b"\xff") };
+        assert_eq!((token.encode(), PageToken::decode(&[1, 5, 0xff])), (vec![1, 5, 0xff], Some(token)));
+    }
+}
