@@ -46,9 +46,10 @@ pub(super) fn put(r: &PutRequest, bytes_max: usize) -> Result<PreparedEdit<PutRe
     request::check_length(r, bytes_max)?;
     let answer = |header, edited| match single_result(edited)? {
         TxnOpResult::Put { previous: before } => Ok(responses::put(header, before.as_ref())),
-        TxnOpResult::Range(_) | TxnOpResult::Deleted { .. } | TxnOpResult::Txn(_) => {
-            Err(to_status(CollectionError::UnexpectedReply))
-        }
+        TxnOpResult::Range(_)
+        | TxnOpResult::Deleted { .. }
+        | TxnOpResult::Txn(_)
+        | TxnOpResult::Updated { .. } => Err(to_status(CollectionError::UnexpectedReply)),
     };
     Ok(PreparedEdit { edit: single_op(request::put(r)?), respond: answer })
 }
@@ -56,9 +57,10 @@ pub(super) fn put(r: &PutRequest, bytes_max: usize) -> Result<PreparedEdit<PutRe
 pub(super) fn delete(r: &DeleteRangeRequest) -> Result<PreparedEdit<DeleteRangeResponse>, Status> {
     let answer = |header, edited| match single_result(edited)? {
         TxnOpResult::Deleted { count, previous: before } => Ok(responses::deleted(header, count, &before)),
-        TxnOpResult::Range(_) | TxnOpResult::Put { .. } | TxnOpResult::Txn(_) => {
-            Err(to_status(CollectionError::UnexpectedReply))
-        }
+        TxnOpResult::Range(_)
+        | TxnOpResult::Put { .. }
+        | TxnOpResult::Txn(_)
+        | TxnOpResult::Updated { .. } => Err(to_status(CollectionError::UnexpectedReply)),
     };
     Ok(PreparedEdit { edit: single_op(request::delete(r)?), respond: answer })
 }

@@ -21,6 +21,8 @@ use tonic::Status;
 
 /// The most entries in each of a transaction's three lists.
 pub(super) const OPERATIONS_MAX: usize = 128;
+/// The longest JSON that is compared with typed values. Parsing it takes many times its size, on the thread of the request.
+const TYPED_OPERAND_BYTES_MAX: usize = 256 << 10;
 
 /// Rejects a write request that is too large.
 pub(super) fn check_length(message: &impl prost::Message, bytes_max: usize) -> Result<(), Status> {
@@ -119,6 +121,18 @@ fn op(op: &RequestOp, operations_max: usize) -> Result<Op, Status> {
     }
 }
 
+/// A range returns a typed value as JSON, so that text must equal the value.
+fn value_operand(bytes: &Bytes) -> CompareOperand {
+    let text = value(bytes);
+    let json = text.as_str().filter(|json| json.len() <= TYPED_OPERAND_BYTES_MAX && !json.starts_with('"'));
+    match json.and_then(|json| {
+        formats::json::parse(json).ok().filter(|typed| formats::json::to_text(typed) == json)
+    }) {
+        Some(typed) if typed.as_binary().is_none() => CompareOperand::Text { text, typed },
+        Some(_) | None => CompareOperand::Value(text),
+    }
+}
+
 fn compare(r: &Compare) -> Result<c::Compare, Status> {
     let unknown = |_| Status::invalid_argument("etcdserver: unknown kind of comparison");
     let relation = match CompareResult::try_from(r.result).map_err(unknown)? {
@@ -142,7 +156,7 @@ fn compare(r: &Compare) -> Result<c::Compare, Status> {
         CompareTarget::Create => CompareOperand::CreateRevision(number),
         CompareTarget::Mod => CompareOperand::ModRevision(number),
         CompareTarget::Lease => CompareOperand::Lease(number),
-        CompareTarget::Value => CompareOperand::Value(value(&bytes)),
+        CompareTarget::Value => value_operand(&bytes),
     };
     Ok(c::Compare { span: key_range(key(&r.key)?, &r.range_end), relation, target })
 }

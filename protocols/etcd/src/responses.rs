@@ -89,6 +89,7 @@ pub(super) fn txn(header: Option<ResponseHeader>, revision: u64, done: &TxnResul
         TxnOpResult::Deleted { count, previous: before } => {
             Response::ResponseDeleteRange(deleted(header_at(revision), *count, before))
         }
+        TxnOpResult::Updated { .. } => Response::ResponsePut(put(header_at(revision), None)),
         TxnOpResult::Txn(t) => Response::ResponseTxn(txn(Some(ResponseHeader::default()), revision, t)),
     };
     let responses = done.results.iter().map(|d| ResponseOp { response: Some(part(d)) }).collect();

@@ -18,19 +18,18 @@ use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use proto::v1::set_quota_request::Quota;
 use ring::RingId;
-use runtime::budget::{Account, Class, Grant};
-use runtime::{offload, task, value_trees};
+use runtime::budget::Class;
+use runtime::value_trees;
 use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
-use service::error::{closed, collection_error};
-use store::collection::{RevisionEvents, Txn};
-use store::{CollectionEdit, Key, LeaseId, StoreError};
+use service::documents::DocumentFilter;
+use service::error::{closed, collection_error, edit_error, patch_error};
+use store::collection::{Txn, Update};
+use store::{Change, CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
 
-/// How long, and how often, a watcher waits for the memory of a response.
-const MEMORY_PAUSE: Duration = Duration::from_millis(50);
-const MEMORY_PAUSES_MAX: u32 = 40;
 /// How often an idle watch reports its revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A watch ends if its node has not heard from the collection's leader for this long, so that the client fails over. The
@@ -100,8 +99,15 @@ impl Service for GrpcApi {
         let name = collection_key(&r.collection)?;
         self.check_length(operations(&r), "send it as several changes")?;
         let txn: Txn = edit_from_wire(r).map_err(malformed)?;
+        let updates: Vec<Update> = txn.updates().into_iter().cloned().collect();
+        for Update { key, change, .. } in &updates {
+            if let Change::Patch { patch, .. } = change {
+                let malformed = |error| patch_error(error, &String::from_utf8_lossy(key.as_bytes()), None);
+                patch.validate().map_err(|error| ApiError::from(malformed(error)))?;
+            }
+        }
         let done = self.collections().transact(&name, txn).await;
-        let (revision, done) = done.map_err(|t| collection_error(&name, t))?;
+        let (revision, done) = done.map_err(|t| edit_error(&name, &updates, t))?;
         Ok(Response::new(edited_to_wire(&done, revision)))
     }
 
@@ -153,6 +159,7 @@ impl Service for GrpcApi {
             QueryData::Page(_)
             | QueryData::Changes { .. }
             | QueryData::Renewed(_)
+            | QueryData::Versions(_)
             | QueryData::Summary(_) => {
                 return Err(collection_error(&name, CollectionError::UnexpectedReply).into());
             }
@@ -178,22 +185,12 @@ impl Service for GrpcApi {
         let span = span_from_wire(r.span);
         self.account().charge_to_collection(&name);
         let waiter = self.account().reserve_waiter(span.size_bytes()).map_err(ApiError::from)?;
-        let watch = self.collections().watch(&name, span, from, r.shows_before).await;
+        let filter = r.filter.map(|filter| self.compile_filter(Some(&name), filter)).transpose()?;
+        let watch = self.collections().watch(&name, span, from, r.shows_before || filter.is_some()).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
-        // Backpressure: responses are built only as fast as the client reads them. The second place is for the final error.
-        let (responses, stream) = mpsc::channel(2);
-        let last = responses.clone().try_reserve_owned().expect("the channel is new");
-        let api = self.clone();
-        task::spawn(async move {
-            let _waiter = waiter;
-            let end = tokio::select! {
-                () = api.info().shutdown.cancelled() => closed(runtime::handle::HandleError::NotSubmitted),
-                () = responses.closed() => return,
-                end = api.stream_watch(watch, &name, ring, &responses) => end,
-            };
-            last.send(Err(end.into()));
-        });
-        Ok(encoded_stream::response(stream))
+        Ok(encoded_stream::spawn(self, waiter, move |api, responses| async move {
+            api.stream_watch(watch, &name, ring, filter.as_ref().zip(Some(r.shows_before)), &responses).await
+        }))
     }
 
     async fn compact(&self, r: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
@@ -248,20 +245,22 @@ impl GrpcApi {
         self.info().peers.as_ref().and_then(|peers| peers.ring())
     }
 
-    /// Sends the events of a watch that began in `ring`, and returns why it ended.
+    /// Sends the events of a watch that began in `ring`, and returns why it ended. A filter comes with whether the client
+    /// wants the previous values.
     async fn stream_watch(
         &self,
         mut watch: Watch,
         name: &Key,
         ring: Option<RingId>,
+        filter: Option<(&DocumentFilter, bool)>,
         responses: &mpsc::Sender<Result<Encoded, Status>>,
     ) -> ApiError {
         let small = |message| Ok((framed(&message), self.account().grant(Class::Responses)));
         let gone = || closed(runtime::handle::HandleError::NotSubmitted);
         let progress =
             |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
-        let first =
-            v1::WatchResponse { ring: ring.map(|r| r.to_string()).unwrap_or_default(), ..progress(&watch) };
+        let (ring_name, mut sent_at) = (ring.map(|r| r.to_string()).unwrap_or_default(), Instant::now());
+        let first = v1::WatchResponse { ring: ring_name, is_filtered: filter.is_some(), ..progress(&watch) };
         if responses.send(small(first)).await.is_err() {
             return gone();
         }
@@ -295,44 +294,41 @@ impl GrpcApi {
                 }
             };
             let count = next.revisions.len();
-            for (number, revision) in (1..).zip(next.revisions) {
+            for (number, mut revision) in (1..).zip(next.revisions) {
+                if let Some((filter, shows_before)) = filter {
+                    revision = match filter.select(self.account(), revision, shows_before).await {
+                        Ok(selected) => selected,
+                        Err(error) => return error,
+                    };
+                    if revision.events.is_empty() && sent_at.elapsed() < PROGRESS_INTERVAL {
+                        continue;
+                    }
+                    sent_at = Instant::now();
+                }
                 let Ok(place) = responses.reserve().await else { return gone() };
-                let grant = wait_for_memory(self.account(), revision.size_bytes()).await;
+                let bytes = revision.size_bytes();
+                let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
                 if number == count {
                     // Otherwise the largest value would need its memory twice.
                     watch.release_batch();
                 }
-                match encode_revision(self.account(), grant, revision).await {
+                let to_wire = |revision| revision_to_wire(&revision);
+                match encoded_stream::encode(
+                    self.account(),
+                    grant,
+                    bytes,
+                    revision,
+                    value_trees::revision_bytes,
+                    to_wire,
+                )
+                .await
+                {
                     Ok(encoded) => place.send(Ok(encoded)),
                     Err(report) => return report.into(),
                 }
             }
         }
     }
-}
-
-/// Watchers that wake together each encode their own copy of an event, so they take turns. The grant is empty if none has come.
-async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
-    let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
-    while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {
-        tokio::time::sleep(MEMORY_PAUSE).await;
-    }
-    grant
-}
-
-async fn encode_revision(
-    account: &Account,
-    mut grant: Grant,
-    revision: RevisionEvents,
-) -> Result<Encoded, Diagnostic> {
-    grant.resize(revision.size_bytes())?;
-    offload::convert_if_large(account, grant.bytes(), move || {
-        grant.resize(grant.bytes() + value_trees::revision_bytes(&revision))?;
-        let message = framed(&revision_to_wire(&revision));
-        grant.force(message.len());
-        Ok((message, grant))
-    })
-    .await
 }
 
 fn ring_changed(old: RingId, new: RingId) -> ApiError {

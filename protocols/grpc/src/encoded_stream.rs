@@ -1,17 +1,29 @@
 //! A response stream whose messages bypass tonic's encoder, which would keep a buffer of the longest one until the stream ends.
 
+use crate::GrpcApi;
 use bytes::Bytes;
+use core::time::Duration;
+use errors::Diagnostic;
 use http::HeaderMap;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use parking_lot::Mutex;
-use runtime::budget::Grant;
+use proto::error::ApiError;
+use proto::framing::framed;
+use runtime::budget::{Account, Class, Grant};
+use runtime::handle::HandleError;
+use runtime::{offload, task};
+use service::error::closed;
 use std::sync::Arc;
-use tokio::sync::mpsc::Receiver;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Empty, StreamExt};
 use tonic::Status;
 use tonic::body::Body;
+
+/// How long, and how often, a watcher waits for the memory of a response.
+const MEMORY_PAUSE: Duration = Duration::from_millis(50);
+const MEMORY_PAUSES_MAX: u32 = 40;
 
 /// A framed message, and its memory until the connection takes it.
 pub(crate) type Encoded = (Bytes, Grant);
@@ -40,4 +52,54 @@ pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body
         core::mem::swap(response.body_mut(), &mut body.lock());
     }
     response
+}
+
+/// Runs a watch in a task of its own, which holds `waiter`. `send` passes on its messages, and returns why it has ended.
+pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
+    api: &GrpcApi,
+    waiter: Grant,
+    send: impl FnOnce(GrpcApi, Sender<Result<Encoded, Status>>) -> F,
+) -> tonic::Response<Empty<T>> {
+    // Backpressure: responses are built only as fast as the client reads them. The second place is for the final error.
+    let (responses, stream) = mpsc::channel(2);
+    let last = responses.clone().try_reserve_owned().expect("the channel is new");
+    let (shutdown, sending) = (api.info().shutdown.clone(), send(api.clone(), responses.clone()));
+    task::spawn(async move {
+        let _waiter = waiter;
+        let end = tokio::select! {
+            () = shutdown.cancelled() => closed(HandleError::NotSubmitted),
+            () = responses.closed() => return,
+            end = sending => end,
+        };
+        last.send(Err(end.into()));
+    });
+    response(stream)
+}
+
+/// Watchers that wake together each encode their own copy of an event, so they take turns. The grant is empty if none has come.
+pub(crate) async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
+    let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
+    while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {
+        tokio::time::sleep(MEMORY_PAUSE).await;
+    }
+    grant
+}
+
+/// Encodes events of about `bytes`, whose values become trees of `tree_bytes`.
+pub(crate) async fn encode<E: Send + 'static, M: prost::Message + 'static>(
+    account: &Account,
+    mut grant: Grant,
+    bytes: usize,
+    events: E,
+    tree_bytes: fn(&E) -> usize,
+    to_wire: fn(E) -> M,
+) -> Result<Encoded, Diagnostic> {
+    grant.resize(bytes)?;
+    offload::convert_if_large(account, bytes, move || {
+        grant.resize(bytes + tree_bytes(&events))?;
+        let message = framed(&to_wire(events));
+        grant.force(message.len());
+        Ok((message, grant))
+    })
+    .await
 }

@@ -7,6 +7,7 @@
 mod backups;
 mod cluster;
 mod collections;
+mod documents;
 mod encoded_stream;
 mod endpoint;
 mod fast_path;

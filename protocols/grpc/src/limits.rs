@@ -1,4 +1,4 @@
-//! The limits that every unary request passes before it is decoded.
+//! The limits that every request passes before it is decoded.
 //!
 //! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
 

@@ -177,7 +177,21 @@ impl Caller {
             Request::Query { collection, query: Query::Page(range, _) } => {
                 Permission::ReadIn(collection, Scope::Range(&range.span))
             }
+            Request::Query { collection, query: Query::Versions(key, ..) } => {
+                Permission::ReadIn(collection, Scope::Key(key))
+            }
             Request::Query { collection, .. } => Permission::ReadIn(collection, Scope::All),
+            Request::Find(query) => match query.collection() {
+                Some(collection) => Permission::ReadIn(collection, Scope::Range(&query.span)),
+                None => Permission::Read(Scope::Range(&query.span).common_prefix()),
+            },
+            Request::WatchKeys(watch) => {
+                return watch
+                    .prefixes
+                    .iter()
+                    .try_for_each(|prefix| self.authorize(Permission::Read(prefix.as_bytes())));
+            }
+            Request::SetIndexes(_) => Permission::Administer("index"),
             Request::ReadStale { target, .. } => match &**target {
                 StaleTarget::Key(_) | StaleTarget::Keys(_) => Permission::Read(target.name().as_bytes()),
                 StaleTarget::Page(collection, range, _) => {
@@ -256,6 +270,9 @@ impl Caller {
                 }
                 Op::Delete { span, .. } => {
                     self.authorize(Permission::WriteIn(collection, Scope::Range(span)))?
+                }
+                Op::Update(update) => {
+                    self.authorize(Permission::WriteIn(collection, Scope::Key(&update.key)))?
                 }
                 Op::Txn(nested) => self.authorize_txn(collection, nested, leases)?,
             }

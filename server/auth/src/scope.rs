@@ -23,15 +23,7 @@ impl<'a> Scope<'a> {
             Scope::Any => true,
             Scope::All => prefix.is_empty(),
             Scope::Key(key) => key.as_bytes().starts_with(prefix),
-            Scope::Range(range) if range.is_empty() => true,
-            Scope::Range(KeyRange { from, until }) => {
-                from.as_bytes().starts_with(prefix)
-                    && match (until, KeyRange::prefix(prefix).until) {
-                        (RangeEnd::SingleKey, _) | (_, RangeEnd::Unbounded) => true,
-                        (RangeEnd::Before(end), RangeEnd::Before(prefix_end)) => *end <= prefix_end,
-                        (RangeEnd::Unbounded, _) | (_, RangeEnd::SingleKey) => false,
-                    }
-            }
+            Scope::Range(range) => range.is_empty() || range.has_prefix(prefix),
         }
     }
 

@@ -41,6 +41,11 @@ pub fn format_for(feature_level: u32) -> u32 {
 /// The first bytes of a file. A transfer in text mode changes the first or the last.
 const MAGIC: [u8; 8] = *b"\x89KVBACK\n";
 
+/// Whether a file that starts with these bytes is a backup.
+pub fn is_backup(start: &[u8]) -> bool {
+    start.starts_with(&MAGIC)
+}
+
 /// The start of a file of this format: the magic, the format and their CRC.
 fn preamble(format: u32) -> Vec<u8> {
     let start = [&MAGIC[..], &format.to_le_bytes()].concat();

@@ -10,8 +10,9 @@ use proto::error::ApiError;
 use proto::v1;
 use runtime::handle::HandleError;
 use store::change::NUMBER_BYTES_MAX;
+use store::collection::Update;
 use store::patch::{Patch, PatchError, PatchReason};
-use store::{ChangeRefusal, Key, StoreError, Value};
+use store::{Change, ChangeRefusal, Key, StoreError, Value};
 
 /// The most conflicting keys that an error lists.
 pub const CONFLICT_KEYS_MAX: usize = 16;
@@ -400,7 +401,34 @@ fn store_diagnostic(fault: StoreError) -> Diagnostic {
             "the change touches or returns too much data; nothing was applied",
             "split it into several changes of smaller key ranges, or do not ask for the keys in the response",
         ),
+        StoreError::TooMuchUpdated => r(
+            errors::CHANGE_TOO_LARGE,
+            "the edit updates too much data; nothing was applied",
+            "split it into several edits; a document counts once for each operation or level of its patch",
+        ),
+        StoreError::Refused { .. } => {
+            r(errors::VALUE_WRONG_TYPE, "nothing was applied", "read the key, and adapt the update")
+        }
     }
+}
+
+/// Like [`collection_error`] for a transaction with these updates. One that was refused has the error of a plain key.
+pub fn edit_error(collection: &Key, updates: &[Update], source: CollectionError) -> ApiError {
+    let CollectionError::Store(StoreError::Refused { update, refusal: reason, version }) = source else {
+        return collection_error(collection, source);
+    };
+    let Some(Update { key, change, .. }) = updates.get(update) else {
+        return collection_error(collection, source);
+    };
+    let key = String::from_utf8_lossy(key.as_bytes());
+    let (ChangeRefusal::Patch(error), Change::Patch { patch, .. }) = (reason, change) else {
+        return refusal(&reason, &key, version, None);
+    };
+    let report = patch_error(error, &key, Some(patch)).with("key", key_text(&key)).with("version", version);
+    let is_listed = report.code.is_conflict() && key.len() <= CONFLICT_VALUE_BYTES_MAX;
+    let conflict =
+        is_listed.then(|| v1::Conflict { key: key.into_owned(), version, value: None, exists: version > 0 });
+    ApiError::with_conflicts(report, Vec::from_iter(conflict))
 }
 
 /// Converts a collection's error to the error that clients get.

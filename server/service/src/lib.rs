@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod collections;
 mod convert;
 pub mod discovery;
+pub mod documents;
 pub mod drain;
 mod durability;
 pub mod error;
@@ -23,6 +24,7 @@ mod local_keys;
 mod member_reports;
 mod memory;
 mod metrics;
+mod page_merge;
 pub mod plain_keys;
 mod probe_key;
 pub mod readiness;
@@ -55,6 +57,7 @@ pub struct Api {
     administration: Arc<Administration>,
     /// The collections that have reached their quotas, for `status`.
     full_quotas: Arc<memory::FullQuotas>,
+    shared_reads: Arc<documents::SharedReads>,
 }
 
 /// The state of the administrative calls.
@@ -88,6 +91,7 @@ impl Api {
             info,
             administration: Arc::default(),
             full_quotas: Arc::default(),
+            shared_reads: Arc::default(),
         }
     }
 
@@ -124,6 +128,7 @@ impl Api {
             catalog: Arc::clone(&self.catalog),
             ring_collection: Arc::clone(&self.ring_collection),
             full_quotas: Arc::clone(&self.full_quotas),
+            shared_reads: Arc::clone(&self.shared_reads),
         }
     }
 

@@ -66,6 +66,16 @@ pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo
             list_text(&addresses)
         )));
     }
+    let lacking = members
+        .iter()
+        .filter(|m| can_take_data(m) && m.info.leadership.as_ref().is_some_and(|l| l.lacks_index));
+    let addresses: Vec<String> = lacking.map(|m| m.info.node.addr.to_string()).collect();
+    if !addresses.is_empty() {
+        out.push(Line::warning(format!(
+            "an index does not fit into memory at {}, so finds scan there: remove an index ('kvnode index list'), {MEMORY_FIX}",
+            list_text(&addresses)
+        )));
+    }
     if s.writes_refused > 0 {
         let writes = if s.writes_refused == 1 { "write was" } else { "writes were" };
         let (lack, fix) = match s.durability.members_durable {

@@ -9,22 +9,20 @@
 //!
 //! Source: `docs/design/protocol.md`, "Listing plain keys".
 
-mod merge;
-
 use crate::Api;
 use crate::collections::Stale;
 use crate::error::{closed, explain, failure, unexpected};
+use crate::page_merge::PageMerge;
 use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use merge::PageMerge;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
 use messages::stale::{StaleTarget, Staleness};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use ring::PartitionId;
-use runtime::budget::Work;
+use runtime::budget::{Slot, Work};
 use store::collection::PageBudget;
 use store::{Key, Value};
 use tokio::time::Instant;
@@ -33,14 +31,12 @@ use tokio::time::Instant;
 const PAGE_KEYS_DEFAULT: usize = 1000;
 const PAGE_KEYS_MAX: usize = 10_000;
 /// The size at which a page ends, and at which a partition's part of it does.
-const PAGE_BYTES_MAX: usize = 1 << 20;
-const PARTITION_BYTES_MAX: u64 = 8 << 10;
-/// A partition is asked for twice its share of a page and this many more keys, so that it rarely ends the page early.
-const SPARE_KEYS: usize = 8;
+pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PARTITION_BYTES_MAX: u64 = 8 << 10;
 /// How many partitions a page reads at once.
-const READS_MAX: usize = 256;
+pub(crate) const READS_MAX: usize = 256;
 /// How many locked keys of a page are read at once. Each read returns a value.
-const LOCKED_READS_MAX: usize = 8;
+pub(crate) const LOCKED_READS_MAX: usize = 8;
 
 /// The time that a key has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,13 +96,18 @@ pub struct PlainKeyPage {
     pub partitions_missing: u32,
 }
 
+/// The keys in a page for which a client has set this limit. 0 is the default.
+pub(crate) fn page_keys(limit: usize) -> usize {
+    if limit == 0 { PAGE_KEYS_DEFAULT } else { limit.min(PAGE_KEYS_MAX) }
+}
+
 /// The higher of two ages. An unknown age exceeds every other.
 fn older(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     Some(a?.max(b?))
 }
 
 /// The error for a listing that a partition has failed.
-fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
+pub(crate) fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
     let (code, message, cause, fix) = if let Failure::Unavailable { waited } = f {
         let waited = errors::duration_text(*waited);
         (
@@ -159,24 +160,12 @@ impl Api {
         limit: usize,
         staleness: Option<Staleness>,
     ) -> Result<Stale<PlainKeyPage>, ApiError> {
-        let mut prefixes = self.handle.caller().readable_prefixes(prefix);
-        if prefixes.is_empty() {
-            self.handle.caller().authorize(Permission::Read(prefix.as_bytes()))?;
-        }
+        let mut prefixes = self.readable_prefixes(prefix)?;
         prefixes.retain(|prefix| {
             after.is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
         });
-        let limit = if limit == 0 { PAGE_KEYS_DEFAULT } else { limit.min(PAGE_KEYS_MAX) };
-        let node = self.on_behalf_of(Caller::default());
-        let partitions = node.node_status().await?.partitions;
-        self.account().charge_to_plain_keys();
-        let began = Instant::now();
-        let _slot = match self.account().enter(Work::Listing, staleness.is_some()).await {
-            Err(_) if staleness.is_none() && node.node_status().await?.partitions_without_quorum > 0 => {
-                return Err(listing_failure(&Failure::Unavailable { waited: began.elapsed() }, prefix));
-            }
-            slot => slot?,
-        };
+        let limit = page_keys(limit);
+        let (_slot, partitions) = self.begin_listing(prefix, staleness.is_some()).await?;
 
         let (mut page, mut age, mut bytes) = (PlainKeyPage::default(), Some(Duration::ZERO), 0);
         let mut after = after.map(|after| Key::new(after.as_bytes()));
@@ -204,17 +193,44 @@ impl Api {
         Ok(Stale { value: page, age })
     }
 
+    /// The prefixes under `prefix` that the caller may read, in order. It is an error if there is none.
+    pub(crate) fn readable_prefixes(&self, prefix: &str) -> Result<Vec<String>, ApiError> {
+        let prefixes = self.handle.caller().readable_prefixes(prefix);
+        if prefixes.is_empty() {
+            self.handle.caller().authorize(Permission::Read(prefix.as_bytes()))?;
+        }
+        Ok(prefixes)
+    }
+
+    /// Waits for the slot in which all partitions may be read. Returns it with their number.
+    pub(crate) async fn begin_listing(
+        &self,
+        prefix: &str,
+        is_stale: bool,
+    ) -> Result<(Slot, usize), ApiError> {
+        let node = self.on_behalf_of(Caller::default());
+        let partitions = node.node_status().await?.partitions;
+        self.account().charge_to_plain_keys();
+        let began = Instant::now();
+        match self.account().enter(Work::Listing, is_stale).await {
+            Err(_) if !is_stale && node.node_status().await?.partitions_without_quorum > 0 => {
+                Err(listing_failure(&Failure::Unavailable { waited: began.elapsed() }, prefix))
+            }
+            slot => Ok((slot?, partitions)),
+        }
+    }
+
     /// The first keys of all partitions, and the number of partitions that a stale read could not reach.
     async fn merge_partitions(
         &self,
-        mut merge: PageMerge,
+        mut merge: PageMerge<KeyInfo>,
         partitions: usize,
         prefix: &str,
         after: Option<&Key>,
         staleness: Option<Staleness>,
     ) -> Result<(Stale<KeyPage>, u32), ApiError> {
-        let keys_max = (2 * merge.keys_max() / partitions.max(1) + SPARE_KEYS).min(merge.keys_max());
-        let budget = PageBudget { keys_max: ring::to_u64(keys_max), bytes_max: PARTITION_BYTES_MAX };
+        let budget =
+            PageBudget { keys_max: merge.keys_per_partition(partitions), bytes_max: PARTITION_BYTES_MAX };
         let (prefix_key, count) = (Key::new(prefix.as_bytes()), crate::convert::to_u32(partitions));
         let read = |partition| {
             let (partition, prefix, after) = (PartitionId(partition), prefix_key.clone(), after.cloned());
@@ -226,7 +242,12 @@ impl Api {
             match read? {
                 Ok(read) => {
                     age = older(age, read.age);
-                    merge.add(read.value);
+                    let KeyPage { keys, has_more } = read.value;
+                    let end = keys
+                        .last()
+                        .filter(|_| has_more)
+                        .map(|last| Key::new(&[last.key.as_bytes(), b"\0"].concat()));
+                    merge.add(keys.into_iter().map(|info| (info.key.clone(), info.size_bytes(), info)), end);
                 }
                 // A limit on the age is a promise about every key, which a missing partition would break.
                 Err(Failure::Unavailable { .. })
@@ -237,7 +258,8 @@ impl Api {
                 Err(f) => return Err(listing_failure(&f, prefix)),
             }
         }
-        Ok((Stale { value: merge.finish(), age }, missing))
+        let (keys, next) = merge.finish();
+        Ok((Stale { value: KeyPage { keys, has_more: next.is_some() }, age }, missing))
     }
 
     /// Drops the keys that do not exist after all, and those that no client can name because they are not UTF-8.
@@ -274,7 +296,7 @@ impl Api {
     }
 
     /// Reads a key in the way that every release understands, which does not give its TTL.
-    async fn read_value(
+    pub(crate) async fn read_value(
         &self,
         key: &str,
         staleness: Option<Staleness>,

@@ -107,7 +107,9 @@ impl Transcoder {
         message: &mut Vec<u8>,
     ) -> Result<(), InvalidField> {
         let kind = field.kind();
-        let Some(nested) = kind.as_message().filter(|_| !field.is_map()) else {
+        let has_messages =
+            |entry: &MessageDescriptor| entry.map_entry_value_field().kind().as_message().is_some();
+        let Some(nested) = kind.as_message().filter(|nested| !field.is_map() || has_messages(nested)) else {
             return self.read_scalars(field, json, message);
         };
         let mut add = |json| {
@@ -118,7 +120,11 @@ impl Transcoder {
             encode_bytes(field.number(), &encoded, message);
             Ok(())
         };
-        if !field.is_list() {
+        if field.is_map() {
+            let Json::Object(members) = json else { return Err(InvalidField::new("expected an object")) };
+            let entry = |(key, value)| Json::from_iter([("key", Json::String(key)), ("value", value)]);
+            return members.into_iter().map(entry).try_for_each(add);
+        } else if !field.is_list() {
             return add(json);
         }
         let Json::Array(elements) = json else { return Err(InvalidField::new("expected a list")) };

@@ -33,6 +33,11 @@ fn filled(kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
     for field in kind.fields() {
         let one = match field.kind() {
             Kind::Message(nested) if depth == 0 || nested.full_name() == VALUE => continue,
+            Kind::Message(entry)
+                if field.is_map() && entry.map_entry_value_field().kind() != Kind::String =>
+            {
+                continue;
+            }
             Kind::Message(_) if field.is_map() => {
                 let entry = (prost_reflect::MapKey::String("\"k\"".into()), Field::String("v".into()));
                 message.set_field(&field, Field::Map([entry].into()));

@@ -119,7 +119,11 @@ impl Collections {
                 !self.handle.caller().may(Permission::ReadIn(collection, Scope::All))
             }
             Query::Renew(_) => !self.handle.caller().may(Permission::WriteIn(collection, Scope::All)),
-            Query::Page(..) | Query::Changes { .. } | Query::Leases | Query::Summary => false,
+            Query::Page(..)
+            | Query::Changes { .. }
+            | Query::Leases
+            | Query::Summary
+            | Query::Versions(..) => false,
         }
     }
 

@@ -21,11 +21,6 @@ pub struct WatchBatch {
     pub up_to: u64,
 }
 
-/// Whether the key existed before this event, but the event does not carry its previous value.
-fn lacks_previous(event: &KeyEvent) -> bool {
-    event.previous.is_none() && (event.current.value.is_none() || event.current.version > 1)
-}
-
 impl Collections {
     /// The first changes after a revision. If there are none, the leader waits a few seconds for one.
     pub(crate) async fn changes(
@@ -43,7 +38,7 @@ impl Collections {
             return Err(CollectionError::UnexpectedReply);
         };
         for revision in &mut revisions {
-            if include_previous && revision.events.iter().any(lacks_previous) {
+            if include_previous && revision.events.iter().any(KeyEvent::lacks_previous) {
                 self.fetch_previous(collection, revision).await?;
             }
         }
@@ -56,7 +51,7 @@ impl Collections {
         collection: &Key,
         revision: &mut RevisionEvents,
     ) -> Result<(), CollectionError> {
-        let events = revision.events.iter_mut().filter(|e| lacks_previous(e));
+        let events = revision.events.iter_mut().filter(|e| e.lacks_previous());
         let mut missing: BTreeMap<Key, &mut Option<CollectionItem>> =
             events.map(|e| (e.current.key.clone(), &mut e.previous)).collect();
         let mut bytes_left = self.size_limits().unlimited_bytes;

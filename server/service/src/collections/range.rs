@@ -192,7 +192,7 @@ fn without_ranges(txn: &Txn) -> Txn {
             ..RangeQuery::of(KeyRange::one(range.span.from.clone()))
         }),
         Op::Txn(nested) => Op::Txn(Box::new(without_ranges(nested))),
-        Op::Put(_) | Op::Delete { .. } => op.clone(),
+        Op::Put(_) | Op::Delete { .. } | Op::Update(_) => op.clone(),
     };
     Txn {
         compares: txn.compares.clone(),

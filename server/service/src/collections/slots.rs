@@ -17,7 +17,7 @@ const NARROW_KEYS_MAX: u64 = 16;
 
 /// Whether the reply to a query may be a page of many keys, which needs a slot of [`Work::Page`].
 pub fn needs_slot(query: &Query) -> bool {
-    let Query::Page(range, budget) = query else { return false };
+    let Query::Page(range, budget) = query else { return matches!(query, Query::Versions(..)) };
     range.span.until != RangeEnd::SingleKey
         && range.projection != Projection::Count
         && budget.keys_max > NARROW_KEYS_MAX

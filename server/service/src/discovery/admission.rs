@@ -71,6 +71,9 @@ fn growth_bytes(registry: &Registry, txn: &Txn) -> usize {
         Op::Put(Put { key, value: Some(value), .. }) if registry.grows_with(key, value) => {
             record_bytes(key, value)
         }
+        Op::Update(update) => {
+            update.key.as_bytes().len() + update.change.size_bytes() + update.change.amplification_bytes()
+        }
         Op::Txn(nested) => growth_bytes(registry, nested),
         Op::Put(_) | Op::Delete { .. } | Op::Range(_) => 0,
     };

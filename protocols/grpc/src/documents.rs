@@ -1,0 +1,214 @@
+//! `kvnode.v1.Documents`.
+
+use crate::collections::collection_key;
+use crate::encoded_stream::{self, Encoded};
+use crate::{GrpcApi, RpcResult};
+use core::convert::Infallible;
+use errors::Diagnostic;
+use messages::find::Found;
+use proto::client_api::{value_to_wire, wire_tree_bytes};
+use proto::collections::item_to_wire;
+use proto::error::ApiError;
+use proto::tokens::PageToken;
+use proto::v1;
+use proto::v1::documents_server::Documents;
+use runtime::budget::Class;
+use runtime::{offload, value_trees};
+use service::documents::{Find, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
+use service::error::closed;
+use service::plain_keys::milliseconds;
+use store::Key;
+use store::collection::CollectionItem;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, async_trait};
+
+/// A response of a watch ends at this size, unless it has one event. Most gRPC libraries accept 4 MiB.
+const RESPONSE_BYTES_MAX: usize = 3 << 20;
+
+fn malformed(message: &str, cause: &str, fix: &str) -> ApiError {
+    Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, fix).into()
+}
+
+fn count(limit: u32) -> usize {
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}
+
+fn document_to_wire(found: &Found) -> v1::Document {
+    let v1::Item { key, value, created, changed, puts, lease } = item_to_wire(&found.item);
+    let (value_bytes, ttl_milliseconds) = (found.value_bytes, found.ttl.map(milliseconds));
+    v1::Document { key, value, version: changed, value_bytes, ttl_milliseconds, created, puts, lease }
+}
+
+fn event_bytes((key, state): &KeyState) -> usize {
+    size_of::<v1::KeyEvent>()
+        + key.as_bytes().len()
+        + state.as_ref().map_or(0, |(value, _)| value.as_bytes().len())
+}
+
+fn batch_to_wire(batch: KeyWatchBatch) -> v1::WatchKeysResponse {
+    let event = |(key, state): &KeyState| v1::KeyEvent {
+        key: String::from_utf8_lossy(key.as_bytes()).into_owned(),
+        value: state.as_ref().map(|(value, _)| value_to_wire(value)),
+        version: state.as_ref().map_or(0, |(_, version)| *version),
+    };
+    v1::WatchKeysResponse {
+        events: batch.events.iter().map(event).collect(),
+        position: batch.position.unwrap_or_default().into(),
+        is_listing: batch.is_listing,
+        partitions_unreachable: u32::try_from(batch.unreachable).unwrap_or(u32::MAX),
+    }
+}
+
+#[async_trait]
+impl Documents for GrpcApi {
+    async fn find(&self, r: Request<v1::FindRequest>) -> RpcResult<v1::FindResponse> {
+        let r = r.into_inner();
+        let collection = (!r.collection.is_empty()).then(|| Key::new(r.collection.as_bytes()));
+        if collection.is_none() && r.revision > 0 {
+            let (message, cause) =
+                ("plain keys cannot be read at a revision", "only a collection keeps a history");
+            return Err(malformed(message, cause, "name a collection, or omit the revision").into());
+        }
+        let damaged = || {
+            malformed(
+                "the page is not valid",
+                "no find has returned it",
+                "pass the 'next_page' of the last response",
+            )
+        };
+        let page =
+            (!r.page.is_empty()).then(|| PageToken::decode(&r.page).ok_or_else(damaged)).transpose()?;
+        let find = Find {
+            filter: r.filter.map(|filter| self.compile_filter(collection.as_ref(), filter)).transpose()?,
+            collection,
+            prefix: r.prefix,
+            limit: count(r.limit),
+            include_values: !r.keys_only,
+            revision: page.as_ref().map_or(r.revision, |page| page.revision),
+            from: page.map(|page| page.from),
+        };
+        let result = self.0.find(&find).await?;
+        self.hold_trees(result.found.iter().map(|found| &found.item)).await?;
+        let next_page = result.next.map(|from| PageToken { revision: result.revision, from }.encode());
+        Ok(Response::new(v1::FindResponse {
+            documents: result.found.iter().map(document_to_wire).collect(),
+            next_page: next_page.unwrap_or_default().into(),
+            revision: result.revision,
+            plan: Some(result.plan),
+        }))
+    }
+
+    type WatchKeysStream = tokio_stream::Empty<Result<v1::WatchKeysResponse, Status>>;
+
+    async fn watch_keys(&self, r: Request<v1::WatchKeysRequest>) -> RpcResult<Self::WatchKeysStream> {
+        let r = r.into_inner();
+        let start = match (r.position.is_empty(), r.with_values) {
+            (true, false) => WatchStart::Now,
+            (true, true) => WatchStart::WithValues,
+            (false, false) => WatchStart::Position(&r.position),
+            (false, true) => {
+                let (message, cause) =
+                    ("the watch has two starts", "both 'position' and 'with_values' are set");
+                return Err(malformed(message, cause, "set only one of them").into());
+            }
+        };
+        self.account().charge_to_plain_keys();
+        let waiter = self.account().reserve_waiter(r.prefix.len()).map_err(ApiError::from)?;
+        let filter = r.filter.map(|filter| self.compile_filter(None, filter)).transpose()?;
+        let watcher = self.0.watch_keys(&r.prefix, filter, start).await?;
+        Ok(encoded_stream::spawn(self, waiter, |api, responses| async move {
+            let Err(end) = api.stream_keys(watcher, &responses).await;
+            end
+        }))
+    }
+
+    async fn history(&self, r: Request<v1::KeyHistoryRequest>) -> RpcResult<v1::KeyHistoryResponse> {
+        let r = r.into_inner();
+        let (name, key) = (collection_key(&r.collection)?, Key::new(r.key.as_bytes()));
+        let (page, revision) = self.key_history(&name, key, r.before, count(r.limit)).await?;
+        self.hold_trees(page.versions.iter()).await?;
+        let versions = page.versions.iter().map(item_to_wire).collect();
+        Ok(Response::new(v1::KeyHistoryResponse {
+            versions,
+            is_more: page.has_more,
+            revision,
+            compacted: page.compacted,
+        }))
+    }
+
+    async fn undo(&self, r: Request<v1::UndoRequest>) -> RpcResult<v1::UndoResponse> {
+        let r = r.into_inner();
+        Ok(Response::new(self.0.undo(&collection_key(&r.collection)?, r.revision, r.dry_run).await?))
+    }
+
+    async fn add_index(&self, r: Request<v1::AddIndexRequest>) -> RpcResult<v1::AddIndexResponse> {
+        let existed = self.set_index(&r.into_inner().index.unwrap_or_default(), true).await?;
+        Ok(Response::new(v1::AddIndexResponse { existed }))
+    }
+
+    async fn remove_index(&self, r: Request<v1::RemoveIndexRequest>) -> RpcResult<v1::RemoveIndexResponse> {
+        let existed = self.set_index(&r.into_inner().index.unwrap_or_default(), false).await?;
+        Ok(Response::new(v1::RemoveIndexResponse { existed }))
+    }
+
+    async fn list_indexes(&self, _: Request<v1::ListIndexesRequest>) -> RpcResult<v1::ListIndexesResponse> {
+        Ok(Response::new(v1::ListIndexesResponse { indexes: self.0.list_indexes().await? }))
+    }
+}
+
+impl GrpcApi {
+    /// Takes the memory and the thread for converting these items.
+    async fn hold_trees<'a>(
+        &self,
+        items: impl Iterator<Item = &'a CollectionItem> + Send,
+    ) -> Result<(), ApiError> {
+        let bytes = value_trees::items_tree_bytes(items);
+        self.account().hold(Class::Responses, bytes)?;
+        offload::charge(bytes).await;
+        Ok(())
+    }
+
+    /// Sends the batches of a watch until it fails.
+    async fn stream_keys(
+        &self,
+        mut watcher: KeyWatcher,
+        responses: &mpsc::Sender<Result<Encoded, Status>>,
+    ) -> Result<Infallible, ApiError> {
+        let mut batch = watcher.first();
+        loop {
+            let mut bytes: usize = batch.events.iter().map(event_bytes).sum();
+            // A page of the listing is smaller than this, so these are changes.
+            while bytes > RESPONSE_BYTES_MAX && batch.events.len() > 1 {
+                let events = Vec::from_iter(batch.events.pop());
+                bytes -= events.iter().map(event_bytes).sum::<usize>();
+                self.send_batch(KeyWatchBatch { events, position: None, ..batch }, responses).await?;
+            }
+            self.send_batch(batch, responses).await?;
+            batch = watcher.next().await?;
+        }
+    }
+
+    async fn send_batch(
+        &self,
+        batch: KeyWatchBatch,
+        responses: &mpsc::Sender<Result<Encoded, Status>>,
+    ) -> Result<(), ApiError> {
+        let place =
+            responses.reserve().await.map_err(|_| closed(runtime::handle::HandleError::NotSubmitted))?;
+        let bytes = batch.events.iter().map(event_bytes).sum();
+        let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
+        let tree_bytes = |batch: &KeyWatchBatch| {
+            batch.events.iter().flat_map(|(_, state)| state).map(|(value, _)| wire_tree_bytes(value)).sum()
+        };
+        place.send(Ok(encoded_stream::encode(
+            self.account(),
+            grant,
+            bytes,
+            batch,
+            tree_bytes,
+            batch_to_wire,
+        )
+        .await?));
+        Ok(())
+    }
+}

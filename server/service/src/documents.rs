@@ -1,0 +1,37 @@
+//! The verbs that both key spaces share: find, watch and indexes, with the history and the undo of a collection.
+//!
+//! Source: `docs/design/documents.md`.
+
+mod document_filter;
+mod find;
+mod history;
+mod indexes;
+mod key_watch;
+mod shared_reads;
+mod undo;
+
+pub use document_filter::DocumentFilter;
+pub use find::{Find, FindResult};
+pub use key_watch::{KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
+pub(crate) use shared_reads::SharedReads;
+
+use crate::Api;
+use errors::Diagnostic;
+use messages::Failure;
+use proto::error::ApiError;
+use store::Key;
+
+impl Api {
+    /// Whether a collection holds Consul's keys, whose other records have a NUL character in their names.
+    fn is_consul_collection(&self, collection: &Key) -> bool {
+        collection.as_bytes() == self.info().settings.consul_collection.as_bytes()
+    }
+}
+
+/// The error for a call that some member is too old for, if that is the failure.
+fn too_new(failure: &Failure) -> Option<ApiError> {
+    let (message, cause) =
+        ("the ring does not support this yet", "some of its members run a release before 0.5");
+    let report = || Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes").into();
+    (*failure == Failure::UpgradeNotFinished).then(report)
+}

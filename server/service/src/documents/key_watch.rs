@@ -1,0 +1,314 @@
+//! A watch of plain keys: it asks the core which keys have changed, and reads them.
+//!
+//! Invariants:
+//! 1. A position is handed out only after the keys that changed up to it have been read.
+//! 2. The reads of one key never overlap, and each is linearizable. So no key goes back in time, not even behind the listing.
+//! 3. A partition that cannot be read keeps its position, and does not end the watch for the others.
+
+use super::shared_reads::{Change, SharedRead};
+use super::{DocumentFilter, Find, too_new};
+use crate::Api;
+use crate::error::{closed, failure, unexpected};
+use core::time::Duration;
+use errors::Diagnostic;
+use futures_util::future::join_all;
+use messages::key_watch::{KeyChanges, KeyWatch, WatchPosition};
+use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
+use proto::tokens::{decode_position, encode_position};
+use ring::PartitionId;
+use runtime::budget::{Class, Grant};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use store::{Key, Value};
+use tokio::time::{Instant, sleep};
+
+/// The most keys that are read at once. The number starts low, and grows while the values are small.
+const READS_MAX: usize = 256;
+const READS_FIRST: usize = 4;
+/// The size of a batch at which it stops growing.
+const BATCH_BYTES: usize = 512 << 10;
+/// A position is large, so a busy watch sends it only this often.
+const POSITION_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a watcher pauses while its node is busy or short of memory, and how often before it ends.
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+const BUSY_PAUSES_MAX: u32 = 100;
+
+/// Where a watch starts.
+#[derive(Clone, Copy, Debug)]
+pub enum WatchStart<'a> {
+    /// At the current position.
+    Now,
+    /// There, after it has delivered the current values.
+    WithValues,
+    /// At the position in this token.
+    Position(&'a [u8]),
+}
+
+/// A key, with its value and version unless it is gone.
+pub type KeyState = (Key, Option<(Value, u64)>);
+
+/// What a watcher gets at once.
+#[derive(Debug, Default)]
+pub struct KeyWatchBatch {
+    /// The new states of some keys.
+    pub events: Vec<KeyState>,
+    /// The token from which the watch can resume after these events.
+    pub position: Option<Vec<u8>>,
+    /// Whether more of the initial values follow.
+    pub is_listing: bool,
+    /// The number of partitions whose changes are delayed.
+    pub unreachable: usize,
+}
+
+/// A watch of plain keys.
+#[derive(Debug)]
+pub struct KeyWatcher {
+    api: Api,
+    /// The watched keys, and how far they have been listed.
+    find: Find,
+    is_listing: bool,
+    /// The prefixes that the caller could read when the watch began.
+    prefixes: Arc<[Key]>,
+    /// Everything up to here has been delivered.
+    position: WatchPosition,
+    /// The changes that have yet to be read, and the position after them.
+    unread: VecDeque<(PartitionId, Change)>,
+    next_position: Option<WatchPosition>,
+    unreachable: BTreeSet<PartitionId>,
+    reads_max: usize,
+    last_read_at: Instant,
+    /// When the client last got a position, and whether that has moved since.
+    position_sent_at: Option<Instant>,
+    is_position_new: bool,
+    busy_pauses: u32,
+    /// The memory of the last batch, which its client may take long to read.
+    delivered_reads: Vec<Arc<SharedRead>>,
+    delivered_page: Option<Grant>,
+    memory: Grant,
+}
+
+fn position_lost(cause: &str) -> ApiError {
+    let fix = "list the keys again, and watch from there: 'kvnode watch PREFIX --initial'";
+    Diagnostic::new(
+        errors::REVISION_COMPACTED,
+        "the watch has missed changes, and cannot continue",
+        cause,
+        fix,
+    )
+    .into()
+}
+
+fn is_busy(error: &ApiError) -> bool {
+    let busy = [
+        errors::NODE_BUSY,
+        errors::REQUEST_MEMORY_EXHAUSTED,
+        errors::RESPONSE_MEMORY_EXHAUSTED,
+        errors::KEY_LOCKED,
+    ];
+    busy.contains(&error.diagnostic().code)
+}
+
+impl Api {
+    /// Starts to watch the plain keys with a prefix that the caller may read. Every write made after this returns is reported.
+    pub async fn watch_keys(
+        &self,
+        prefix: &str,
+        filter: Option<DocumentFilter>,
+        start: WatchStart<'_>,
+    ) -> Result<KeyWatcher, ApiError> {
+        let prefixes = self.watched_prefixes(prefix)?;
+        let position = if let WatchStart::Position(token) = start {
+            let cause = "its position is damaged, or was made for another prefix or with other permissions";
+            decode_position(token, &prefixes).ok_or_else(|| position_lost(cause))?
+        } else {
+            self.poll_keys(&KeyWatch { prefixes: Arc::clone(&prefixes), position: None }).await?.position
+        };
+        let mut watcher = KeyWatcher {
+            api: self.clone(),
+            find: Find {
+                prefix: prefix.to_owned(),
+                filter,
+                limit: usize::MAX,
+                include_values: true,
+                ..Find::default()
+            },
+            is_listing: matches!(start, WatchStart::WithValues),
+            prefixes,
+            position,
+            unread: VecDeque::new(),
+            next_position: None,
+            unreachable: BTreeSet::new(),
+            reads_max: READS_FIRST,
+            last_read_at: Instant::now(),
+            position_sent_at: None,
+            is_position_new: true,
+            busy_pauses: 0,
+            delivered_reads: Vec::new(),
+            delivered_page: None,
+            memory: self.account().grant(Class::Events),
+        };
+        watcher.memory.resize(watcher.size_bytes())?;
+        Ok(watcher)
+    }
+
+    fn watched_prefixes(&self, prefix: &str) -> Result<Arc<[Key]>, ApiError> {
+        Ok(self.readable_prefixes(prefix)?.iter().map(|prefix| Key::new(prefix.as_bytes())).collect())
+    }
+
+    async fn poll_keys(&self, watch: &KeyWatch) -> Result<KeyChanges, ApiError> {
+        let reply = self.handle.request(Request::WatchKeys(Box::new(watch.clone()))).await.map_err(closed)?;
+        if let Reply::KeyChanges(changes) = reply {
+            Ok(*changes)
+        } else if reply == Reply::PositionLost {
+            Err(position_lost(
+                "its position is older than what the replicas remember, or the ring was recreated, restored or salvaged",
+            ))
+        } else if let Reply::Failed(f) = reply {
+            Err(too_new(&f).unwrap_or_else(|| failure(&f, "")))
+        } else {
+            Err(unexpected(&reply))
+        }
+    }
+}
+
+impl KeyWatcher {
+    /// Its positions, of which the core has a copy while it waits, and its unread changes.
+    fn size_bytes(&self) -> usize {
+        3 * size_of_val(&self.position.indexes[..])
+            + self.unread.capacity() * size_of::<(PartitionId, Change)>()
+    }
+
+    /// The batch that tells a client that the watch has started.
+    pub fn first(&mut self) -> KeyWatchBatch {
+        self.batch(Vec::new())
+    }
+
+    /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
+    pub async fn next(&mut self) -> Result<KeyWatchBatch, ApiError> {
+        (self.delivered_reads, self.delivered_page) = (Vec::new(), None);
+        if self.api.watched_prefixes(&self.find.prefix)? != self.prefixes {
+            return Err(position_lost("the user's permissions for its keys have changed"));
+        }
+        let events = match if self.is_listing { self.list().await } else { self.follow().await } {
+            Err(error) if is_busy(&error) && self.busy_pauses < BUSY_PAUSES_MAX => {
+                self.busy_pauses += 1;
+                sleep(BUSY_PAUSE).await;
+                return Ok(self.batch(Vec::new()));
+            }
+            events => events?,
+        };
+        self.busy_pauses = 0;
+        Ok(self.batch(events))
+    }
+
+    fn batch(&mut self, events: Vec<KeyState>) -> KeyWatchBatch {
+        let is_due = self.position_sent_at.is_none_or(|at| at.elapsed() >= POSITION_INTERVAL);
+        let position = (!self.is_listing && self.is_position_new && is_due).then(|| {
+            (self.position_sent_at, self.is_position_new) = (Some(Instant::now()), false);
+            encode_position(&self.position, &self.prefixes)
+        });
+        KeyWatchBatch { events, position, is_listing: self.is_listing, unreachable: self.unreachable.len() }
+    }
+
+    async fn list(&mut self) -> Result<Vec<KeyState>, ApiError> {
+        let page = self.api.find(&self.find).await?;
+        (self.is_listing, self.find.from, self.last_read_at) =
+            (page.next.is_some(), page.next, Instant::now());
+        self.delivered_page = Some(page.memory);
+        let items = page.found.into_iter().map(|found| found.item);
+        Ok(items.map(|item| (item.key, item.value.zip(Some(item.mod_revision)))).collect())
+    }
+
+    async fn follow(&mut self) -> Result<Vec<KeyState>, ApiError> {
+        if self.next_position.is_none() {
+            self.wait_for_changes().await?;
+        }
+        let events = self.read_changed().await?;
+        if let Some(position) = self.next_position.take_if(|_| self.unread.is_empty()) {
+            self.is_position_new |= position != self.position;
+            (self.position, self.unread) = (position, VecDeque::new());
+            self.memory.force(self.size_bytes());
+        }
+        Ok(events)
+    }
+
+    async fn wait_for_changes(&mut self) -> Result<(), ApiError> {
+        let watch = KeyWatch { prefixes: Arc::clone(&self.prefixes), position: Some(self.position.clone()) };
+        if self.unreachable.len() * 2 > self.position.indexes.len() {
+            // The client has been told. This node is probably cut off, and another would serve it better.
+            return Err(failure(
+                &Failure::Unavailable { waited: self.api.info().settings.core.operation_deadline },
+                "",
+            ));
+        }
+        let changes = self.api.poll_keys(&watch).await?;
+        let named = changes.of(&watch).filter(|(_, (_, key))| str::from_utf8(key.as_bytes()).is_ok());
+        self.unread = named.map(|(partition, change)| (partition, change.clone())).collect();
+        if let Err(refused) = self.memory.resize(self.size_bytes()) {
+            self.unread = VecDeque::new();
+            return Err(refused.into());
+        }
+        self.unreachable = changes.unreachable.iter().copied().collect();
+        self.next_position = Some(changes.position);
+        Ok(())
+    }
+
+    /// Reads the first of the changed keys.
+    async fn read_changed(&mut self) -> Result<Vec<KeyState>, ApiError> {
+        let (api, not_before) = (&self.api, self.last_read_at);
+        let read = async |(_, change): &(PartitionId, Change)| {
+            let (shared, key) =
+                (api.shared_reads.join(change, not_before), String::from_utf8_lossy(change.1.as_bytes()));
+            let read = async || {
+                let state = api.read_value(&key, None).await?.value.map(|e| (e.value, e.version));
+                let bytes = key.len() + state.as_ref().map_or(0, |(value, _)| value.as_bytes().len());
+                Ok::<_, ApiError>((state, api.account().force(Class::Events, bytes)))
+            };
+            let state = shared.state.get_or_try_init(read).await?.0.clone();
+            Ok::<_, ApiError>((state, shared))
+        };
+        let states = join_all(self.unread.iter().take(self.reads_max).map(read).collect::<Vec<_>>()).await;
+        self.last_read_at = Instant::now();
+        let (mut events, mut bytes, mut busy) = (Vec::new(), 0, None);
+        for (state, (partition, change)) in states
+            .into_iter()
+            .zip(self.unread.drain(..self.reads_max.min(self.unread.len())).collect::<Vec<_>>())
+        {
+            match state {
+                Ok((mut state, read)) => {
+                    self.delivered_reads.push(read);
+                    bytes += state.as_ref().map_or(0, |(value, _)| value.as_bytes().len());
+                    if let (Some(filter), Some((value, _))) = (&self.find.filter, &state)
+                        && !filter.matches(self.api.account(), &change.1, value).await?
+                    {
+                        state = None;
+                    }
+                    events.push((change.1, state));
+                }
+                Err(error) if error.diagnostic().code == errors::NO_QUORUM => self.postpone(partition),
+                Err(error) if is_busy(&error) => {
+                    self.unread.push_back((partition, change));
+                    busy = Some(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.reads_max = match bytes {
+            _ if busy.is_some() => 1,
+            ..BATCH_BYTES if events.len() == self.reads_max => (self.reads_max * 2).min(READS_MAX),
+            ..BATCH_BYTES => self.reads_max,
+            _ => (self.reads_max * BATCH_BYTES / bytes).max(1),
+        };
+        busy.filter(|_| events.is_empty()).map_or(Ok(events), Err)
+    }
+
+    /// Leaves the changes of a partition without a quorum for a later poll.
+    fn postpone(&mut self, partition: PartitionId) {
+        self.unread.retain(|(other, _)| *other != partition);
+        self.unreachable.insert(partition);
+        if let Some(next) = &mut self.next_position {
+            next.indexes[partition.index()] = self.position.indexes[partition.index()];
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Merges the first keys of each partition into one page.
+//!
+//! Invariant: no partition has a key before the end of the page that the page lacks.
+
+use std::collections::BTreeMap;
+use store::Key;
+
+/// A page under construction. It never holds more than its limits and one partition's part.
+#[derive(Debug)]
+pub(crate) struct PageMerge<T> {
+    /// Each entry with its size.
+    entries: BTreeMap<Key, (usize, T)>,
+    bytes: usize,
+    keys_max: usize,
+    bytes_max: usize,
+    /// The keys from here on are not all known, so the page must end before it.
+    end: Option<Key>,
+}
+
+impl<T> PageMerge<T> {
+    /// A page of at most `keys_max` keys. Only a page of one key may exceed `bytes_max`.
+    pub(crate) fn new(keys_max: usize, bytes_max: usize) -> PageMerge<T> {
+        PageMerge { entries: BTreeMap::new(), bytes: 0, keys_max, bytes_max, end: None }
+    }
+
+    /// How many keys to ask each partition for: twice its share and a few more, so that it rarely ends the page early.
+    pub(crate) fn keys_per_partition(&self, partitions: usize) -> u64 {
+        ring::to_u64((2 * self.keys_max / partitions.max(1) + 8).min(self.keys_max))
+    }
+
+    /// The key before which the page ends, as far as that is known yet.
+    pub(crate) fn end(&self) -> Option<&Key> {
+        self.end.as_ref()
+    }
+
+    /// Adds the keys of one partition before `end`, each with its size.
+    pub(crate) fn add(&mut self, part: impl IntoIterator<Item = (Key, usize, T)>, end: Option<Key>) {
+        self.end = self.end.take().into_iter().chain(end).min();
+        for (key, bytes, entry) in part {
+            self.bytes += bytes;
+            self.entries.insert(key, (bytes, entry));
+        }
+        while self.is_too_long()
+            && let Some((dropped, (bytes, _))) = self.entries.pop_last()
+        {
+            self.bytes -= bytes;
+            self.end = self.end.take().into_iter().chain([dropped]).min();
+        }
+    }
+
+    fn is_too_long(&self) -> bool {
+        let is_past_end =
+            self.entries.keys().next_back().zip(self.end.as_ref()).is_some_and(|(last, end)| last >= end);
+        is_past_end
+            || self.entries.len() > self.keys_max
+            || self.entries.len() > 1 && self.bytes > self.bytes_max
+    }
+
+    /// The entries in order, and the key at which the next page starts.
+    pub(crate) fn finish(self) -> (Vec<T>, Option<Key>) {
+        (self.entries.into_values().map(|(_, entry)| entry).collect(), self.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn merged<'a>(mut merge: PageMerge<&'a str>, parts: &[(&[&'a str], Option<&str>)]) -> String {
+        let key = |text: &str| Key::new(text.as_bytes());
+        for (keys, end) in parts {
+            merge.add(keys.iter().map(|text| (key(text), text.len(), *text)), end.map(key));
+        }
+        let (keys, next) = merge.finish();
+        format!("{} {next:?}", keys.concat())
+    }
+
+    #[test]
+    fn a_page_ends_where_a_partition_with_more_keys_does() {
+        let parts: [(&[&str], _); 3] = [(&["b", "e"], None), (&["a", "c"], Some("d")), (&["d"], None)];
+        assert_eq!(merged(PageMerge::new(9, 1000), &parts), r#"abc Some("d")"#);
+    }
+
+    #[test]
+    fn a_page_has_more_only_if_a_key_was_left_out() {
+        let parts: [(&[&str], _); 3] = [(&["b", "d"], None), (&[], None), (&["a", "c"], None)];
+        assert_eq!(merged(PageMerge::new(4, 1000), &parts), "abcd None");
+        assert_eq!(merged(PageMerge::new(3, 1000), &parts), r#"abc Some("d")"#);
+        assert_eq!(merged(PageMerge::new(4, 0), &parts), r#"a Some("b")"#);
+    }
+
+    #[test]
+    fn a_short_key_does_not_pass_a_long_one_that_did_not_fit() {
+        let parts: [(&[&str], _); 2] = [(&["a", "bbbb"], None), (&["c"], None)];
+        assert_eq!(merged(PageMerge::new(9, 4), &parts), r#"a Some("bbbb")"#);
+    }
+}
