@@ -1,12 +1,14 @@
 //! Collections: ordered keys with leases and an MVCC history.
 
 mod edit;
+mod history;
 mod lease;
 mod lock;
 mod range;
 mod watch;
 
 pub use edit::{Compare, Edit, Edited, Outcome};
+pub use history::History;
 pub use lease::Lease;
 pub use lock::{Leadership, Lock};
 pub use range::{Item, Page, Range, Span};
@@ -15,10 +17,11 @@ pub use watch::{Event, Revision, Watch};
 use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
+use crate::find::{Filter, optional_value};
 use crate::hedge::Retry;
 use crate::pool::Node;
 use crate::stale::{self, Stale};
-use crate::{Client, Value};
+use crate::{Client, Patch, Value};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use std::sync::Arc;
@@ -68,7 +71,7 @@ macro_rules! call {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Collection {
-    client: Client,
+    pub(crate) client: Client,
     name: Arc<str>,
     /// If set, idempotent calls are hedged after this delay.
     hedge_delay: Option<Duration>,
@@ -120,6 +123,31 @@ impl Collection {
     /// Writes a key, detaching it from any lease, and returns the new revision.
     pub async fn put(&self, key: &str, value: &Value) -> Result<u64, Error> {
         Ok(self.edit(Edit::new().put(key, value)).await?.revision)
+    }
+
+    /// Like [`Client::patch`]. The key keeps its lease. Returns the revision that last modified it.
+    pub async fn patch(&self, key: &str, patch: &Patch) -> Result<u64, Error> {
+        Ok(self.update(Edit::new().patch(key, patch)).await?.0)
+    }
+
+    /// Like [`Client::add_on_number`]. The key keeps its lease. Returns the revision that last modified it, and the sum.
+    pub async fn add_on_number(&self, key: &str, by: &Value) -> Result<(u64, Option<Value>), Error> {
+        self.update(Edit::new().add_on_number(key, by)).await
+    }
+
+    /// Like [`Client::add_del_on_list`]. The key keeps its lease. Returns the revision that last modified it.
+    pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<u64, Error> {
+        Ok(self.update(Edit::new().add_del_on_list(key, add, remove)).await?.0)
+    }
+
+    async fn update(&self, edit: Edit) -> Result<(u64, Option<Value>), Error> {
+        let request = v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
+        let (mut answer, node) = call!(self, false, edit, request)?;
+        let Some(v1::edit_result::Kind::Put(done)) = answer.results.pop().and_then(|result| result.kind)
+        else {
+            return Err(Error::malformed_response(&node.address, "an update without a result"));
+        };
+        Ok((done.changed, optional_value(done.sum, &node.address)?))
     }
 
     /// Deletes the keys in `span` and returns how many existed.
@@ -209,7 +237,17 @@ impl Collection {
     /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch is
     /// established when this returns.
     pub async fn watch(&self, span: Span, from: Option<u64>) -> Result<Watch, Error> {
-        Watch::begin(self.clone(), span, from).await
+        Watch::begin(self.clone(), span, from, None).await
+    }
+
+    /// Like [`Collection::watch`], for the documents that match. One that stops matching is reported as deleted.
+    pub async fn watch_matching(
+        &self,
+        span: Span,
+        from: Option<u64>,
+        filter: Filter,
+    ) -> Result<Watch, Error> {
+        Watch::begin(self.clone(), span, from, Some(filter)).await
     }
 
     /// Grants a lease that is renewed until it is dropped. Its keys are deleted immediately when it is dropped,

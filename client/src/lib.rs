@@ -31,13 +31,16 @@ mod collection_admin;
 mod connector;
 mod endpoints;
 mod error;
+mod find;
 mod hedge;
+mod key_watch;
 mod link;
 mod plain_keys;
 mod pool;
 mod raw;
 mod route;
 mod stale;
+mod stream;
 mod transaction;
 mod users;
 
@@ -46,10 +49,12 @@ pub use batch::{Answer, Operation};
 #[doc(hidden)]
 pub use channel::Channel;
 pub use collection::{
-    Collection, Compare, Edit, Edited, Event, Item, Leadership, Lease, Lock, Outcome as EditOutcome, Page,
-    Range, Revision, Span, Summary, Watch,
+    Collection, Compare, Edit, Edited, Event, History, Item, Leadership, Lease, Lock, Outcome as EditOutcome,
+    Page, Range, Revision, Span, Summary, Watch,
 };
 pub use error::{Detail, Error, Outcome};
+pub use find::{Document, Filter, Find, FindPage};
+pub use key_watch::{KeyChanges, KeyWatch, Mirror, Start};
 pub use plain_keys::{Description, KeyPage, ListedKey, Ttl};
 pub use proto::v1;
 pub use stale::Stale;

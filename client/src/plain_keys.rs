@@ -25,7 +25,7 @@ pub enum Ttl {
 }
 
 impl Ttl {
-    fn of(milliseconds: Option<u64>) -> Ttl {
+    pub(crate) fn of(milliseconds: Option<u64>) -> Ttl {
         milliseconds.map_or(Ttl::Never, |ms| Ttl::Remaining(Duration::from_millis(ms)))
     }
 }

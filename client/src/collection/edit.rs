@@ -1,13 +1,14 @@
 //! Atomic, conditional changes to several keys of a collection.
 
 use super::range::{Item, Page, Range, Span};
-use crate::Value;
 use crate::error::Error;
+use crate::{Patch, Value};
 use proto::client_api::value_to_wire;
 use proto::v1;
 use proto::v1::compare::{Relation, Target};
 use proto::v1::edit_operation::Kind;
 use proto::v1::edit_result::Kind as Done;
+use proto::v1::update_item::Kind as Update;
 
 /// A condition on a key.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,6 +93,27 @@ impl Edit {
         self.and(Kind::Put(v1::PutItem { key, value, lease, ..Default::default() }))
     }
 
+    fn update(self, key: &str, update: Update) -> Edit {
+        self.and(Kind::Update(v1::UpdateItem { key: key.to_owned(), kind: Some(update) }))
+    }
+
+    /// Changes a part of a document. If the patch fails, the whole edit does. The key keeps its lease.
+    pub fn patch(self, key: &str, patch: &Patch) -> Edit {
+        let kind = if matches!(patch, Patch::Merge(_)) { Update::MergePatch } else { Update::JsonPatch };
+        self.update(key, kind(value_to_wire(patch.value())))
+    }
+
+    /// Adds an integer or a double to a number; a missing key counts as zero. A later [`Edit::read`] gives the sum.
+    pub fn add_on_number(self, key: &str, by: &Value) -> Edit {
+        self.update(key, Update::Add(value_to_wire(by)))
+    }
+
+    /// Prepends `add` to a list, then removes the first occurrence of each of `remove`; a missing key counts as the empty list.
+    pub fn add_del_on_list(self, key: &str, add: &[Value], remove: &[Value]) -> Edit {
+        let [add, remove] = [add, remove].map(|values| values.iter().map(value_to_wire).collect());
+        self.update(key, Update::List(v1::ListChange { add, remove }))
+    }
+
     /// Deletes keys.
     pub fn delete(self, span: Span) -> Edit {
         self.and(Kind::Delete(v1::DeleteItems { span: Some(span.0), shows_before: false }))
@@ -122,7 +144,7 @@ pub struct Edited {
 /// The result of one operation of an [`Edit`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// A key was written.
+    /// A key was written or updated.
     Put,
     /// The number of keys that were deleted.
     Deleted(u64),

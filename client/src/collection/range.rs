@@ -2,7 +2,7 @@
 
 use crate::Value;
 use crate::error::Error;
-use proto::client_api::value_from_wire;
+use crate::find::optional_value;
 use proto::v1;
 use proto::v1::span::Kind;
 
@@ -94,9 +94,7 @@ pub struct Item {
 impl Item {
     pub(super) fn of(item: v1::Item, endpoint: &str) -> Result<Item, Error> {
         let v1::Item { key, value, created, changed, puts, lease } = item;
-        let value = value.map(|v| value_from_wire(Some(v))).transpose();
-        let value = value.map_err(|e| Error::malformed_response(endpoint, &e.to_string()))?;
-        Ok(Item { key, value, created, changed, puts, lease })
+        Ok(Item { key, value: optional_value(value, endpoint)?, created, changed, puts, lease })
     }
 
     pub(super) fn all(items: Vec<v1::Item>, endpoint: &str) -> Result<Vec<Item>, Error> {

@@ -9,26 +9,14 @@ use super::range::{Item, Span};
 use super::{Collection, CollectionsClient};
 use crate::attempts::Effect;
 use crate::channel::Channel;
-use crate::error::{Detail, Error, failed};
-use crate::link::timeout_moving;
-use crate::pool::Node;
-use crate::pool::probe::Probe;
+use crate::error::Error;
+use crate::find::Filter;
+use crate::stream::{HEDGE_DELAY, Stream};
 use proto::etcd::etcdserverpb as etcd;
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use ring::RingId;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
-use tonic::{Code, Status, Streaming};
-
-/// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The pause before reconnecting: a node that stops may close its port a moment after its watches.
-const PAUSE: Duration = Duration::from_millis(50);
-/// How long a node may take to open a stream before another one is tried too.
-const HEDGE_DELAY: Duration = Duration::from_millis(500);
+use tonic::{Code, Status};
 
 /// What one revision has changed in the span of a watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,43 +41,25 @@ pub struct Event {
 pub struct Watch {
     collection: Collection,
     span: Span,
+    filter: Option<Filter>,
     /// The first revision that has not been delivered.
     next: u64,
     /// A revision that the collection is known to have reached.
     reached: u64,
     /// The ring that these revisions belong to.
     ring: Option<RingId>,
-    stream: Option<Stream>,
-}
-
-/// A watch's stream at one node.
-#[derive(Debug)]
-struct Stream {
-    messages: Streaming<v1::WatchResponse>,
-    node: Arc<Node>,
-    last_message: Instant,
-    stalls: watch::Receiver<()>,
-    _probe: Option<Arc<Probe>>,
-}
-
-impl Stream {
-    /// The next message, or `None` if the stream has ended or the node has stalled. Cancel safe.
-    async fn next(&mut self) -> Result<Option<v1::WatchResponse>, Status> {
-        let deadline = || self.node.link().postpone(self.last_message, self.last_message + SILENCE_MAX);
-        let message = tokio::select! {
-            biased;
-            message = timeout_moving(deadline, self.messages.message()) => message.unwrap_or(Ok(None)),
-            _ = self.stalls.changed() => Ok(None),
-        };
-        self.last_message = Instant::now();
-        message
-    }
+    stream: Option<Stream<v1::WatchResponse>>,
 }
 
 impl Watch {
-    pub(super) async fn begin(collection: Collection, span: Span, from: Option<u64>) -> Result<Watch, Error> {
+    pub(super) async fn begin(
+        collection: Collection,
+        span: Span,
+        from: Option<u64>,
+        filter: Option<Filter>,
+    ) -> Result<Watch, Error> {
         let mut watch =
-            Watch { collection, span, next: from.unwrap_or(0), reached: 0, ring: None, stream: None };
+            Watch { collection, span, filter, next: from.unwrap_or(0), reached: 0, ring: None, stream: None };
         watch.connect().await?;
         Ok(watch)
     }
@@ -106,16 +76,21 @@ impl Watch {
             span: Some(self.span.0.clone()),
             from: self.next,
             shows_before: true,
+            filter: self.filter.clone().map(|filter| filter.0),
         };
         let call = |channel: Channel| {
             let request = request.clone();
             async move {
                 let mut service =
                     CollectionsClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+                let needs_filter = request.filter.is_some();
                 let mut messages = service.watch(request).await?.into_inner();
                 let Some(first) = messages.message().await? else {
                     return Err(Status::unavailable("the watch ended before it began"));
                 };
+                if needs_filter && !first.is_filtered {
+                    return Err(Status::unimplemented("this node runs a release that cannot filter a watch"));
+                }
                 let ring = match first.ring.parse() {
                     Ok(ring) => Some(ring),
                     Err(_) => ring_of_older_node(channel).await?,
@@ -147,8 +122,7 @@ impl Watch {
             return Err(history_gone(&node.address, cause));
         }
         (self.ring, self.reached, self.next) = (self.ring.or(ring), revision, self.next.max(revision + 1));
-        let (stalls, probe) = (node.stalls(), client.can_fail_over().then(|| node.probe()));
-        self.stream = Some(Stream { messages, node, last_message: Instant::now(), stalls, _probe: probe });
+        self.stream = Some(Stream::new(client, node, messages));
         Ok(())
     }
 
@@ -161,29 +135,13 @@ impl Watch {
     /// After [`Error::Unavailable`], [`Error::Unknown`] and [`Error::CannotConnect`], the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Revision, Error> {
         loop {
-            let Some(stream) = &mut self.stream else {
+            if self.stream.is_none() {
                 self.connect().await?;
+            }
+            let Some((message, node)) = Stream::next(&mut self.stream, &self.collection.client).await? else {
                 continue;
             };
-            let message = match stream.next().await {
-                Ok(Some(message)) => message,
-                ended => {
-                    let node = Arc::clone(&stream.node);
-                    self.stream = None;
-                    if let Err(failed) = ended.map_err(|status| failed(&status, &node.address, true))
-                        && !failed.is_safe_to_retry
-                        && !self.collection.client.may_have_new_token(&failed.error)
-                    {
-                        return Err(failed.error);
-                    }
-                    node.start_cooldown();
-                    sleep(PAUSE).await;
-                    continue;
-                }
-            };
-            stream.node.answered();
-            self.collection.client.0.endpoints.refresh_in_background();
-            let endpoint = &stream.node.address;
+            let endpoint = &node.address;
             let is_new = message.revision >= self.next;
             let event = |e: v1::Event| {
                 let item =
@@ -215,15 +173,7 @@ async fn ring_of_older_node(channel: Channel) -> Result<Option<RingId>, Status> 
     }
 }
 
-/// It has the code of a compacted revision, which callers already handle by reading the keys again.
 fn history_gone(endpoint: &str, cause: String) -> Error {
-    Error::Rejected(Box::new(Detail {
-        code: errors::REVISION_COMPACTED.code.into(),
-        message: "the watch cannot continue: the ring was recreated or has lost data".into(),
-        cause,
-        fix: "read the keys again, and watch from the revision of that answer".into(),
-        metadata: Default::default(),
-        status: Code::OutOfRange,
-        endpoint: endpoint.to_owned(),
-    }))
+    let fix = "read the keys again, and watch from the revision of that answer";
+    crate::stream::cannot_continue(endpoint, "the ring was recreated or has lost data", cause, fix)
 }

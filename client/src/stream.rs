@@ -1,0 +1,84 @@
+//! A watch's stream at one node, which is abandoned when that node fails or falls silent.
+
+use crate::Client;
+use crate::error::{Detail, Error, failed};
+use crate::link::timeout_moving;
+use crate::pool::Node;
+use crate::pool::probe::Probe;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status, Streaming};
+
+/// How long a node may take to open a stream before another one is tried too.
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The pause before reconnecting: a node that stops may close its port a moment after its watches.
+const PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(crate) struct Stream<T> {
+    messages: Streaming<T>,
+    node: Arc<Node>,
+    last_message: Instant,
+    stalls: watch::Receiver<()>,
+    _probe: Option<Arc<Probe>>,
+}
+
+impl<T> Stream<T> {
+    pub(crate) fn new(client: &Client, node: Arc<Node>, messages: Streaming<T>) -> Stream<T> {
+        let (stalls, probe) = (node.stalls(), client.can_fail_over().then(|| node.probe()));
+        Stream { messages, node, last_message: Instant::now(), stalls, _probe: probe }
+    }
+
+    /// The next message and its node. If the stream has ended and another may be opened, it empties `slot`. Cancel safe.
+    pub(crate) async fn next(
+        slot: &mut Option<Stream<T>>,
+        client: &Client,
+    ) -> Result<Option<(T, Arc<Node>)>, Error> {
+        let Some(stream) = slot else { return Ok(None) };
+        let (received, node) = (stream.receive().await, Arc::clone(&stream.node));
+        if let Ok(Some(message)) = received {
+            node.answered();
+            client.0.endpoints.refresh_in_background();
+            return Ok(Some((message, node)));
+        }
+        *slot = None;
+        if let Some(failed) = received.err().map(|status| failed(&status, &node.address, true))
+            && !failed.is_safe_to_retry
+            && !client.may_have_new_token(&failed.error)
+        {
+            return Err(failed.error);
+        }
+        node.start_cooldown();
+        sleep(PAUSE).await;
+        Ok(None)
+    }
+
+    /// The next message, or `None` if the stream has ended or the node has stalled.
+    async fn receive(&mut self) -> Result<Option<T>, Status> {
+        let deadline = || self.node.link().postpone(self.last_message, self.last_message + SILENCE_MAX);
+        let message = tokio::select! {
+            biased;
+            message = timeout_moving(deadline, self.messages.message()) => message.unwrap_or(Ok(None)),
+            _ = self.stalls.changed() => Ok(None),
+        };
+        self.last_message = Instant::now();
+        message
+    }
+}
+
+/// It has the code of a compacted revision, which callers already handle by reading the keys again.
+pub(crate) fn cannot_continue(endpoint: &str, reason: &str, cause: String, fix: &str) -> Error {
+    Error::Rejected(Box::new(Detail {
+        code: errors::REVISION_COMPACTED.code.into(),
+        message: format!("the watch cannot continue: {reason}"),
+        cause,
+        fix: fix.into(),
+        metadata: Default::default(),
+        status: Code::OutOfRange,
+        endpoint: endpoint.to_owned(),
+    }))
+}
