@@ -1,6 +1,6 @@
 //! Converts client errors into diagnostics.
 
-use client::{Detail, Error};
+use client::{Condition, Detail, Error};
 use errors::{Code, Diagnostic};
 
 /// The diagnostic for a failed client operation.
@@ -44,9 +44,27 @@ pub(super) fn not_found(key: &str) -> Diagnostic {
         .with("key", name)
 }
 
+/// The error for a conditional write to a collection whose condition failed.
+pub(super) fn condition_failed(key: &str, condition: Condition, revision: u64) -> Diagnostic {
+    let name = errors::key_text(key);
+    let (code, message) = match condition {
+        Condition::Absent => (errors::KEY_EXISTS, format!("key \"{name}\" already exists")),
+        Condition::Always | Condition::Version(_) => {
+            (errors::VERSION_DIFFERS, format!("key \"{name}\" has a different version or does not exist"))
+        }
+    };
+    let cause = format!("the condition did not hold at revision {revision} of its collection");
+    Diagnostic::new(code, message, cause, "read the key again and retry with its current version")
+        .with("key", name)
+}
+
 /// Like [`diagnose`], for a call that earlier releases do not have.
 pub(super) fn diagnose_new_call(e: Error) -> Diagnostic {
-    match e.detail().filter(|d| d.status == tonic::Code::Unimplemented) {
+    // Release 0.4 answers an update in a collection in this way.
+    let is_unknown = |d: &&Detail| {
+        d.status == tonic::Code::Unimplemented || d.cause.contains("EditOperation without a known kind")
+    };
+    match e.detail().filter(is_unknown) {
         Some(d) => Diagnostic::new(
             errors::NOT_IMPLEMENTED,
             "the node does not support this command",

@@ -13,8 +13,11 @@ mod copy;
 mod data;
 mod dissolve;
 mod export;
+mod find;
 mod healthcheck;
+mod history;
 mod import;
+mod index;
 mod kv;
 mod lease;
 mod leave;
@@ -29,6 +32,7 @@ mod salvage;
 mod services;
 mod status;
 mod txn;
+mod undo;
 mod upgrade;
 mod user;
 mod version;
@@ -63,9 +67,17 @@ pub(super) enum Command {
     /// List keys in order, or list the collections
     #[command(alias = "list")]
     Ls(ls::Ls),
+    /// Find documents by their fields
+    Find(find::Find),
+    /// Add, list or remove the indexes that make find fast
+    Index(index::Index),
+    /// Show the earlier values of a key in a collection
+    History(history::History),
+    /// Put back what one revision of a collection replaced
+    Undo(undo::Undo),
     /// List collections with their sizes, set a quota, or delete one
     Collection(collection::Collection),
-    /// Stream the changes to a collection
+    /// Stream the changes to plain keys or to a collection
     Watch(watch::Watch),
     /// Run a command while holding a distributed lock
     Lock(lock::Lock),
@@ -113,7 +125,7 @@ pub(super) enum Command {
     Copy(copy::Copy),
     #[command(about = "Write keys to a file, as JSON Lines or CSV")]
     Export(export::Export),
-    #[command(about = "Write the keys of a JSON Lines, CSV or Consul file to the ring")]
+    #[command(about = "Write the keys of a JSON Lines, CSV, Consul or backup file to the ring")]
     Import(import::Import),
     /// Benchmark a running ring
     Bench(bench::Bench),
@@ -179,6 +191,10 @@ impl Command {
             Command::Incr(c) => block_on(false, c.run(target))??,
             Command::Patch(c) => block_on(false, c.run(target))??,
             Command::Ls(c) => return block_on(false, c.run(target, format))?,
+            Command::Find(c) => return block_on(false, c.run(target, format))?,
+            Command::Index(c) => block_on(false, c.run(target))??,
+            Command::History(c) => block_on(false, c.run(target))??,
+            Command::Undo(c) => block_on(false, c.run(target))??,
             Command::Collection(c) => block_on(false, c.run(target))??,
             Command::Services(c) => block_on(false, c.run(target))??,
             Command::Watch(c) => return block_on(false, c.run(target, format))?,

@@ -1,5 +1,6 @@
 //! What the commands for keys share, for plain keys and collections alike.
 
+pub(crate) mod filter;
 pub(crate) mod hint;
 pub(crate) mod listing;
 pub(crate) mod pages;

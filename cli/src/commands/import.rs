@@ -8,6 +8,7 @@
 //! 3. Each record is counted once: as created, overwritten, unchanged or kept.
 //! 4. Memory does not grow with the number of records.
 
+mod backup_records;
 mod batch;
 mod batcher;
 mod consul_flags;
@@ -18,6 +19,7 @@ use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use crate::ring_name::ring_name;
 use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
+use backup_records::BackupRecords;
 use batch::{Batch, Counts, Policy};
 use batcher::Batcher;
 use clap::Args;
@@ -36,11 +38,16 @@ const BATCHES_IN_FLIGHT_MAX: usize = 8;
 const BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 /// Input from a pipe is kept in memory up to this size, and in a temporary file beyond it.
 const SPOOL_BYTES_MAX: usize = 8 << 20;
+/// This many bytes tell a backup from text.
+const SIGNATURE_BYTES: u64 = 8;
 
 /// Write the keys of a file to the ring.
 ///
-/// Reads JSON Lines, CSV, and the output of 'consul kv export'. The whole file
-/// is checked before anything is written.
+/// Reads JSON Lines, CSV, the output of 'consul kv export', and backups. The
+/// whole file is checked before anything is written.
+///
+/// From the backup of a ring it takes the plain keys, or with --collection the
+/// keys of that collection. Keys with a lease are left out.
 ///
 /// A key that already exists with a different value is kept, and the exit code
 /// is 8, unless --overwrite is given. No key is ever deleted. On a terminal,
@@ -48,7 +55,7 @@ const SPOOL_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvnode import all.jsonl\n  kvnode import users.csv --overwrite --dry-run\n  \
-    consul kv export | kvnode import - --collection consul"
+    kvnode import ring.backup --prefix cfg/\n  consul kv export | kvnode import - --collection consul"
 )]
 pub(crate) struct Import {
     /// The file to read; '-' is stdin
@@ -56,6 +63,9 @@ pub(crate) struct Import {
     /// The file's format [default: detected from its contents]
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
+    /// Only keys with this prefix
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
     /// Write all keys to this collection, whichever the file names
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     collection: Option<String>,
@@ -94,6 +104,12 @@ impl Read for Spooling<'_> {
         })?;
         Ok(bytes)
     }
+}
+
+/// The records of a file.
+enum Records<'a> {
+    Text(RecordReader<&'a mut dyn Read>),
+    Backup(BackupRecords<'a>),
 }
 
 impl Import {
@@ -177,16 +193,17 @@ impl Import {
     }
 
     fn check(&self, input: impl Read) -> Result<Vec<String>, Diagnostic> {
-        let refused = |e| {
-            let report = self.invalid(e);
-            Diagnostic { message: format!("{}; nothing was written", report.message), ..report }
+        let refused = |report: Diagnostic| Diagnostic {
+            message: format!("{}; nothing was written", report.message),
+            ..report
         };
         let no_space = |e: io::Error| {
             let fix = "set TMPDIR to a writable directory with 24 bytes of free space per key";
             Diagnostic::new(errors::FILE_UNREADABLE, "cannot use a temporary file", e.to_string(), fix)
         };
+        let (is_backup, mut input) = self.peek(input)?;
         let (mut reader, mut duplicates) =
-            (RecordReader::new(input, self.format).map_err(refused)?, Duplicates::new());
+            (self.records(is_backup, &mut input).map_err(refused)?, Duplicates::new());
         let mut flagged = 0;
         while let Some((line, record)) = self.read(&mut reader).map_err(refused)? {
             flagged += u64::from(record.flags.is_some_and(|flags| flags != 0));
@@ -195,13 +212,17 @@ impl Import {
         match duplicates.find().map_err(no_space)? {
             Some((first, line)) => {
                 let cause = format!("it has the same key as line {first}");
-                Err(refused(ReadError { line, cause, fix: "remove one of the two records" }))
+                Err(refused(self.invalid(ReadError { line, cause, fix: "remove one of the two records" })))
             }
             None => {
                 let lost = (flagged > 0 && !self.keeps_flags()).then(|| {
 format!("Consul's flags are imported only with --collection consul or --keep-flags; keys that have flags: {flagged}")
 });
-                Ok(reader.warnings().into_iter().chain(lost).collect())
+                let warnings = match &reader {
+                    Records::Text(reader) => reader.warnings(),
+                    Records::Backup(reader) => reader.warnings(),
+                };
+                Ok(warnings.into_iter().chain(lost).collect())
             }
         }
     }
@@ -211,9 +232,42 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         self.keep_flags || self.collection.as_deref() == Some("consul")
     }
 
-    /// The next record, in the collection that it is to be written to.
-    fn read(&self, reader: &mut RecordReader<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
-        let Some((line, mut record)) = reader.read()? else { return Ok(None) };
+    /// Returns whether the input is a backup, and the input from its start.
+    fn peek<R: Read>(&self, mut input: R) -> Result<(bool, impl Read + use<R>), Diagnostic> {
+        let mut start = Vec::new();
+        input.by_ref().take(SIGNATURE_BYTES).read_to_end(&mut start).map_err(|e| self.unreadable(&e))?;
+        Ok((self.format.is_none() && backup::is_backup(&start), io::Cursor::new(start).chain(input)))
+    }
+
+    fn records<'a>(&'a self, is_backup: bool, input: &'a mut dyn Read) -> Result<Records<'a>, Diagnostic> {
+        if is_backup {
+            let records = BackupRecords::open(input, self.collection.clone(), &self.prefix);
+            return records.map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
+        }
+        RecordReader::new(input, self.format).map(Records::Text).map_err(|e| self.invalid(e))
+    }
+
+    /// The next record with the prefix, and its line. A backup has no lines, and gives 0.
+    fn read(&self, records: &mut Records<'_>) -> Result<Option<(u64, Record)>, Diagnostic> {
+        loop {
+            let next = match records {
+                Records::Text(reader) => reader.read().map_err(|e| self.invalid(e))?,
+                Records::Backup(reader) => {
+                    reader.read().map_err(|e| e.diagnose(&self.name()))?.map(|record| (0, record))
+                }
+            };
+            let Some((line, record)) = next else { return Ok(None) };
+            if record.key.starts_with(self.prefix.as_bytes()) {
+                return self
+                    .place(line, record)
+                    .map(|record| Some((line, record)))
+                    .map_err(|e| self.invalid(e));
+            }
+        }
+    }
+
+    /// Gives a record the collection that it is to be written to.
+    fn place(&self, line: u64, mut record: Record) -> Result<Record, ReadError> {
         record.collection = self.collection.clone().or(record.collection);
         let is_untyped = record.value.as_str().is_some() || record.value.as_binary().is_some();
         if str::from_utf8(&record.key).is_err() && (record.collection.is_none() || !is_untyped) {
@@ -227,7 +281,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                 .to_owned();
             return Err(ReadError { line, cause, fix: "rename or remove the key" });
         }
-        Ok(Some((line, record)))
+        Ok(record)
     }
 
     async fn write_all(
@@ -258,9 +312,9 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         input: impl Read,
         running: &mut RunningBatches<'_>,
     ) -> Result<(), Diagnostic> {
-        let mut reader = RecordReader::new(input, self.format).map_err(|e| self.invalid(e))?;
-        let mut batcher = Batcher::new();
-        while let Some((line, record)) = self.read(&mut reader).map_err(|e| self.invalid(e))? {
+        let (is_backup, mut input) = self.peek(input)?;
+        let (mut reader, mut batcher) = (self.records(is_backup, &mut input)?, Batcher::new());
+        while let Some((line, record)) = self.read(&mut reader)? {
             let record = Record { flags: record.flags.filter(|_| self.keeps_flags()), ..record };
             for batch in batcher.push(line, record) {
                 running.start(batch).await?;
@@ -285,12 +339,19 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
     fn output(&self, counts: &Counts, mut warnings: Vec<String>) -> Output {
         let Counts { created, overwritten, unchanged, kept, .. } = *counts;
         let read = created + overwritten + unchanged + kept;
-        if read == 0 {
+        if read == 0 && warnings.is_empty() && !self.prefix.is_empty() {
+            warnings.push(format!(
+                "{} has no key to import with the prefix \"{}\"",
+                self.name(),
+                errors::key_text(&self.prefix)
+            ));
+        } else if read == 0 && warnings.is_empty() {
             warnings.push(format!("{} has no records; check the command that wrote it", self.name()));
         }
         if let Some((line, key)) = &counts.first_kept {
+            let place = if *line > 0 { format!(" on line {line}") } else { String::new() };
             warnings.push(format!(
-                "existing keys with a different value {} kept (first: \"{key}\" on line {line}); --overwrite replaces them",
+                "existing keys with a different value {} kept (first: \"{key}\"{place}); --overwrite replaces them",
                 if self.dry_run { "would be" } else { "were" }
             ));
         }

@@ -3,7 +3,7 @@
 mod collection;
 mod prefix;
 
-use crate::client_error::diagnose;
+use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
 use crate::input::{self, decode_text, read_file};
 use crate::keys::pages::Selection;
@@ -118,13 +118,18 @@ pub(crate) struct Cas {
 
 /// Increment a number.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode incr counter\n  kvnode incr counter -5")]
+#[command(
+    after_help = "Examples:\n  kvnode incr counter\n  kvnode incr counter -5\n  kvnode incr sent --collection jobs"
+)]
 pub(crate) struct Incr {
     /// The key; a missing key counts as zero
     key: String,
     /// The amount to add: an integer of any size, or a double
     #[arg(default_value = "1", allow_hyphen_values = true)]
     by: String,
+    /// Use this collection instead of the plain key space
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
 }
 
 /// Parses a value argument.
@@ -338,8 +343,11 @@ impl Incr {
             usage("the amount is not a number", e, "give an integer or a double: kvnode incr KEY 5")
         })?;
         let kv = target.connect().await?;
-        let sum = kv.add_on_number(&self.key, Value::encode(&by)).await;
-        let (version, sum) = sum.map_err(|e| with_type_hint(diagnose(e.clone()), &e, None))?;
+        let sum = match &self.collection {
+            Some(name) => kv.collection(name).add_on_number(&self.key, &Value::encode(&by)).await,
+            None => kv.add_on_number(&self.key, Value::encode(&by)).await,
+        };
+        let (version, sum) = sum.map_err(|e| with_type_hint(diagnose_new_call(e.clone()), &e, None))?;
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         let json = json!({ "key": self.key, "version": version, "value": sum });

@@ -1,12 +1,12 @@
 //! `patch`: changes a part of a JSON document.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::{condition_failed, diagnose, diagnose_new_call};
 use crate::confirm::{confirm, has_terminal};
 use crate::input::{self, read_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, written};
 use clap::{Args, ValueEnum};
-use client::{Client, Condition, Error, Patch as DocumentPatch, Value};
+use client::{Client, Compare, Condition, Edit, Error, Patch as DocumentPatch, Range, Span, Value};
 use core::fmt;
 use errors::Diagnostic;
 use serde::de::{Deserialize, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
@@ -30,6 +30,7 @@ enum PatchFormat {
     a JSON Patch, or replaces a value that is not an object. A terminal asks first.\n\n\
     Examples:\n  kvnode patch user/7 '{\"city\": \"Oslo\", \"phone\": null}'\n  \
     kvnode patch user/7 '[{\"op\": \"add\", \"path\": \"/tags/-\", \"value\": \"admin\"}]'\n  \
+    kvnode patch job/7 '{\"state\": \"done\"}' --collection jobs\n  \
     kvnode patch user/7 --file change.json --if-version 12")]
 pub(crate) struct Patch {
     /// The key
@@ -43,6 +44,9 @@ pub(crate) struct Patch {
     /// The patch's format [default: merge for an object, json for a list]
     #[arg(long = "type", value_enum, value_name = "TYPE")]
     format: Option<PatchFormat>,
+    /// Use this collection instead of the plain key space
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
     /// Only if the key has this version
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
@@ -100,18 +104,27 @@ fn is_operation(value: &Value) -> bool {
 /// Why a merge patch is probably a mistake, if it is. The node itself refuses to replace strings and bytes.
 ///
 /// The patch is not made conditional on this read, because concurrent patches would then conflict.
-async fn doubt(kv: &Client, key: &str, patch: &Value) -> Result<Option<String>, Diagnostic> {
+async fn doubt(
+    kv: &Client,
+    collection: Option<&str>,
+    key: &str,
+    patch: &Value,
+) -> Result<Option<String>, Diagnostic> {
     if is_operation(patch) {
         let doubt = "the patch sets members named \"op\" and \"path\"; a JSON Patch needs [ and ] around its operations";
         return Ok(Some(doubt.to_owned()));
     }
-    let stored = match kv.get(key).await {
+    let read = match collection {
+        Some(name) => kv.collection(name).get(key).await.map(|item| item?.value),
+        None => kv.get(key).await.map(|entry| Some(entry?.value)),
+    };
+    let stored = match read {
         Ok(Some(stored)) => stored,
         Err(e @ Error::Unavailable(_)) => return Err(diagnose(e)),
         // A node that refuses the read may still accept the patch.
         Ok(None) | Err(_) => return Ok(None),
     };
-    let kind = match stored.value.view() {
+    let kind = match stored.view() {
         View::Int(_) | View::Double(_) => "a number",
         View::List(_) => "a list",
         View::Bool(_) => "a boolean",
@@ -142,16 +155,37 @@ fn parse(text: &str, format: Option<PatchFormat>) -> Result<DocumentPatch, Diagn
 }
 
 impl Patch {
+    fn condition(&self) -> Condition {
+        self.if_version.map_or(Condition::Always, Condition::Version)
+    }
+
+    /// Returns the key's version, or the revision of a collection at which the condition did not hold.
+    async fn apply(&self, kv: &Client, patch: &DocumentPatch) -> Result<Result<u64, u64>, Error> {
+        let key = &self.key;
+        match (self.collection.as_ref().map(|name| kv.collection(name)), self.if_version) {
+            (None, _) => kv.patch_if(key, patch, self.condition()).await.map(Ok),
+            (Some(collection), None) => collection.patch(key, patch).await.map(Ok),
+            (Some(collection), Some(version)) => {
+                let read = Range::of(Span::key(key)).keys_only();
+                let edited = collection
+                    .edit(Edit::new().when(Compare::changed(key, version)).patch(key, patch).read(read))
+                    .await?;
+                Ok(edited.items().next().map(|item| item.changed).ok_or(edited.revision))
+            }
+        }
+    }
+
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let text = match &self.file {
             Some(path) => read_text(path)?,
-            None => self.patch.unwrap_or_default(),
+            None => self.patch.clone().unwrap_or_default(),
         };
         let patch = parse(&text, self.format)?;
-        let condition = self.if_version.map_or(Condition::Always, Condition::Version);
         let mut kv = target.connect().await?;
         let doubt = match (&patch, self.format) {
-            (DocumentPatch::Merge(value), None) => doubt(&kv, &self.key, value).await?,
+            (DocumentPatch::Merge(value), None) => {
+                doubt(&kv, self.collection.as_deref(), &self.key, value).await?
+            }
             _ => None,
         };
         let warning = doubt.map(|doubt| format!("{doubt}; if a merge is intended, add --type merge"));
@@ -160,8 +194,9 @@ impl Patch {
             // The connection was not served while the question waited.
             kv = target.connect().await?;
         }
-        match kv.patch_if(&self.key, &patch, condition).await {
-            Ok(version) => {
+        match self.apply(&kv, &patch).await {
+            Ok(Err(revision)) => Err(condition_failed(&self.key, self.condition(), revision)),
+            Ok(Ok(version)) => {
                 let mut output = written("patched", &self.key, version);
                 if let Some(warning) = warning {
                     output.json["warnings"] = serde_json::json!([warning]);

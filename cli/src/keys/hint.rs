@@ -61,8 +61,12 @@ pub(crate) async fn missing_key(
 /// A hint for a selection without keys, if the other key space has some.
 pub(crate) async fn for_prefix(kv: &Client, selection: Selection<'_>) -> Option<String> {
     let (other, advice) = other_space(selection.collection);
-    let first =
-        Selection { limit: Some(1), stale: selection.stale, ..Selection::of(other, selection.prefix) };
+    let first = Selection {
+        limit: Some(1),
+        filter: selection.filter,
+        stale: selection.stale,
+        ..Selection::of(other, selection.prefix)
+    };
     timeout(TIMEOUT, KeyPages::new(kv, first).next()).await.ok()?.ok()??.first()?;
     let place = if other.is_some() { "in the collection \"etcd\"" } else { "among the plain keys" };
     Some(format!("there are some {place}: {advice}"))

@@ -1,4 +1,4 @@
-//! Prints the keys with a prefix while they are read, for `ls` and `get --prefix`.
+//! Prints the keys with a prefix while they are read, for `ls`, `find` and `get --prefix`.
 //!
 //! Invariant: a listing that fails or lacks partitions does not exit with 0. After a failure, its JSON is not well-formed.
 
@@ -7,6 +7,7 @@ use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_l
 use super::{hint, scope_text};
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
 use client::Client;
+use client::v1::FindPlan;
 use errors::{Diagnostic, Exit, count_text};
 use serde_json::{Value as Json, json};
 
@@ -86,7 +87,8 @@ pub(crate) async fn print(kv: &Client, selection: Selection<'_>, format: Format)
     }
     if is_empty && pages.partitions_missing == 0 {
         let hint = hint::for_prefix(kv, selection).await.map(|hint| format!("; {hint}")).unwrap_or_default();
-        print_stderr(format!("no {}{hint}", scope_text("keys", selection.collection, selection.prefix)));
+        let noun = if selection.filter.is_some() { "matches" } else { "keys" };
+        print_stderr(format!("no {}{hint}", scope_text(noun, selection.collection, selection.prefix)));
     }
     end.notes.iter().for_each(print_stderr);
     Ok(end.exit)
@@ -104,6 +106,18 @@ fn summary(pages: &KeyPages<'_>, selection: Selection<'_>) -> Output {
         let partitions = count_text(missing, "partition");
         output.notes.push(format!("the list is incomplete: no replica of {partitions} is reachable"));
         output.exit = Exit::Findings;
+    }
+    if selection.explains {
+        let FindPlan { indexes, keys_read, indexed_reads, scans } = &pages.plan;
+        output.json["plan"] = json!({ "indexes": indexes, "keys_read": keys_read, "indexed_reads": indexed_reads, "scans": scans });
+        let (fields, keys) = (indexes.join(", "), count_text(*keys_read, "key"));
+        output.notes.push(match (indexed_reads, scans) {
+            (0, _) => format!("read {keys} without an index"),
+            (_, 0) => format!("read {keys} through the index of {fields}"),
+            _ => {
+                format!("read {keys}: {indexed_reads} reads used the index of {fields}, and {scans} scanned")
+            }
+        });
     }
     selection.stale.annotate(output, pages.age)
 }

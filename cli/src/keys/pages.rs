@@ -4,7 +4,8 @@
 
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::stale::StaleFlags;
-use client::{Client, Item, ListedKey, Range, Span, Stale, Value};
+use client::v1::FindPlan;
+use client::{Client, Filter, Find, Item, ListedKey, Range, Span, Stale, Value};
 use errors::Diagnostic;
 use futures_util::future::try_join_all;
 use std::collections::VecDeque;
@@ -23,7 +24,10 @@ pub(crate) struct Selection<'a> {
     /// `None` stands for the plain keys.
     pub(crate) collection: Option<&'a str>,
     pub(crate) prefix: &'a str,
+    pub(crate) filter: Option<&'a Filter>,
     pub(crate) has_values: bool,
+    /// Whether to report how the matches of the filter were found.
+    pub(crate) explains: bool,
     /// The revision of the collection; 0 is the latest.
     pub(crate) revision: u64,
     pub(crate) limit: Option<u64>,
@@ -36,7 +40,9 @@ impl<'a> Selection<'a> {
         Selection {
             collection,
             prefix,
+            filter: None,
             has_values: false,
+            explains: false,
             revision: 0,
             limit: None,
             stale: StaleFlags::default(),
@@ -66,6 +72,10 @@ pub(crate) struct KeyPages<'a> {
     kv: &'a Client,
     selection: Selection<'a>,
     after: Option<String>,
+    /// The next page of a selection with a filter.
+    find: Option<Find>,
+    /// The sum of the plans of its pages.
+    pub(crate) plan: FindPlan,
     keys_left: u64,
     /// Plain keys whose values have yet to be read.
     without_values: VecDeque<ListedKey>,
@@ -83,6 +93,11 @@ impl<'a> KeyPages<'a> {
             kv,
             selection,
             after: None,
+            find: selection.filter.map(|filter| {
+                let find = Find::prefix(selection.prefix).filter(filter.clone()).at(selection.revision);
+                if selection.has_values { find } else { find.keys_only() }
+            }),
+            plan: FindPlan::default(),
             keys_left: selection.limit.unwrap_or(u64::MAX).max(1),
             without_values: VecDeque::new(),
             revision: selection.revision,
@@ -99,6 +114,9 @@ impl<'a> KeyPages<'a> {
         }
         if !self.is_more || self.keys_left == 0 {
             return Ok(None);
+        }
+        if let Some(find) = self.find.take() {
+            return self.read_matches(find).await.map(Some);
         }
         let page = match self.selection.collection {
             Some(name) => self.read_items(name).await?.into_iter().map(Listed::Item).collect(),
@@ -118,6 +136,28 @@ impl<'a> KeyPages<'a> {
     fn advance(&mut self, keys: usize, last: Option<&String>, is_more: bool) {
         self.keys_left = self.keys_left.saturating_sub(ring::to_u64(keys));
         (self.after, self.is_more) = (last.cloned(), is_more);
+    }
+
+    async fn read_matches(&mut self, find: Find) -> Result<Vec<Listed>, Diagnostic> {
+        let find = find.limit(u32::try_from(self.keys_left).unwrap_or(u32::MAX));
+        let page = match self.selection.collection {
+            Some(name) => self.kv.collection(name).find(&find).await,
+            None => self.kv.find(&find).await,
+        };
+        let page = page.map_err(diagnose_new_call)?;
+        self.advance(page.documents.len(), None, page.next.is_some());
+        (self.find, self.revision) = (page.next, page.revision);
+        let (all, plan) = (&mut self.plan, page.plan);
+        (all.keys_read, all.indexed_reads, all.scans) =
+            (all.keys_read + plan.keys_read, all.indexed_reads + plan.indexed_reads, all.scans + plan.scans);
+        all.indexes.extend(plan.indexes);
+        all.indexes.sort();
+        all.indexes.dedup();
+        let listed = |document: client::Document| match self.selection.collection {
+            Some(_) => Listed::Item(document.into()),
+            None => Listed::Plain(document.clone().into(), document.value),
+        };
+        Ok(page.documents.into_iter().map(listed).collect())
     }
 
     async fn read_items(&mut self, collection: &str) -> Result<Vec<Item>, Diagnostic> {

@@ -38,6 +38,13 @@ pub(crate) fn item_json(item: &Item, has_value: bool) -> Json {
     all
 }
 
+/// A version of a key, which may be its deletion.
+pub(crate) fn event_json(item: &Item) -> Json {
+    let mut json = item_json(item, item.value.is_some());
+    json["deleted"] = item.value.is_none().into();
+    json
+}
+
 /// Formats a time in its two largest units, rounded up to a second: "45s", "59m 30s", "29d 23h".
 pub(crate) fn time_text(time: Duration) -> String {
     const UNITS: [(u128, &str); 4] = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];

@@ -1,6 +1,6 @@
 //! `get`, `put`, `del` and `cas` with `--collection`.
 
-use crate::client_error::{diagnose, not_found};
+use crate::client_error::{condition_failed, diagnose, not_found};
 use crate::stale::StaleFlags;
 use crate::value_types::describe_value;
 use client::v1::LeasesRequest;
@@ -46,20 +46,6 @@ fn compare(key: &str, condition: Condition) -> Option<Compare> {
         Condition::Absent => Some(Compare::absent(key)),
         Condition::Version(v) => Some(Compare::changed(key, v)),
     }
-}
-
-/// The error for a conditional write whose condition failed.
-fn condition_failed(key: &str, condition: Condition, revision: u64) -> Diagnostic {
-    let name = key_text(key);
-    let (code, message) = match condition {
-        Condition::Absent => (errors::KEY_EXISTS, format!("key \"{name}\" already exists")),
-        Condition::Always | Condition::Version(_) => {
-            (errors::VERSION_DIFFERS, format!("key \"{name}\" has a different version or does not exist"))
-        }
-    };
-    let cause = format!("the condition did not hold at revision {revision} of its collection");
-    Diagnostic::new(code, message, cause, "read the key again and retry with its current version")
-        .with("key", name)
 }
 
 /// Writes a key and returns its version.

@@ -6,7 +6,8 @@ use crate::keys::pages::{KeyPages, Listed, Selection};
 use crate::keys::{hint, scope_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
-use client::{Client, Condition, Error, Operation, Span};
+use client::{Client, Condition, Edit, EditOutcome, Error, Operation, Span};
+use errors::text::shell_word;
 use errors::{Diagnostic, count_text, key_text};
 use serde_json::json;
 
@@ -26,15 +27,16 @@ pub(super) async fn delete(
     let (kv, selection) = (target.connect().await?, Selection::of(collection, prefix));
     // In a script, an empty prefix is usually a variable that is not set.
     let asks = !is_confirmed && (has_terminal() || prefix.is_empty());
-    let mut deleted = 0;
+    let (mut deleted, mut revision) = (0, None);
     if !asks || ask(&kv, target, selection).await? {
         let result = match collection {
-            Some(name) => delete_items(&kv, name, selection, &mut deleted).await,
+            Some(name) => delete_items(&kv, name, selection, &mut deleted).await.map(|only| revision = only),
             None => delete_plain_keys(&kv, selection, &mut deleted).await,
         };
         result.map_err(|e| interrupted(e, deleted))?;
     }
-    let json = json!({ "prefix": prefix, "collection": collection, "deleted": deleted });
+    let json =
+        json!({ "prefix": prefix, "collection": collection, "deleted": deleted, "revision": revision });
     let table = rows(&["PREFIX", "DELETED"], vec![vec![key_text(prefix), deleted.to_string()]]);
     let mut note = format!("deleted {}", scope_text(&count_text(deleted, "key"), collection, prefix));
     if deleted == 0
@@ -42,7 +44,14 @@ pub(super) async fn delete(
     {
         note = format!("{note}; {hint}");
     }
-    Ok(Output { notes: vec![note], has_changed: true, ..Output::new("", json, table) })
+    let undo = collection.zip(revision).map(|(name, revision)| {
+        format!("to undo it: kvnode undo {revision} --collection {}", shell_word(name))
+    });
+    Ok(Output {
+        notes: [note].into_iter().chain(undo).collect(),
+        has_changed: true,
+        ..Output::new("", json, table)
+    })
 }
 
 /// Asks whether to delete the keys. Returns false if there are none.
@@ -71,17 +80,21 @@ fn interrupted(e: Diagnostic, deleted: u64) -> Diagnostic {
     Diagnostic { message, cause, fix, ..e }.with("deleted", deleted)
 }
 
-/// Deletes in one revision if that is within the limits of an edit, and otherwise page by page.
+/// Deletes in one revision if that is within the limits of an edit, and otherwise page by page. Returns that one revision.
 async fn delete_items(
     kv: &Client,
     name: &str,
     selection: Selection<'_>,
     deleted: &mut u64,
-) -> Result<(), Diagnostic> {
+) -> Result<Option<u64>, Diagnostic> {
     let (collection, prefix) = (kv.collection(name), selection.prefix);
-    match collection.delete(Span::prefix(prefix)).await.map_err(diagnose) {
+    match collection.edit(Edit::new().delete(Span::prefix(prefix))).await.map_err(diagnose) {
         Err(e) if e.code == errors::CHANGE_TOO_LARGE => {}
-        result => return result.map(|count| *deleted = count),
+        Err(e) => return Err(e),
+        Ok(edited) => {
+            *deleted = if let [EditOutcome::Deleted(count)] = edited.results[..] { count } else { 0 };
+            return Ok((*deleted > 0).then_some(edited.revision));
+        }
     }
     let (mut pages, mut from) = (KeyPages::new(kv, selection), prefix.to_owned());
     while let Some(page) = pages.next().await? {
@@ -90,7 +103,7 @@ async fn delete_items(
         *deleted += collection.delete(Span::from_to(&from, &to)).await.map_err(diagnose)?;
         from = to;
     }
-    Ok(())
+    Ok(None)
 }
 
 async fn delete_plain_keys(

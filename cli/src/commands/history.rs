@@ -1,0 +1,76 @@
+//! `history`: the retained versions of a key in a collection.
+
+use crate::client_error::{diagnose_new_call, not_found};
+use crate::input::usage;
+use crate::keys::show::{event_json, value_line};
+use crate::options::ClientOptions;
+use crate::output::{Output, rows};
+use clap::Args;
+use client::Item;
+use errors::Diagnostic;
+use serde_json::json;
+
+/// Show the earlier values of a key in a collection.
+#[derive(Debug, Args)]
+#[command(after_help = "The newest comes first. 'kvnode undo' takes one of these revisions.\n\n\
+    Examples:\n  kvnode history job/7 --collection jobs\n  kvnode history job/7 --collection jobs --limit 3 -o json")]
+pub(crate) struct History {
+    /// The key
+    key: String,
+    /// Its collection
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
+    /// Maximum number of versions
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Only the versions before this revision
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    before: Option<u64>,
+}
+
+fn row(version: &Item) -> Vec<String> {
+    let (verb, value) =
+        version.value.as_ref().map_or(("del", String::new()), |value| ("put", value_line(Some(value))));
+    vec![version.changed.to_string(), verb.to_owned(), value]
+}
+
+impl History {
+    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let Some(name) = &self.collection else {
+            let fix = "add --collection NAME; to get a plain key back from a backup, run 'kvnode import BACKUP --prefix KEY'";
+            return Err(usage("plain keys have no history", "no --collection was given", fix));
+        };
+        let (collection, mut versions) = (target.connect().await?.collection(name), Vec::<Item>::new());
+        let (is_more, compacted) = loop {
+            let left = self.limit.saturating_sub(versions.len().try_into().unwrap_or(u32::MAX));
+            let before = versions.last().map(|oldest| oldest.changed).or(self.before);
+            let page = collection.history(&self.key, before, left).await.map_err(diagnose_new_call)?;
+            let is_last = !page.is_more || page.versions.len() >= left.try_into().unwrap_or(usize::MAX);
+            versions.extend(page.versions);
+            if is_last {
+                break (page.is_more, page.compacted);
+            }
+        };
+        let Some(oldest) = versions.last() else {
+            let cause = "it was never written, or its versions have been compacted".to_owned();
+            return Err(Diagnostic {
+                cause,
+                fix: "check the spelling and the collection".to_owned(),
+                ..not_found(&self.key)
+            });
+        };
+        let note = if is_more {
+            Some(format!("older versions follow: add --before {}", oldest.changed))
+        } else {
+            (oldest.puts != 1).then(|| format!("older versions were compacted at revision {compacted}"))
+        };
+        let plain: String = versions
+            .iter()
+            .map(|version| format!("{}\n", row(version).join("\t").trim_end_matches('\t')))
+            .collect();
+        let listed: Vec<_> = versions.iter().map(event_json).collect();
+        let json = json!({ "collection": name, "key": self.key, "versions": listed, "is_more": is_more, "compacted": compacted });
+        let table = rows(&["REVISION", "CHANGE", "VALUE"], versions.iter().map(row).collect());
+        Ok(Output { notes: Vec::from_iter(note), ..Output::new(plain, json, table) })
+    }
+}

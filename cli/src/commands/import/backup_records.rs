@@ -1,0 +1,97 @@
+//! The keys of one key space in a backup, as records to import.
+//!
+//! Invariant: a key with a lease is left out, so an import revives no lock, session or registration.
+
+use crate::transfer::Record;
+use backup::{FileError, Reader};
+use errors::{count_text, key_text};
+use std::io::Read;
+use std::time::Duration;
+use store::LeaseId;
+use store::backup::BackupEntry;
+
+pub(super) struct BackupRecords<'a> {
+    reader: Reader<'a>,
+    /// The key space; `None` stands for the plain keys.
+    collection: Option<String>,
+    prefix: &'a str,
+    block: std::vec::IntoIter<BackupEntry>,
+    leased: u64,
+    /// Whether the key space has keys with the prefix, and else a collection that has some.
+    has_keys: bool,
+    other_collection: Option<String>,
+}
+
+impl<'a> BackupRecords<'a> {
+    /// Without a collection, it reads the plain keys, or the only collection of a backup that has one.
+    pub(super) fn open(
+        input: &'a mut dyn Read,
+        collection: Option<String>,
+        prefix: &'a str,
+    ) -> Result<BackupRecords<'a>, FileError> {
+        let reader = Reader::open(input, "")?;
+        let collection = reader.header().and_then(|header| header.collection.clone()).or(collection);
+        let block = Vec::new().into_iter();
+        Ok(BackupRecords {
+            reader,
+            collection,
+            prefix,
+            block,
+            leased: 0,
+            has_keys: false,
+            other_collection: None,
+        })
+    }
+
+    /// The next record. The file's checksum has been verified once there is none.
+    pub(super) fn read(&mut self) -> Result<Option<Record>, FileError> {
+        loop {
+            while let Some(entry) = self.block.next() {
+                if let Some(record) = self.select(entry) {
+                    return Ok(Some(record));
+                }
+            }
+            let Some(block) = self.reader.next_block()? else { return Ok(None) };
+            self.block = block.entries()?.into_iter();
+        }
+    }
+
+    fn select(&mut self, entry: BackupEntry) -> Option<Record> {
+        let (collection, key, value, ttl_ms, lease) = match entry {
+            BackupEntry::Key { key, value, ttl_ms, .. } => (None, key, value, ttl_ms, LeaseId::NONE),
+            BackupEntry::Item { collection, item } => {
+                (Some(collection), item.key, item.value?, None, item.lease)
+            }
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => return None,
+        };
+        let key = key.as_bytes().starts_with(self.prefix.as_bytes()).then(|| key.as_bytes().to_vec())?;
+        let collection = collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
+        if collection != self.collection {
+            self.other_collection = self.other_collection.take().or(collection);
+            return None;
+        }
+        self.has_keys = true;
+        self.leased += u64::from(lease != LeaseId::NONE);
+        (lease == LeaseId::NONE).then_some(Record {
+            collection,
+            key,
+            value,
+            ttl: ttl_ms.map(Duration::from_millis),
+            flags: None,
+        })
+    }
+
+    /// What was left out that the user may have expected.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let leased =
+            (self.leased > 0).then(|| format!("left out {} with a lease", count_text(self.leased, "key")));
+        let other = (!self.has_keys).then(|| match &self.other_collection {
+            Some(name) => format!(
+                "the backup has such keys in the collection \"{}\"; select it with --collection",
+                key_text(name)
+            ),
+            None => "the backup has no such keys; check --prefix and --collection".to_owned(),
+        });
+        leased.into_iter().chain(other).collect()
+    }
+}

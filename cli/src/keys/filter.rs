@@ -1,0 +1,45 @@
+//! The flags that select documents by their fields.
+
+use crate::input::{self, usage};
+use clap::Args;
+use client::{Filter, Value};
+use errors::Diagnostic;
+
+/// An expression and the values of its parameters.
+#[derive(Debug, Args)]
+pub(crate) struct FilterFlags {
+    /// Only the documents for which this expression holds
+    #[arg(long = "where", value_name = "EXPRESSION", allow_hyphen_values = true)]
+    expression: Option<String>,
+    /// Give $NAME in the expression this text, which is never parsed
+    #[arg(long, value_name = "NAME=TEXT", requires = "expression")]
+    bind: Vec<String>,
+    /// Give $NAME a number, true, false or null
+    #[arg(long, value_name = "NAME=JSON", requires = "expression")]
+    bind_json: Vec<String>,
+}
+
+fn split(binding: &str) -> Result<(&str, &str), Diagnostic> {
+    let cause = || format!("\"{}\" has no =", errors::key_text(binding));
+    let (name, value) = binding
+        .split_once('=')
+        .ok_or_else(|| usage("a parameter has no value", cause(), "write it as in --bind city=Oslo"))?;
+    Ok((name.trim_start_matches('$'), value))
+}
+
+impl FilterFlags {
+    pub(crate) fn filter(&self) -> Result<Option<Filter>, Diagnostic> {
+        let Some(mut filter) = self.expression.as_deref().map(Filter::new) else { return Ok(None) };
+        for binding in &self.bind {
+            let (name, text) = split(binding)?;
+            filter = filter.bind(name, &Value::string(text));
+        }
+        for binding in &self.bind_json {
+            let (name, json) = split(binding)?;
+            let malformed =
+                |cause| usage(format!("the value of ${name} is not JSON"), cause, "pass text with --bind");
+            filter = filter.bind(name, &input::parse_json(json).map_err(malformed)?);
+        }
+        Ok(Some(filter))
+    }
+}
