@@ -48,6 +48,8 @@ pub enum SimTimer {
     Client(usize),
     /// The next stale read.
     StaleRead,
+    /// The next request of a watcher of plain keys.
+    Watcher(usize),
     /// The next fault.
     Nemesis,
     /// The end of fault number n.

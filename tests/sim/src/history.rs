@@ -67,6 +67,9 @@ impl ClientOutcome {
                 | Reply::Edited(_)
                 | Reply::Queried(_)
                 | Reply::Keys(_)
+                | Reply::Found(_)
+                | Reply::KeyChanges(_)
+                | Reply::PositionLost
                 | Reply::Stale { .. }
                 | Reply::Status(_)
                 | Reply::Stats(_)

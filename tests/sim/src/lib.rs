@@ -44,6 +44,7 @@ pub mod sync_rules;
 pub mod transactions;
 pub mod transcript;
 pub mod volume;
+pub mod watcher;
 pub mod workload;
 
 pub use invariants::Violation;

@@ -28,6 +28,7 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
   --rounds N         rounds of lasting faults; implies --liveness (4)
   --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
+  --watchers         add watchers of the plain keys, whose copies must converge
   --break NAME       mutation testing: violate a rule, by default in runs that detect it; see --break list
   --harsh            more frequent faults and shorter failure detection timeouts
   --replicas N       replication factor (random)
@@ -47,6 +48,7 @@ struct Options {
     is_harsh: bool,
     liveness_rounds: u32,
     has_resources: bool,
+    has_watchers: bool,
     broken: Option<&'static mutation::Mutation>,
     replicas: Option<u8>,
     threads: usize,
@@ -67,6 +69,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         is_harsh: false,
         liveness_rounds: 0,
         has_resources: false,
+        has_watchers: false,
         broken: None,
         replicas: None,
         threads: 2,
@@ -141,6 +144,7 @@ fn set_switch(o: &mut Options, flag: &str) -> bool {
         "--digests" => o.prints_digests = true,
         "--harsh" => o.is_harsh = true,
         "--resources" => o.has_resources = true,
+        "--watchers" => o.has_watchers = true,
         "--liveness" if o.liveness_rounds == 0 => o.liveness_rounds = liveness::ROUNDS_DEFAULT,
         "--liveness" => {}
         _ => return false,
@@ -248,7 +252,7 @@ fn main() -> ExitCode {
         let s =
             s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(options.storage);
         let s = s.with_resources(options.has_resources).with_liveness(options.liveness_rounds);
-        Settings { mutation: options.broken, ..s }
+        Settings { mutation: options.broken, has_watchers: options.has_watchers, ..s }
     };
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -55,6 +55,8 @@ pub const MESSAGES: &[&str] = &[
     "message LastCopy",
     "message PartialPromise",
     "message Synced",
+    "message ChangePoll",
+    "message ChangePollReply",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -95,6 +97,8 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::Relay { .. } => 42,
         Message::NoRoom { .. } => 43,
         Message::LastCopy { .. } => 44,
+        Message::ChangePoll { .. } => 47,
+        Message::ChangePollReply { .. } => 48,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -127,6 +131,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 47);
+        assert_eq!(MESSAGES.len(), 49);
     }
 }

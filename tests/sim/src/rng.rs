@@ -43,6 +43,8 @@ pub enum RngStream {
     ConsulLocks,
     /// The tenant and its operator.
     KeySpaces,
+    /// The watchers of plain keys.
+    Watchers,
 }
 
 /// A seeded random number generator.
@@ -70,6 +72,7 @@ impl SimRng {
             RngStream::Resources => 14,
             RngStream::ConsulLocks => 15,
             RngStream::KeySpaces => 16,
+            RngStream::Watchers => 17,
         });
         SimRng(rng)
     }

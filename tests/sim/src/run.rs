@@ -14,6 +14,7 @@ mod overload;
 mod probes;
 mod scripts;
 mod stale_reader;
+mod watchers;
 
 use crate::cluster::{Cluster, Residue, SimTimer};
 use crate::collections;
@@ -33,6 +34,7 @@ use crate::run_kind::Scenario;
 use crate::settings::Settings;
 use crate::stale::StaleCounts;
 use crate::transactions::workload::{PendingTxn, TxnClients};
+use crate::watcher::WatchCounts;
 use crate::workload::Workload;
 use core::time::Duration;
 use dht::DhtNode;
@@ -42,6 +44,7 @@ use ring::Time;
 use stale_reader::StaleReader;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
+use watchers::Watchers;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FORM_TIME: Duration = Duration::from_secs(120);
@@ -70,6 +73,8 @@ pub struct SimOutcome {
     pub tenant_events: BTreeMap<&'static str, u64>,
     /// The stale answers that were checked.
     pub stale_reads: StaleCounts,
+    /// What the watchers of plain keys have seen.
+    pub watches: WatchCounts,
     /// Operations outside outage windows: (total, answered).
     pub undisturbed: (u64, u64),
     /// Faults of the nemesis that took effect.
@@ -134,6 +139,7 @@ struct Run<M> {
     /// The client of each open request of the tenant or its operator.
     open_tenant_calls: BTreeMap<RequestId, usize>,
     stale_reader: StaleReader,
+    watchers: Watchers,
     /// The requests of a script, each with its completion once there is one.
     awaited: BTreeMap<RequestId, Option<Option<Reply>>>,
     issued: usize,
@@ -174,6 +180,7 @@ impl<M: Machine> Run<M> {
             tenant: TenantClients::new(seed, &settings.config),
             open_tenant_calls: BTreeMap::new(),
             stale_reader: StaleReader::new(seed),
+            watchers: Watchers::new(settings),
             awaited: BTreeMap::new(),
             issued: 0,
             issued_extra: 0,
@@ -219,10 +226,13 @@ impl<M: Machine> Run<M> {
         self.until(heal_time, "the ring did not heal", |r| {
             r.is_answered() && r.why_not_converged().is_none()
         })?;
+        // The writes that follow would make up for a change that a watcher has missed.
+        self.check_watchers()?;
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
         self.require_success(&keys, |_, _| ClientAction::Get)?;
         self.require_success(&keys, |w, k| ClientAction::Change(w.plain(k)))?;
         self.require_success(&keys, |_, _| ClientAction::Get)?;
+        self.check_watchers()?;
         self.final_transaction_reads()?;
         self.tenant.check().or_else(|text| violated("key spaces", text))?;
         self.check_collections()?;
@@ -269,6 +279,7 @@ impl<M: Machine> Run<M> {
             self.schedule_client(client);
         }
         self.schedule_stale_read();
+        self.start_watchers();
         self.cluster.schedule(self.settings.fault_interval, SimTimer::Nemesis);
     }
 
@@ -394,6 +405,7 @@ impl<M: Machine> Run<M> {
             }
             Some(SimTimer::Client(client)) => self.issue_next(client)?,
             Some(SimTimer::StaleRead) => self.issue_stale_read()?,
+            Some(SimTimer::Watcher(number)) => self.continue_watcher(number)?,
             Some(SimTimer::Nemesis) if self.is_loading => {
                 if self.operate(Operator::act)? != Some(true) {
                     self.nemesis.act(&mut self.cluster)?;
@@ -452,6 +464,7 @@ impl<M: Machine> Run<M> {
             lock_events: self.locks.events(),
             tenant_events: self.tenant.events(),
             stale_reads: self.cluster.stale_checker().counts,
+            watches: self.watchers.counts(),
             undisturbed: self.fault_free_operations(),
             faults,
             network: self.cluster.network().tally(),

@@ -71,6 +71,8 @@ pub struct Settings {
     pub liveness_rounds: u32,
     /// Whether frames, memory and CPU time are modelled: see [`Settings::with_resources`].
     pub has_resources: bool,
+    /// Whether watchers keep copies of the plain keys: see [`crate::watcher`].
+    pub has_watchers: bool,
     /// The mutation that all nodes run with, if any.
     pub mutation: Option<&'static mutation::Mutation>,
 }
@@ -122,6 +124,7 @@ impl Settings {
             plan: None,
             liveness_rounds: 0,
             has_resources: false,
+            has_watchers: false,
             mutation: None,
         };
         if profile == Profile::Swarm {
@@ -239,12 +242,13 @@ impl Settings {
             self.plan.as_ref().map(|p| format!(" --storage {}", p.storage.name())).unwrap_or_default();
         let harsh = if self.is_harsh { " --harsh" } else { "" };
         let resources = if self.has_resources { " --resources" } else { "" };
+        let watchers = if self.has_watchers { " --watchers" } else { "" };
         let liveness = match self.liveness_rounds {
             0 => String::new(),
             rounds => format!(" --liveness --rounds {rounds}"),
         };
         format!(
-            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{resources}{liveness}{broken} --trace",
+            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{resources}{watchers}{liveness}{broken} --trace",
             self.seed,
             self.requested_profile.name(),
             self.nodes,

@@ -174,6 +174,10 @@ impl<M: Machine> Run<M> {
                 *slot = Some(done.reply);
                 continue;
             }
+            if self.is_watcher_request(done.id) {
+                self.on_watcher_reply(done.id, done.reply);
+                continue;
+            }
             self.on_stale_reply(done.id, done.reply.as_ref());
             if let Some(messages::Reply::Recovered(report)) = done.reply {
                 self.recovery_report = Some(*report);

@@ -12,3 +12,4 @@ mod regressions;
 mod stale;
 mod storage_rules;
 mod transactions;
+mod watchers;

@@ -1,0 +1,173 @@
+//! An index never changes the answer of a find: beside transactions, between pages, at old revisions, and while it is being built.
+
+use core::time::Duration;
+use dht::Config;
+use filter::{Filter, FilterSource};
+use messages::api::{TxOutcome, TxRequest};
+use messages::find::{FindPage, FindQuery, FindScope, IndexDefinition};
+use messages::tx::Step;
+use messages::{Reply, Request};
+use proptest::prelude::*;
+use proptest::sample::select;
+use ring::PartitionId;
+use sim::hosts::Hosts;
+use std::collections::BTreeMap;
+use store::collection::{KeyRange, Op, PageBudget, Put, Txn};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
+
+const PARTITIONS: u32 = 2;
+
+type Documents = BTreeMap<Key, Value>;
+/// Keys with their new values.
+type Writes = BTreeMap<Key, Option<Value>>;
+
+fn writes() -> impl Strategy<Value = Writes> {
+    let field =
+        select(&["1", "2", "2.0", "3.5", r#""1""#, r#""x""#, "null", r#"[1, "x"]"#, "[]", r#"{"x": 1}"#][..]);
+    let text = prop_oneof![8 => field.prop_map(|f| format!(r#"{{"a": {f}}}"#)), 1 => Just("{}".to_owned()), 1 => Just("text".to_owned())];
+    let key = (0..24).prop_map(|n| Key::new(format!("d/{n}").as_bytes()));
+    prop::collection::btree_map(
+        key,
+        prop::option::weighted(0.8, text.prop_map(|text| Value::string(&text))),
+        1..6,
+    )
+}
+
+fn expression() -> impl Strategy<Value = &'static str> {
+    select(
+        &[
+            "a == 1",
+            "a == 2",
+            r#"a == "1""#,
+            "a >= 2",
+            "a < 3 and a > 1",
+            "a == 1 or a == x",
+            "x in a",
+            "1 in a",
+            "a == null",
+        ][..],
+    )
+}
+
+/// A ring whose nodes work in very short slices, so that finds and index builds overlap with writes.
+fn ring(seed: u64, collection: Option<&Key>) -> Hosts {
+    let config = Config { partitions: PARTITIONS, slice_work_bytes: 8 << 10, ..Config::default() };
+    let mut h = Hosts::with(seed, config).formed(3);
+    // The messages that release a transaction's locks take longer than those of a find.
+    h.delay(&[1, 2], Duration::from_millis(8));
+    h.delay(&[1, 3], Duration::from_millis(8));
+    let field = "a".parse().expect("a field");
+    let definition = IndexDefinition { collection: collection.cloned(), prefix: Key::new(b"d/"), field };
+    (1..=3).for_each(|host| _ = h.submit(host, Request::SetIndexes(vec![definition.clone()])));
+    h
+}
+
+fn apply(documents: &mut Documents, writes: Writes) {
+    for (key, value) in writes {
+        match value {
+            Some(value) => documents.insert(key, value),
+            None => documents.remove(&key),
+        };
+    }
+}
+
+fn transact(h: &mut Hosts, documents: &mut Documents, mut writes: Writes) {
+    writes.retain(|key, value| value.is_some() || documents.contains_key(key));
+    let condition = Condition::Always;
+    let change = |value: &Option<Value>| {
+        value.clone().map_or(Change::Delete { condition }, |value| Change::Put { value, condition })
+    };
+    let steps =
+        writes.iter().map(|(key, value)| Step { key: key.clone(), change: Some(change(value)) }).collect();
+    let reply =
+        h.call(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
+    assert!(
+        matches!(&reply, Reply::Transacted(done) if matches!(done.outcome, TxOutcome::Committed(_))),
+        "{reply:?}"
+    );
+    apply(documents, writes);
+}
+
+fn edit(h: &mut Hosts, name: &Key, documents: &mut Documents, writes: Writes) {
+    for (key, value) in writes.clone() {
+        let op = match value {
+            Some(_) => Op::Put(Put { key, value, lease: Some(LeaseId::NONE), include_previous: false }),
+            None => Op::Delete { span: KeyRange::one(key), include_previous: false },
+        };
+        let reply = h.call(
+            1,
+            Request::Edit { collection: name.clone(), edit: CollectionEdit::Txn(Txn::unconditional(op)) },
+        );
+        assert!(matches!(&reply, Reply::Edited(result) if result.is_ok()), "{reply:?}");
+    }
+    apply(documents, writes);
+}
+
+fn page(h: &mut Hosts, scope: FindScope, from: &Key, expression: &str) -> FindPage {
+    let (span, filter) = (
+        KeyRange { from: from.clone(), ..KeyRange::prefix(b"d/") },
+        Some(FilterSource::new(expression).into()),
+    );
+    let budget = PageBudget { keys_max: 2, bytes_max: 1 << 20 };
+    match h.call(2, Request::Find(Box::new(FindQuery { scope, span, filter, include_values: true, budget })))
+    {
+        Reply::Found(page) => page.expect("the revision is kept"),
+        other => panic!("a find was answered {other:?}"),
+    }
+}
+
+/// Checks a page against the documents, among which a scan would look. It resolves locked keys as a gateway does.
+fn check(page: &FindPage, from: &Key, expression: &str, documents: &Documents) {
+    let filter = Filter::compile(&FilterSource::new(expression)).expect("valid");
+    let value = |found: &messages::find::Found| match found.is_unresolved {
+        true => documents.get(&found.item.key).filter(|value| filter.matches(value)).cloned(),
+        false => found.item.value.clone(),
+    };
+    let found: Vec<_> =
+        page.found.iter().filter_map(|found| Some((found.item.key.clone(), value(found)?))).collect();
+    let searched = documents
+        .range(from.clone()..)
+        .take_while(|(key, _)| page.next.as_ref().is_none_or(|next| *key < next));
+    let scanned: Vec<_> =
+        searched.filter(|(_, value)| filter.matches(value)).map(|(k, v)| (k.clone(), v.clone())).collect();
+    assert_eq!(found, scanned, "{expression} from {from:?}: {page:?}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_find_of_plain_keys_equals_a_scan(seed in 0..1000_u64, rounds in prop::collection::vec((writes(), expression()), 30)) {
+        let (mut h, mut documents, mut indexed) = (ring(seed, None), Documents::new(), 0);
+        let partitions = ring::Partitions::new(ring::Space::new(3).unwrap(), PARTITIONS).unwrap();
+        let mut starts = [Key::new(b"d/"), Key::new(b"d/")];
+        for (writes, expression) in rounds {
+            transact(&mut h, &mut documents, writes);
+            for (partition, from) in (0..).map(PartitionId).zip(&mut starts) {
+                let mut own = documents.clone();
+                own.retain(|key, _| partitions.locate(key.as_bytes()).0 == partition);
+                let page = page(&mut h, FindScope::Plain(partition), from, expression);
+                check(&page, from, expression, &own);
+                indexed += usize::from(page.index.is_some());
+                *from = page.next.unwrap_or_else(|| Key::new(b"d/"));
+            }
+        }
+        prop_assert!(indexed > 20, "{indexed}");
+    }
+
+    #[test]
+    fn the_pages_of_a_find_in_a_collection_show_one_revision(seed in 0..1000_u64, rounds in prop::collection::vec((writes(), expression()), 30)) {
+        let name = Key::new(b"c");
+        let (mut h, mut documents, mut indexed) = (ring(seed, Some(&name)), Documents::new(), 0);
+        let mut open = None;
+        for (writes, next_expression) in rounds {
+            edit(&mut h, &name, &mut documents, writes);
+            let (expression, revision, from, then) = open.take().unwrap_or_else(|| (next_expression, 0, Key::new(b"d/"), documents.clone()));
+            let page = page(&mut h, FindScope::Collection { name: name.clone(), revision }, &from, expression);
+            check(&page, &from, expression, &then);
+            indexed += usize::from(page.index.is_some());
+            open = page.next.map(|from| (expression, page.revision, from, then));
+        }
+        prop_assert!(indexed > 10, "{indexed}");
+    }
+}
