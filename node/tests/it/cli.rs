@@ -395,7 +395,7 @@ async fn a_value_that_is_taken_for_a_flag_gets_an_error_that_names_the_separator
         "ls --prefix a",
         "del --prefix",
         "del --recursive a",
-        "incr --collection c k",
+        "incr --collections c k",
         "cas k --collection c",
     ];
     for line in ["get", "status --verbos", "get k --timeout 0"].into_iter().chain(mistaken_flags) {

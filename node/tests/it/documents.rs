@@ -1,5 +1,9 @@
-//! Patches of JSON documents, through the Rust client and the command line.
+//! JSON documents, through the Rust client and the command line.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod collections;
+mod find;
+mod watch;
 
 use crate::common::folder::on_terminal;
 use crate::common::launch::{self, kvnode};
@@ -12,6 +16,10 @@ use tokio::task::JoinSet;
 const CLIENTS: usize = 24;
 const ROUNDS: usize = 5;
 
+fn document(json: Json) -> client::Value {
+    parse(&json.to_string()).unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_patch_different_fields_lose_no_update_and_see_no_conflict() {
     let nodes = launch::ring::<3>();
@@ -20,11 +28,10 @@ async fn clients_that_patch_different_fields_lose_no_update_and_see_no_conflict(
     for (n, endpoint) in (0..CLIENTS).zip(endpoints.iter().cycle()) {
         let kv = Client::builder([endpoint]).route_to_leader(false).connect().await.unwrap();
         clients.spawn(async move {
-            let value = |json: Json| parse(&json.to_string()).unwrap();
-            kv.patch("document", &Patch::Merge(value(json!({n.to_string(): []})))).await.unwrap();
+            kv.patch("document", &Patch::Merge(document(json!({n.to_string(): []})))).await.unwrap();
             for round in 0..ROUNDS {
                 let append = json!([{"op": "add", "path": format!("/{n}/-"), "value": round}]);
-                kv.patch("document", &Patch::Operations(value(append))).await.unwrap();
+                kv.patch("document", &Patch::Operations(document(append))).await.unwrap();
             }
         });
     }

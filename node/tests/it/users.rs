@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod collections;
+mod documents;
 mod files;
 mod grants;
 mod in_ring;

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cli::operation;
 use config::{Layers, SETTINGS, Settings, parse_file, parse_scalaris_file};
 use errors::text::trimmed;
+use filter::{Filter, FilterSource};
 use formats::json;
 use grpc::JsonMethods;
 use http::{HeaderMap, HeaderValue, header};
@@ -46,6 +47,7 @@ const CONFIG_FILE_SELECTORS: usize = 12;
 const BUDGET_FACTOR: usize = 16;
 /// What any decoder may allocate: inputs below 1 KiB are decoded without a reservation.
 const ALLOCATION_BYTES_BASE: u64 = 512 << 10;
+const FILTER_BYTES_MAX: u64 = 16 << 20;
 const HELD_BYTES: usize = 2 << 10;
 const OPERATIONS_MAX: usize = 1000;
 
@@ -56,6 +58,8 @@ pub fn allocation_bytes_max(name: &str, input_bytes: usize) -> u64 {
         "grpc" | "gateway" | "native-json" | "json" | "jsonrpc" | "erlang" | "consul" => 2 * BUDGET_FACTOR,
         // Only the elements are charged here, and not the spare capacity or the boxes.
         "messages" => 4 * BUDGET_FACTOR,
+        // The limit on an expression's automata does not depend on its length.
+        "filter" => return FILTER_BYTES_MAX,
         // These read an operator's files and commands, or build trees in order to compare them.
         _ => 1024,
     };
@@ -71,7 +75,7 @@ pub fn prepare() {
 }
 
 /// All fuzz targets, by name.
-pub const ALL: [(&str, Decoder); 17] = [
+pub const ALL: [(&str, Decoder); 18] = [
     ("grpc", grpc_request),
     ("gateway", gateway),
     ("native-json", native_json),
@@ -89,6 +93,7 @@ pub const ALL: [(&str, Decoder); 17] = [
     ("wal", wal_records),
     ("import", cli::transfer::fuzz),
     ("backup", backup_file),
+    ("filter", expression),
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
@@ -217,6 +222,7 @@ fn tokens(bytes: &[u8]) {
     if let Ok(log) = transaction_log::decode(bytes) {
         assert_eq!(transaction_log::decode(&transaction_log::encode(&log)), Ok(log));
     }
+    let _ = proto::tokens::decode_position(bytes, &[]);
     if let Ok(log) = log_of_token(&scalaris::value::base64_of_bytes(bytes)) {
         assert_eq!(log_of_token(&token_of_log(&log)), Ok(log));
     }
@@ -295,4 +301,20 @@ fn backup_file(bytes: &[u8]) {
     verify(bytes);
     verify(&[br#"{"create_revision":""#, bytes, b"\n"].concat());
     backup::fuzz_block(bytes);
+}
+
+/// An expression and, after a line break, the text of a document.
+fn expression(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let (expression, document) =
+        text.split_once('\n').unwrap_or((&text, r#"{"a": [1, "b"], "b": {"a": "c"}, "c": 1.5}"#));
+    let (document, parameters) = (Value::string(document), vec![("a".to_owned(), Value::string(document))]);
+    if let Ok(field) = expression.parse::<filter::selector::Selector>() {
+        assert_eq!(field.to_string().parse().ok().as_ref(), Some(&field));
+        field.terms(&document);
+    }
+    match Filter::compile(&FilterSource { expression: expression.to_owned(), parameters }) {
+        Ok(filter) => drop(filter.matches(&document)),
+        Err(error) => assert!(expression.is_char_boundary(error.offset), "{error:?}"),
+    }
 }

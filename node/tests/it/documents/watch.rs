@@ -1,0 +1,125 @@
+//! Watches of plain keys, and watches with a filter.
+
+use super::document;
+use crate::common::launch::{self, TIMEOUT, kvnode};
+use client::{Client, Filter, KeyWatch, Mirror, Span, Start, Value};
+use harness::process::Node;
+use serde_json::json;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The next event, as its key and whether it has a value.
+async fn next(watch: &mut KeyWatch) -> Vec<(String, bool)> {
+    let events = async {
+        loop {
+            let events = watch.next().await.unwrap().events;
+            if !events.is_empty() {
+                break events.into_iter().map(|(key, entry)| (key, entry.is_some())).collect();
+            }
+        }
+    };
+    timeout(TIMEOUT, events).await.unwrap()
+}
+
+async fn until_keys(mirror: &mut Mirror, keys: &[String]) {
+    let equal = async {
+        while !mirror.entries().keys().eq(keys) {
+            drop(mirror.changed().await);
+        }
+    };
+    timeout(TIMEOUT, equal).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_reports_writes_transactions_deletions_and_expiry() {
+    let node = launch::node();
+    let (kv, one) = (Client::connect([node.endpoint()]).await.unwrap(), Value::int(1));
+    kv.put("w/old", one.clone()).await.unwrap();
+    let mut watch = kv.watch_keys("w/", None, Start::WithValues).await.unwrap();
+    let event = |key: &str, exists| [(key.to_owned(), exists)];
+    assert_eq!(next(&mut watch).await, event("w/old", true));
+    kv.put("x", one.clone()).await.unwrap();
+    kv.delete("w/old").await.unwrap();
+    assert_eq!(next(&mut watch).await, event("w/old", false));
+    super::expect_at(&node, &["txn", "put w/t 1", "put x/1 1", "put x/2 1"], 0, "");
+    assert_eq!(next(&mut watch).await, event("w/t", true));
+    super::expect_at(&node, &["put", "w/brief", "1", "--ttl", "2s"], 0, "");
+    assert_eq!(next(&mut watch).await, event("w/brief", true));
+    assert_eq!(next(&mut watch).await, event("w/brief", false));
+
+    while !watch.next().await.unwrap().has_new_position && watch.position().is_empty() {}
+    let position = Start::Position(watch.position().to_vec());
+    drop(watch);
+    kv.put("w/missed", one).await.unwrap();
+    let mut resumed = kv.watch_keys("w/", None, position.clone()).await.unwrap();
+    while !next(&mut resumed).await.contains(&event("w/missed", true)[0]) {}
+    let other_prefix = kv.watch_keys("x", None, position).await.unwrap_err();
+    assert_eq!(other_prefix.detail().unwrap().code, "KV-COL-001");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_document_that_stops_matching_is_reported_as_gone() {
+    let node = launch::node();
+    let (kv, filter) = (Client::connect([node.endpoint()]).await.unwrap(), Filter::new("state == failed"));
+    let (jobs, state) = (kv.collection("jobs"), |state: &str| document(json!({"state": state})));
+    let mut plain = kv.watch_keys("job/", Some(filter.clone()), Start::Now).await.unwrap();
+    let mut ordered = jobs.watch_matching(Span::all(), None, filter).await.unwrap();
+    jobs.put("job/0", &state("done")).await.unwrap();
+    for (name, matches) in [("failed", true), ("done", false)] {
+        kv.put("job/1", state(name)).await.unwrap();
+        assert_eq!(next(&mut plain).await, [("job/1".to_owned(), matches)]);
+        let revision = jobs.put("job/1", &state(name)).await.unwrap();
+        let seen = ordered.next().await.unwrap();
+        assert_eq!((seen.revision, seen.events[0].item.value.is_some()), (revision, matches));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_outlasts_its_node() {
+    let nodes = launch::ring::<3>();
+    let builder = Client::builder(nodes.each_ref().map(Node::endpoint));
+    let (kv, [first, second, _third]) = (builder.route_to_leader(false).connect().await.unwrap(), nodes);
+    let (mut mirror, writer) =
+        (kv.mirror("m/", None).await.unwrap(), Client::connect([second.endpoint()]).await.unwrap());
+    let (keys, mut first): (Vec<String>, _) = ((10..60).map(|n| format!("m/{n}")).collect(), Some(first));
+    for half in [25, 50] {
+        for key in &keys[half - 25..half] {
+            while writer.put(key, Value::int(1)).await.is_err() {}
+        }
+        until_keys(&mut mirror, &keys[..half]).await;
+        drop(first.take());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_lists_again_in_another_ring() {
+    let node = launch::node();
+    let kv = Client::builder([node.endpoint()]).deadline(Duration::from_secs(2)).connect().await.unwrap();
+    kv.put("before", Value::int(1)).await.unwrap();
+    let mut mirror = kv.mirror("", None).await.unwrap();
+    assert_eq!(mirror.entries().len(), 1);
+    let node = launch::recreate(node);
+    super::expect_at(&node, &["put", "after", "1"], 0, "");
+    until_keys(&mut mirror, &["after".to_owned()]).await;
+}
+
+#[test]
+fn the_command_prints_the_current_values_and_then_the_changes() {
+    let node = launch::node();
+    for space in [&[][..], &["--collection", "c"]] {
+        let write = |args: &[&str]| super::expect_at(&node, &[args, space].concat(), 0, "");
+        write(&["put", "cfg/a", "1"]);
+        let mut command = kvnode();
+        command
+            .args(["watch", "cfg/", "--initial", "--events", "2", "--endpoint", &node.endpoint()])
+            .args(space);
+        let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert_eq!(lines.next().unwrap(), "put cfg/a 1");
+        write(&["del", "cfg/a"]);
+        assert_eq!(lines.collect::<Vec<_>>(), ["del cfg/a"]);
+        assert!(watch.wait().unwrap().success());
+    }
+}

@@ -1,0 +1,50 @@
+//! Finds, watches, histories and undo stay within a user's permissions.
+
+use super::NodeWithUsers;
+use client::{Filter, Find, Start, Value};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_find_and_a_watch_see_only_what_ls_does() {
+    let ring = NodeWithUsers::start();
+    let (root, shop) = (ring.connect(&ring.root).await, ring.connect(&ring.shop).await);
+    let mut mirror = shop.mirror("", None).await.unwrap();
+    for key in ["hidden", "r/1", "s/hidden", "w/1"] {
+        root.put(key, Value::string("{}")).await.unwrap();
+    }
+    while mirror.entries().len() < 2 {
+        mirror.changed().await.unwrap();
+    }
+    assert!(mirror.entries().keys().eq(["r/1", "w/1"]));
+    let (mut next, mut keys, mut keys_read) =
+        (Some(Find::prefix("").filter(Filter::new("a is empty"))), Vec::new(), 0);
+    while let Some(find) = next {
+        let page = shop.find(&find).await.unwrap();
+        keys.extend(page.documents.into_iter().map(|document| document.key));
+        (next, keys_read) = (page.next, keys_read + page.plan.keys_read);
+    }
+    assert_eq!((keys, keys_read), (vec!["r/1".to_owned(), "w/1".to_owned()], 2));
+
+    let position = root.watch_keys("", None, Start::Now).await.unwrap().position().to_vec();
+    assert!(shop.watch_keys("", None, Start::Position(position)).await.is_err());
+    for denied in
+        [&["watch", "s/"][..], &["find", "s/", "--where", "a == 1"], &["index", "add", "a", "--prefix", "w/"]]
+    {
+        assert_eq!(ring.client(&ring.shop, denied).0, Some(7), "{denied:?}");
+    }
+}
+
+#[test]
+fn updates_history_and_undo_need_permission_for_each_key() {
+    let ring = NodeWithUsers::start();
+    let app = ring.add_user(&["app", "--collection", "jobs", "--write", "app/"]);
+    let run = |token: &str, args: &[&str]| ring.client(token, &[args, &["--collection", "jobs"]].concat());
+    assert_eq!(run(&app, &["incr", "app/n"]).0, Some(0));
+    assert_eq!(run(&ring.root, &["incr", "hidden"]).0, Some(0));
+    assert_eq!(run(&ring.root, &["del", "--prefix", "", "--yes"]).0, Some(0));
+    let (_, history) = run(&app, &["history", "app/n"]);
+    let undo = ["undo", history.split('\t').next().unwrap(), "--dry-run"];
+    for denied in [&["incr", "other"][..], &["history", "other"], &["find", "--where", "a == 1"], &undo] {
+        let (code, printed) = run(&app, denied);
+        assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
+    }
+}
