@@ -9,6 +9,7 @@ mod commands {
     pub(crate) mod consul_checks;
     pub(crate) mod contention;
     pub(crate) mod dns;
+    pub(crate) mod documents;
     pub(crate) mod durability;
     pub(crate) mod echo;
     pub(crate) mod etcd;
@@ -22,8 +23,8 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    backup, compare, consul, consul_checks, contention, dns, durability, echo, etcd, key_spaces, network,
-    noisy_neighbour, overload, scale, threads,
+    backup, compare, consul, consul_checks, contention, dns, documents, durability, echo, etcd, key_spaces,
+    network, noisy_neighbour, overload, scale, threads,
 };
 use std::process::ExitCode;
 
@@ -52,6 +53,8 @@ enum Command {
     ConsulChecks(consul_checks::Settings),
     /// DNS lookups compared with Consul
     Dns(dns::Settings),
+    /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
+    Documents(documents::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
     Contention(contention::Settings),
     /// Up to a hundred times more clients than saturate the CPUs; needs `ulimit -n 20000`
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
         Command::Consul(settings) => consul::run(&settings),
         Command::ConsulChecks(settings) => consul_checks::run(&settings),
         Command::Dns(settings) => dns::run(&settings),
+        Command::Documents(settings) => documents::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),
         Command::Scale(settings) => scale::run(&settings),
