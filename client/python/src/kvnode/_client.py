@@ -1,0 +1,129 @@
+"""The client, and its plain keys."""
+
+import math
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar
+
+from . import _transaction
+from ._collection import Collection
+from ._credentials import Credentials, FilePath
+from ._feed import Feed, PlainFeed
+from ._keys import Entry, KeySpace, check_condition, entry_of
+from ._lock import Lock
+from ._nodes import Nodes
+from ._transaction import PlainTransaction, Transaction
+from ._transport import Effect, Transport
+from ._wire import Message, Value
+from .errors import NotFoundError
+
+T = TypeVar("T")
+
+
+class Client(KeySpace):
+    """The plain keys of a ring, and the way to its collections. It connects at the first call.
+
+    It fails over between the nodes, and never repeats a write whose outcome is unknown. Threads may share it.
+    A forked child may keep using it, but not the parent's watches, leases and locks.
+
+    Args:
+        endpoints: A list of HOST[:PORT], or one string with commas. Each may start with http:// or https://.
+            A name with several addresses counts as several nodes.
+        timeout: For how many seconds a call is retried. The time to transfer a large value is added.
+        token: A token from `kvnode user add`.
+        token_file: A file with the token, which is read for each call.
+        ca_file: The certificate of the ring's CA. Endpoints without a scheme then use TLS.
+        cert_file: A client certificate. The TLS files are read for each connection.
+        key_file: Its private key.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] = "127.0.0.1:8000",
+        *,
+        timeout: float = 10,
+        token: str | None = None,
+        token_file: FilePath | None = None,
+        ca_file: FilePath | None = None,
+        cert_file: FilePath | None = None,
+        key_file: FilePath | None = None,
+    ) -> None:
+        if not 0 < timeout < math.inf:
+            raise ValueError("timeout must be a positive number of seconds")
+        credentials = Credentials(token, token_file, ca_file, cert_file, key_file)
+        super().__init__(Transport(Nodes(endpoints, credentials.has_tls_files), credentials, timeout), "")
+
+    def collection(self, name: str) -> Collection:
+        """Returns a collection. Its first write creates it."""
+        return Collection(self._transport, name)
+
+    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Lock:
+        """Like `Collection.lock` in the collection "locks", where it excludes `kvnode lock NAME`."""
+        return self.collection("locks").lock(name, ttl=ttl, timeout=timeout, holder=holder)
+
+    def entry(self, key: str) -> Entry | None:
+        try:
+            return entry_of(key, self._transport.call("kv/describe", {"key": key}, Effect.READ))
+        except NotFoundError:
+            return None
+
+    def put(
+        self,
+        key: str,
+        value: object,
+        *,
+        ttl: float | None = None,
+        if_version: int | None = None,
+        if_absent: bool = False,
+    ) -> int:
+        method, request = "kv/put", {"key": key, "value": Value(value), **_condition(if_version, if_absent)}
+        if ttl is not None:
+            if not 0 < ttl < math.inf:
+                raise ValueError("ttl must be a positive number of seconds")
+            method, request = "collections/put_for", {"put": request, "ttl_milliseconds": math.ceil(ttl * 1000)}
+        return int(self._transport.call(method, request, Effect.WRITE)["version"])
+
+    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+        return bool(self._transport.call("kv/delete", {"key": key, **_condition(if_version)}, Effect.WRITE)["existed"])
+
+    def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
+        request = {"key": key, **patch, **_condition(if_version)}
+        return int(self._transport.call("kv/patch", request, Effect.WRITE)["version"])
+
+    def incr(self, key: str, by: float = 1) -> Any:
+        return self._transport.call("kv/add_on_number", {"key": key, "by": Value(by)}, Effect.WRITE).get("value")
+
+    def _update_list(self, key: str, change: Message) -> int:
+        return int(self._transport.call("kv/add_del_on_list", {"key": key, **change}, Effect.WRITE)["version"])
+
+    def ls(self, prefix: str = "") -> Iterator[str]:
+        request = {"prefix": prefix}
+        while True:
+            page = self._transport.call("kv/list_keys", request, Effect.READ)
+            yield from (listed["key"] for listed in page["keys"])
+            if not page["is_more"]:
+                return
+            request["after"] = page["keys"][-1]["key"]
+
+    def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
+        return PlainFeed(self._transport, {"prefix": prefix, **selected}, with_values, position)
+
+    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30) -> T:
+        """Like `KeySpace.transaction`. If the response to the commit is lost, it asks any node for the outcome."""
+        return _transaction.run(lambda conflicts: PlainTransaction(self._transport, conflicts), body, timeout)
+
+    def close(self) -> None:
+        """Ends its watches and mirrors, revokes its leases and locks, and closes its connections."""
+        self._transport.close()
+
+    def __enter__(self) -> "Client":  # noqa: PYI034 - typing.Self needs Python 3.11
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def _condition(if_version: int | None, if_absent: bool = False) -> Message:
+    check_condition(if_version, if_absent)
+    if if_absent:
+        return {"condition": {"absent": True}}
+    return {} if if_version is None else {"condition": {"version": if_version}}

@@ -1,0 +1,122 @@
+"""A lease that a thread renews.
+
+Invariants:
+1. The ring does not expire the lease while `remaining` is positive. That counts from when the last successful renewal
+   was sent, and the leader counts from when it arrived.
+2. A lease that is lost stays lost.
+"""
+
+import contextlib
+import math
+import os
+import threading
+import time
+
+from ._transport import Effect, Transport, log
+from .errors import Error, NotFoundError
+
+# Most of the TTL is then left for a failover, and for the holder to stop its work.
+RENEWALS_PER_TTL = 5
+# A renewal moves on to the next node after a tenth of the TTL, or after this if that is shorter.
+ATTEMPT_MAX_S = 2.0
+PAUSE_S = 0.1
+
+
+def grant(transport: Transport, collection: str, ttl: float) -> tuple[int, int, float]:
+    """Returns the ID and the TTL of a new lease, and when it was requested."""
+    if not 0 < ttl < math.inf:
+        raise ValueError("ttl must be a positive number of seconds")
+    request = {"collection": collection, "ttl_seconds": math.ceil(ttl)}
+    # It counts as a read, because a surplus lease has no keys and expires.
+    granted, sent_at = transport.timed_call("collections/grant", request, Effect.READ, transport.timeout_s)
+    return int(granted["lease"]), math.ceil(ttl), sent_at
+
+
+class Lease:
+    """A lease that is renewed until it is revoked, as at the end of a `with` block; see `Collection.lease`.
+
+    Attributes:
+        collection: The name of its collection.
+        id: Its ID.
+        ttl: Its time to live, rounded up to whole seconds.
+    """
+
+    def __init__(self, transport: Transport, collection: str, ttl: float) -> None:
+        self.collection = collection
+        self.id, self.ttl, sent_at = grant(transport, collection, ttl)
+        self._transport = transport
+        self._request = {"collection": collection, "lease": self.id}
+        self._expires_at = sent_at + self.ttl
+        self._expiry_lock = threading.Lock()
+        self._ended = threading.Event()
+        self._is_revoked = False
+        self._pid = os.getpid()
+        transport.dependents.add(self)
+        threading.Thread(target=self._keep_alive, name="kvnode-lease", daemon=True).start()
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease lasts at least, unless someone revokes it; 0 if it is lost."""
+        with self._expiry_lock:
+            return 0.0 if self._ended.is_set() else max(self._expires_at - time.monotonic(), 0.0)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it has ended, or may have because it could not be renewed in time."""
+        return self.remaining == 0
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until it is lost. Returns false if `timeout` seconds pass first."""
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        while (remaining_s := self.remaining) > 0:
+            if (left_s := deadline - time.monotonic()) <= 0:
+                return False
+            self._ended.wait(min(remaining_s, left_s))
+        return True
+
+    def _keep_alive(self) -> None:
+        attempt_s = min(self.ttl / 10, ATTEMPT_MAX_S)
+        try:
+            while not self._ended.wait(self.remaining - self.ttl * (1 - 1 / RENEWALS_PER_TTL)):
+                if (remaining_s := self.remaining) == 0:
+                    log.warning("the lease %x could not be renewed in time", self.id)
+                    return
+                try:
+                    _, sent_at = self._transport.timed_call(
+                        "collections/renew", self._request, Effect.READ, remaining_s, attempt_s
+                    )
+                except (NotFoundError, RuntimeError):
+                    return
+                except Error as error:
+                    log.info("a renewal of the lease %x failed: %s: %s", self.id, error.code, error.cause)
+                    self._ended.wait(PAUSE_S)
+                    continue
+                with self._expiry_lock:
+                    if time.monotonic() < self._expires_at:
+                        self._expires_at = sent_at + self.ttl
+        finally:
+            self._ended.set()
+
+    def revoke(self) -> None:
+        """Ends the lease, which deletes its keys. If this fails, the lease expires after its TTL."""
+        self._ended.set()
+        if not self._is_revoked:
+            with contextlib.suppress(NotFoundError):
+                self._transport.call("collections/revoke", self._request, Effect.IDEMPOTENT)
+            self._is_revoked = True
+
+    def close(self) -> None:
+        """Like `revoke`, but logs a failure instead of raising it, and does nothing in a forked child."""
+        if os.getpid() != self._pid:
+            return
+        try:
+            self.revoke()
+        except Error as error:
+            log.warning("the lease %x is left to expire: %s: %s", self.id, error.code, error.cause)
+            self._is_revoked = True
+
+    def __enter__(self) -> "Lease":  # noqa: PYI034 - typing.Self needs Python 3.11
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,151 @@
+"""A lock, built on the same queue of keys as `kvnode lock`, the Rust client and etcd's lock recipe.
+
+Each waiter has the key NAME/LEASE. The revision that created it is its place in the queue, and its fencing token.
+The call `Collections.Lock` is not used, because it is silent while it waits, just like a node that has stalled.
+"""
+
+import contextlib
+import math
+import threading
+import time
+
+from ._feed import CollectionFeed
+from ._lease import Lease
+from ._transport import Effect, Transport
+from ._watch import Watch
+from ._wire import Message, Value
+from .errors import Error, HistoryGoneError, LockLostError, LockTimeoutError, UnavailableError
+
+# The pause before a failed read of the queue is repeated, and how often a waiter looks at its lease.
+PAUSE_S = 0.2
+
+
+class Lock:
+    """A lock that is held until it is released, as at the end of a `with` block; see `Collection.lock`.
+
+    That block raises `LockLostError` if the lock was lost before its end.
+
+    Attributes:
+        name: Its name.
+        key: The holder's key in the queue.
+        token: The fencing token, which is higher than that of every earlier holder. Have the protected resource refuse
+            lower ones, because a holder that is paused cannot notice that it has lost the lock.
+        lease: The lease that holds it. Stop working before its `remaining` reaches 0.
+    """
+
+    def __init__(
+        self, transport: Transport, collection: str, name: str, ttl: float, timeout: float | None, holder: str
+    ) -> None:
+        if not name:
+            raise ValueError("a lock needs a name")
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        self.name = name
+        self._transport = transport
+        self._is_released = False
+        self.lease = Lease(transport, collection, ttl)
+        self.key = f"{name}/{self.lease.id:x}"
+        try:
+            self.token = self._join(holder)
+            revision = self._wait_until_first(deadline)
+        except BaseException:
+            self.lease.close()
+            raise
+        threading.Thread(target=self._guard, args=(revision,), name="kvnode-lock", daemon=True).start()
+
+    def _join(self, holder: str) -> int:
+        span = {"key": self.key}
+        edit = {
+            "collection": self.lease.collection,
+            "conditions": [{"span": span, "created": 0}],
+            "then": [{"put": {"key": self.key, "value": Value(holder), "lease": self.lease.id}}],
+            "otherwise": [{"range": {"span": span, "shows": "SHOWS_KEYS"}}],
+        }
+        # It counts as a read: repeating it keeps the place, and after a failure the key ends with its lease.
+        joined = self._transport.call("collections/edit", edit, Effect.READ)
+        return int(joined["revision"] if joined["succeeded"] else joined["results"][0]["range"]["items"][0]["created"])
+
+    def _read_queue(self, span: Message) -> tuple[dict[int, str], int]:
+        """Returns the keys by their places, and the revision that was read."""
+        request: Message = {"collection": self.lease.collection, "span": span, "shows": "SHOWS_KEYS"}
+        queue: dict[int, str] = {}
+        while True:
+            page = self._transport.call("collections/range", request, Effect.READ)
+            queue.update((int(item["created"]), item["key"]) for item in page["items"])
+            request.setdefault("revision", int(page["revision"]))
+            if not page["is_more"]:
+                return queue, request["revision"]
+            request["after"] = page["items"][-1]["key"]
+
+    def _wait_until_first(self, deadline: float) -> int:
+        """Returns a revision at which the lock was held. Outages are tolerated for as long as the lease lasts."""
+        while not self.lease.is_lost:
+            try:
+                queue, revision = self._read_queue({"prefix": f"{self.name}/"})
+                if queue.get(self.token) != self.key or self.lease.is_lost:
+                    break
+                ahead = [place for place in queue if place < self.token]
+                if not ahead:
+                    return revision
+                if time.monotonic() >= deadline:
+                    cause = f"it is held by the key {queue[min(ahead)]!r}"
+                    fix = "wait longer; 'kvnode locks' shows the holder"
+                    raise LockTimeoutError("KV-CON-004", f"the lock {self.name!r} was not acquired in time", cause, fix)
+                self._await_deletion(queue[max(ahead)], revision, deadline)
+            except (UnavailableError, HistoryGoneError):
+                if time.monotonic() >= deadline:
+                    raise
+                self.lease.wait_lost(PAUSE_S)
+        cause = "its lease could not be renewed in time, its key was deleted, or the ring was recreated"
+        fix = "acquire it again; a longer ttl tolerates longer pauses"
+        raise UnavailableError("KV-COL-003", f"lost the place in the queue for {self.name!r}", cause, fix)
+
+    def _await_deletion(self, key: str, revision: int, deadline: float) -> None:
+        """Waits until a key is deleted after a revision, the lease is lost, or the deadline has passed."""
+        request = {"collection": self.lease.collection, "span": {"key": key}}
+        feed = CollectionFeed(self._transport, request, start=revision + 1)
+        with Watch(feed) as watch:
+            while not self.lease.is_lost and (left_s := deadline - time.monotonic()) > 0:
+                event = watch.poll(min(left_s, PAUSE_S))
+                if feed.closed.is_set() or (event is not None and event.is_deleted):
+                    return
+
+    def _guard(self, revision: int) -> None:
+        """Counts the lease as lost when the lock's key is deleted."""
+        # A closed client raises RuntimeError.
+        with contextlib.suppress(RuntimeError):
+            while not self.lease.is_lost:
+                try:
+                    self._await_deletion(self.key, revision, math.inf)
+                except Error:
+                    self.lease.wait_lost(PAUSE_S)
+                with contextlib.suppress(Error):
+                    if not self.lease.is_lost:
+                        queue, revision = self._read_queue({"key": self.key})
+                        if self.token not in queue:
+                            self.lease._ended.set()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it is no longer held, or may not be."""
+        return self.lease.is_lost
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until it is lost. Returns false if `timeout` seconds pass first."""
+        return self.lease.wait_lost(timeout)
+
+    def release(self) -> None:
+        """Releases the lock. If this fails, it is released after its TTL."""
+        self._is_released = True
+        self.lease.revoke()
+
+    def __enter__(self) -> "Lock":  # noqa: PYI034 - typing.Self needs Python 3.11
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        was_lost = self.is_lost and not self._is_released
+        self._is_released = True
+        self.lease.close()
+        if was_lost and kind is None:
+            cause = "its lease was revoked or could not be renewed in time, or its key was deleted"
+            fix = "check what the work has done; pass the token to the protected resource, or use a longer ttl"
+            raise LockLostError("KV-COL-006", f"the lock {self.name!r} was lost while it was in use", cause, fix)

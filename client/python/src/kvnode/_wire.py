@@ -1,0 +1,147 @@
+"""The JSON form of `kvnode.v1`: messages, values and errors.
+
+Invariants:
+1. A value that is accepted for writing reads back equal, except that tuples become lists.
+2. A request has no null outside its values. A node would take it for an omitted field, such as the empty key.
+"""
+
+import base64
+import json
+import math
+from collections.abc import Mapping
+from decimal import Decimal
+from typing import Any
+
+from . import errors
+
+Message = dict[str, Any]
+
+DEPTH_MAX = 128
+# Python refuses to convert much larger integers to decimal text.
+DECIMAL_BITS_MAX = 2000
+# An object whose only member has one of these names and holds a string stands for another type.
+BYTES, HEX = "$bytes", "$hex"
+# A node's JSON parser takes an object that starts with this name for a number.
+NUMBER = "$serde_json::private::Number"
+
+NO_QUORUM = "KV-OP-001"
+KEY_NOT_FOUND = "KV-KEY-001"
+TRANSACTION_CONFLICT = "KV-TX-001"
+# The errors after which another attempt may succeed soon.
+TRANSIENT = (NO_QUORUM, "KV-OP-003", "KV-NODE-001", "KV-NODE-002", "KV-REQ-005", "KV-CON-004")
+
+# Errors inside a stream or a transaction have no HTTP status, so the code decides. The first matching prefix counts.
+CLASSES: tuple[tuple[type[errors.NotAppliedError], tuple[str, ...]], ...] = (
+    (errors.NotFoundError, (KEY_NOT_FOUND, "KV-COL-003", "KV-COL-009", "KV-COL-011")),
+    (errors.ConflictError, ("KV-CON-", TRANSACTION_CONFLICT)),
+    (errors.UnavailableError, ("KV-OP-", "KV-NODE-001", "KV-NODE-002", "KV-REQ-005", "KV-REQ-007", "KV-COL-008")),
+    (errors.AccessDeniedError, ("KV-ACC-", "KV-TLS-")),
+    (errors.HistoryGoneError, ("KV-COL-001",)),
+)
+
+
+class Value:
+    """A checked copy of a Python value, for use in a request."""
+
+    __slots__ = ("json",)
+
+    def __init__(self, value: object) -> None:
+        self.json = _to_json(value, 0)
+
+    def decode(self) -> Any:
+        """Returns what a read of this value would."""
+        return loads(dumps({"value": self}))["value"]
+
+
+def _to_json(value: object, depth: int) -> object:
+    if depth > DEPTH_MAX:
+        raise ValueError(f"the value contains itself, or is nested deeper than {DEPTH_MAX} levels")
+    if value is None or isinstance(value, str):
+        return value
+    if isinstance(value, int):
+        return value if value.bit_length() <= DECIMAL_BITS_MAX else {HEX: f"{value:x}"}
+    if isinstance(value, float):
+        if not math.isfinite(value):
+            raise ValueError(f"JSON has no {value}; store None or a string instead")
+        return value
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return {BYTES: base64.b64encode(bytes(value)).decode()}
+    if isinstance(value, (list, tuple)):
+        return [_to_json(element, depth + 1) for element in value]
+    if isinstance(value, Mapping):
+        if not all(isinstance(name, str) for name in value):
+            raise TypeError("the keys of a stored dict must be strings")
+        if _is_tagged(value) or next(iter(value), None) == NUMBER:
+            raise ValueError(f"a dict with the key {next(iter(value))!r} would be stored as another type")
+        return {name: _to_json(member, depth + 1) for name, member in value.items()}
+    raise TypeError(f"cannot store a {type(value).__name__}; use None, bool, int, float, str, bytes, list or dict")
+
+
+def _is_tagged(members: Mapping[str, object]) -> bool:
+    return len(members) == 1 and isinstance(members.get(BYTES, members.get(HEX)), str)
+
+
+def _from_json(members: Message) -> object:
+    if not _is_tagged(members):
+        return members
+    try:
+        return base64.b64decode(members[BYTES], validate=True) if BYTES in members else int(members[HEX], 16)
+    except ValueError:
+        # A gRPC client can store such an object.
+        return members
+
+
+def _unwrap(field: object) -> object:
+    if isinstance(field, Value):
+        return field.json
+    if isinstance(field, dict):
+        return {name: _unwrap(member) for name, member in field.items()}
+    if isinstance(field, list):
+        return [_unwrap(element) for element in field]
+    if isinstance(field, (str, int)):
+        return field
+    raise TypeError(f"keys and prefixes must be str, and versions int, not {type(field).__name__}")
+
+
+def dumps(request: Message) -> bytes:
+    """Encodes a request."""
+    return json.dumps(_unwrap(request), ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def loads(body: bytes) -> Message:
+    """Decodes a response, or raises ValueError."""
+    try:
+        message = json.loads(body, object_hook=_from_json)
+    except ValueError:
+        # Decimal is exempt from the limit on the digits of an integer, but slower.
+        message = json.loads(body, object_hook=_from_json, parse_int=lambda digits: int(Decimal(digits)))
+    if isinstance(message, dict):
+        return message
+    raise ValueError("the response is not a JSON object")
+
+
+def error_of(report: Message) -> errors.Error:
+    """Returns the exception for an error that a node has reported."""
+    code = report["code"]
+    kind: type[errors.Error] = errors.OutcomeUnknownError
+    if report["outcome"] == "not_done":
+        kind = next((kind for kind, prefixes in CLASSES if code.startswith(prefixes)), errors.RejectedError)
+    return kind(code, report["message"], report["cause"], report["fix"], report.get("facts"))
+
+
+def error_of_operation(failure: Message) -> errors.Error:
+    """Returns the exception for the error of one operation in a transaction."""
+    facts = dict(failure["metadata"])
+    report = {name: facts.pop(name) for name in ("code", "cause", "fix", "outcome")}
+    message = failure["message"].removeprefix(f"{report['code']}: ").removesuffix(f": {report['cause']}")
+    return error_of({**report, "message": message, "facts": facts})
+
+
+def selection(where: str | None, params: Mapping[str, object] | None) -> Message:
+    """Returns the field `filter` of a request. Parameters travel beside the expression, and are never parsed."""
+    if where is None:
+        if params:
+            raise ValueError("params needs an expression in where")
+        return {}
+    parameters = {name: Value(value) for name, value in (params or {}).items()}
+    return {"filter": {"expression": where, "parameters": parameters}}

@@ -1,0 +1,279 @@
+"""Killed and paused nodes, and faulty networks."""
+
+import collections
+import http.server
+import itertools
+import multiprocessing
+import socket
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import kvnode
+from support import TIMEOUT_S, Case, Proxy, address, shared_ring, slow, take, until
+
+
+class Load:
+    """Threads that each repeat a write with a new number, and record the outcomes."""
+
+    def __init__(self, writes):
+        self.acknowledged = collections.defaultdict(set)
+        self.unknown = collections.defaultdict(set)
+        self._stop = threading.Event()
+        self._pool = ThreadPoolExecutor(len(writes))
+        self._running = {name: self._pool.submit(self._repeat, name, write) for name, write in writes.items()}
+
+    def _repeat(self, name, write):
+        for number in itertools.count():
+            if self._stop.is_set():
+                return
+            try:
+                write(number)
+                self.acknowledged[name].add(number)
+            except kvnode.OutcomeUnknownError:
+                self.unknown[name].add(number)
+            except (kvnode.UnavailableError, kvnode.ConflictError):
+                pass
+
+    def await_progress(self):
+        goals = {name: len(self.acknowledged[name]) + 15 for name in self._running}
+        until(lambda: all(self._running[n].done() or len(self.acknowledged[n]) >= goal for n, goal in goals.items()))
+
+    def close(self):
+        self._stop.set()
+        for running in self._running.values():
+            running.result()
+
+
+class Nodes(Case):
+    def test_a_node_killed_under_load_loses_nothing_and_applies_nothing_twice(self):
+        ring = self.own_ring()
+        kv = self.client(ring.endpoints)
+        jobs = kv.collection("jobs")
+
+        def append_twice(number):
+            def body(tx):
+                for key in ("log/tx-a", "log/tx-b"):
+                    tx.put(key, [number, *tx.get(key, [])])
+
+            kv.transaction(body)
+
+        mirror, watch, lock = kv.mirror("log/"), jobs.watch(), kv.lock("leader")
+        writes = {f"log/{n}": lambda number, n=n: kv.update_list(f"log/{n}", add=[number]) for n in range(4)}
+        writes["log/tx-a"] = append_twice
+        writes["job"] = lambda number: jobs.update_list("job", add=[number])
+        load = self.closing(Load(writes))
+        load.await_progress()
+        ring.kill(0)
+        load.await_progress()
+        load.close()
+
+        for key in writes:
+            stored = (jobs if key == "job" else kv).get(key)
+            self.assertEqual(len(stored), len(set(stored)), f"{key} has a write twice")
+            self.assertEqual(set(stored) - load.unknown[key], load.acknowledged[key], key)
+        self.assertEqual(kv.get("log/tx-a"), kv.get("log/tx-b"))
+        self.assertEqual(load.unknown["log/tx-a"], set())
+        expected = {entry.key: entry.value for entry in kv.find("log/")}
+        self.assertTrue(mirror.wait_for(lambda m: m == expected, TIMEOUT_S))
+        appended = jobs.get("job")
+        self.assertEqual([value[0] for _, value in take(watch, len(appended))], appended[::-1])
+        self.assertFalse(lock.is_lost)
+
+    @slow
+    def test_a_paused_node_is_left_by_writes_watches_and_leases(self):
+        ring = self.own_ring()
+        kv, watcher, holder = (self.client(ring.endpoints) for _ in range(3))
+        watches = [watcher.watch("key"), watcher.collection("jobs").watch()]
+        with holder.lock("leader") as lock, ring.paused(0):
+            self.assertEqual((kv.incr("key"), kv.collection("jobs").incr("key")), (1, 1))
+            self.assertEqual([take(watch, 1) for watch in watches], [[("key", 1)]] * 2)
+            self.assertFalse(lock.wait_lost(12))
+
+    @slow
+    def test_without_a_quorum_calls_fail_and_locks_are_lost(self):
+        ring = self.own_ring()
+        kv = self.client(ring.endpoints)
+        mirror = kv.mirror("key")
+        kv.put("key", 1)
+        self.assertTrue(mirror.wait_for(lambda m: m == {"key": 1}, TIMEOUT_S))
+        lock = kv.lock("leader", ttl=3)
+        ring.kill(0, 1)
+        self.assertTrue(lock.wait_lost(3))
+        until(lambda: not mirror.is_current)
+        self.assertEqual(mirror["key"], 1)
+        with self.fails(kvnode.UnavailableError, "KV-OP-001"):
+            kv.get("key")
+        with self.fails(kvnode.UnavailableError, "KV-OP-001"):
+            kv.put("key", 2)
+        self.assertRaises(kvnode.UnavailableError, list, kv.find())
+        self.assertRaises(kvnode.UnavailableError, kv.mirror, "key")
+
+    def test_a_recreated_ring_ends_watches_and_mirrors_list_again(self):
+        ring = self.own_ring(1)
+        kv = self.client(ring.endpoints)
+        spaces = [kv, kv.collection("jobs")]
+        for keys in spaces:
+            keys.put("old", 1)
+        watches, mirrors = [keys.watch() for keys in spaces], [keys.mirror() for keys in spaces]
+        ring.kill(0)
+        ring.start()
+        for keys, watch, mirror in zip(spaces, watches, mirrors, strict=True):
+            keys.put("new", 2)
+            self.assertRaises(kvnode.HistoryGoneError, watch.poll, TIMEOUT_S)
+            self.assertTrue(mirror.wait_for(lambda m: m == {"new": 2}, TIMEOUT_S))
+
+
+class Network(Case):
+    def proxy(self, delay_s=0):
+        return self.closing(Proxy(shared_ring().endpoints[0], delay_s))
+
+    def through_proxy(self):
+        """A client that prefers a proxy, and could fail over."""
+        proxy = self.proxy()
+        return proxy, self.client([proxy.endpoint, shared_ring().endpoints[1]])
+
+    def test_a_write_whose_response_is_lost_is_unknown_and_not_repeated(self):
+        proxy, kv = self.through_proxy()
+        proxy.lose_response_to = b'"by"'
+        with self.fails(kvnode.OutcomeUnknownError, "KV-CONN-003"):
+            kv.incr(self.name)
+        self.assertEqual(kv.get(self.name), 1)
+
+    def test_a_read_whose_response_is_lost_is_repeated(self):
+        proxy, kv = self.through_proxy()
+        kv.put(self.name, 1)
+        proxy.lose_response_to = b'"key"'
+        self.assertEqual((kv.get(self.name), proxy.losses), (1, 1))
+
+    def test_a_lost_commit_is_applied_exactly_once(self):
+        for fault, runs in (("lose_response_to", [0]), ("lose_request", [1, 1])):
+            proxy, kv = self.through_proxy()
+            setattr(proxy, fault, b"commit_id")
+            seen = []
+
+            def body(tx, seen=seen):
+                seen.append(tx.get(self.name, 0))
+                tx.put(self.name, seen[-1] + 1)
+
+            kv.transaction(body)
+            self.assertEqual((kv.get(self.name), proxy.losses), (runs[0] + 1, 1))
+            self.assertIn(seen, (runs, runs[:1]))
+
+    def test_a_commit_that_no_node_can_confirm_stays_unknown(self):
+        proxy = self.proxy()
+        kv = self.client(proxy.endpoint, timeout=1)
+
+        def body(tx):
+            tx.put(self.name, tx.get(self.name, 0) + 1)
+            proxy.lose_response_to, proxy.refuses = b"commit_id", True
+
+        self.assertRaises(kvnode.OutcomeUnknownError, kv.transaction, body)
+        self.assertEqual(self.client().get(self.name), 1)
+
+    def test_a_write_skips_dead_endpoints_and_proxies_without_a_node(self):
+        proxy = self.proxy()
+        proxy.refuses = True
+        dead = [address(), proxy.endpoint]
+        self.assertEqual(self.client([*dead, shared_ring().endpoints[0]]).incr(self.name), 1)
+        with self.fails(kvnode.UnavailableError, "KV-CONN-001") as caught:
+            self.client(dead, timeout=0.3).incr(self.name)
+        self.assertTrue(all(endpoint in caught.exception.cause for endpoint in dead), caught.exception)
+
+    def test_a_connection_that_was_closed_while_idle_costs_no_error(self):
+        proxy = self.proxy()
+        kv = self.client(proxy.endpoint)
+        kv.incr(self.name)
+        proxy.break_connections()
+        self.assertEqual(kv.incr(self.name), 2)
+
+    @slow
+    def test_connections_that_a_nat_has_forgotten_cost_no_error(self):
+        proxy = self.proxy()
+        writer, reader = self.client(proxy.endpoint), self.client(proxy.endpoint)
+        writer.incr(self.name)
+        watch = reader.watch(self.name)
+        reader.get(self.name)
+        proxy.forget_connections()
+        time.sleep(6)
+        self.assertEqual((writer.incr(self.name), reader.get(self.name)), (2, 2))
+        until(lambda: take(watch, 1) == [(self.name, 2)])
+
+    @slow
+    def test_everything_works_at_a_round_trip_of_600_ms(self):
+        kv = self.client([self.proxy(0.3).endpoint for _ in range(2)])
+        with kv.lock(self.name, ttl=5, timeout=0) as lock, kv.mirror(self.name) as mirror:
+            self.assertEqual(kv.incr(self.name), 1)
+            kv.transaction(lambda tx: tx.put(self.name, tx.get(self.name) + 1))
+            self.assertTrue(mirror.wait_for(lambda m: m == {self.name: 2}, TIMEOUT_S))
+            self.assertFalse(lock.wait_lost(5))
+
+    @slow
+    def test_an_interrupted_listing_reports_the_keys_that_were_deleted_meanwhile(self):
+        proxy, kv = self.through_proxy()
+        direct = self.client(timeout=30)
+        for n in range(60):
+            direct.put(f"{self.name}{n}", "x" * 200_000)
+        with kv.watch(self.name, with_values=True) as watch:
+            ((first, _),) = take(watch, 1)
+            direct.delete(first)
+            self.assertIsNone(watch.position)
+            proxy.break_connections()
+            copy = {first}
+            while first in copy or len(copy) < 59:
+                ((key, value),) = take(watch, 1)
+                (copy.discard if value == "gone" else copy.add)(key)
+
+    def test_each_address_of_a_name_is_a_node(self):
+        proxy = self.proxy()
+        proxy.refuses = True
+        host, port = proxy.endpoint.split(":")
+        working = self.closing(Proxy(shared_ring().endpoints[0], listen=(address(), int(port))))
+        resolve = socket.getaddrinfo
+
+        def resolve_ring(name, *args, **kwargs):
+            hosts = [host, working.endpoint.split(":")[0]] if name == "ring.test" else [name]
+            return [info for each in hosts for info in resolve(each, *args, **kwargs)]
+
+        with mock.patch("socket.getaddrinfo", resolve_ring):
+            self.assertEqual(self.client(f"ring.test:{port}").incr(self.name), 1)
+
+    def test_an_error_page_of_a_proxy_leaves_the_outcome_unknown(self):
+        posts = []
+
+        class Gateway(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                self.send_error(404)
+
+            def do_POST(self):
+                posts.append(self.rfile.read(int(self.headers["Content-Length"])))
+                self.send_error(504)
+
+            def log_message(self, *_):
+                pass
+
+        server = http.server.HTTPServer((address(), 0), Gateway)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        kv = self.client("{}:{}".format(*server.server_address), timeout=1)
+        with self.fails(kvnode.OutcomeUnknownError, "KV-CONN-002"):
+            kv.incr("key")
+        self.assertEqual(len(posts), 1)
+        with self.fails(kvnode.UnavailableError, "KV-CONN-002"):
+            kv.get("key")
+
+    def test_a_forked_child_shares_no_connection_and_no_lock(self):
+        kv = self.client()
+        lock = kv.lock(self.name)
+
+        def count(key):
+            assert [kv.incr(self.name + key) for _ in range(30)] == list(range(1, 31))
+
+        child = multiprocessing.get_context("fork").Process(target=lambda: (count("child"), kv.close()), daemon=True)
+        child.start()
+        count("parent")
+        child.join(TIMEOUT_S)
+        self.assertEqual(child.exitcode, 0)
+        self.assertIsNotNone(kv.collection("locks").entry(lock.key))

@@ -1,0 +1,306 @@
+"""The verbs that plain keys and collections share, in both of them."""
+
+import math
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import kvnode
+from support import TIMEOUT_S, Case, shared_ring, slow, take, until
+
+
+class Verbs:
+    """`self.keys` is the key space under test, and `self.p` the test's own prefix."""
+
+    def fill(self, documents):
+        self.keys.transaction(lambda tx: [tx.put(self.p + key, value) for key, value in documents.items()])
+
+    def test_values_read_back_with_their_types(self):
+        deep = []
+        for _ in range(100):
+            deep = [deep]
+        scalars = [None, True, False, 0, -1, 2**63, -(2**64), 7**900, -(7**9000), 7**90_000, 1.0, -0.0, 1e300, 5e-324]
+        texts = ["", "NaN", '{"a": 1}', 'ø\0\n"\\😀\u2028', b"", bytes(range(256))]
+        nested = [[], {}, [None, b"x", {"": {"error": 1.5}}], {"$bytes": 1}, {"$hex": "a", "b": 1}, deep]
+        for number, value in enumerate(scalars + texts + nested):
+            with self.subTest(number):
+                self.keys.put(self.p, value)
+                read = self.keys.get(self.p, "missing")
+                self.assertTrue(read == value and type(read) is type(value))
+        self.keys.put(self.p, -0.0)
+        self.assertEqual(math.copysign(1, self.keys.get(self.p)), -1)
+
+    def test_what_would_not_read_back_is_refused(self):
+        cycle = []
+        cycle.append(cycle)
+        tagged = [{"$bytes": "AA=="}, {"a": {"$hex": "f"}}, {"$serde_json::private::Number": "1"}]
+        for value in [math.nan, [math.inf], "\ud800", cycle, *tagged]:
+            self.assertRaises(ValueError, self.keys.put, self.p, value)
+        for value in [{1: 2}, {1}, object()]:
+            self.assertRaises(TypeError, self.keys.put, self.p, value)
+        self.assertRaises(TypeError, self.keys.put, None, 1)
+        self.assertRaises(TypeError, self.keys.delete, b"key")
+        self.assertRaises(TypeError, self.keys.update_list, self.p, add="text")
+        self.assertRaises(ValueError, self.keys.put, self.p, 1, ttl=0)
+        self.assertIsNone(self.keys.entry(self.p))
+
+    def test_odd_keys_are_listed_in_byte_order(self):
+        keys = [self.p + key for key in ["", "\0", " ", '"', "$x", "%2F", "../a", "a\nb", "k" * 60_000, "\uffff", "😀"]]
+        for key in keys:
+            self.keys.put(key, key[-9:])
+        self.assertEqual(list(self.keys.ls(self.p)), keys)
+        self.assertEqual([(e.key, e.value) for e in self.keys.find(self.p)], [(key, key[-9:]) for key in keys])
+        with self.fails(kvnode.RejectedError, "KV-KEY-002"):
+            self.keys.put("k" * 70_000, 1)
+
+    def test_conditions_guard_writes(self):
+        first = self.keys.put(self.p, {"a": 1}, if_absent=True)
+        self.assertEqual(self.keys.entry(self.p), kvnode.Entry(self.p, {"a": 1}, first))
+        with self.fails(kvnode.ConflictError, "KV-CON-001"):
+            self.keys.put(self.p, 2, if_absent=True)
+        second = self.keys.put(self.p, {"a": 2}, if_version=first)
+        for write in (self.keys.put, self.keys.patch, lambda key, _, **when: self.keys.delete(key, **when)):
+            with self.fails(kvnode.ConflictError, "KV-CON-002") as caught:
+                write(self.p, {"a": 3}, if_version=first)
+            self.assertEqual(caught.exception.facts["version"], str(second))
+        self.assertTrue(self.keys.delete(self.p, if_version=second))
+        self.assertFalse(self.keys.delete(self.p))
+        self.assertEqual(self.keys.get(self.p, "default"), "default")
+
+    def test_patches_counters_and_lists_change_values_in_place(self):
+        self.keys.patch(self.p, {"name": "Ann", "phone": "555", "tags": []})
+        self.keys.patch(self.p, {"phone": None})
+        version = self.keys.patch(self.p, [{"op": "add", "path": "/tags/-", "value": b"x"}])
+        self.assertEqual(self.keys.patch(self.p, {"name": "Ann"}), version)
+        with self.fails(kvnode.ConflictError, "KV-CON-005"):
+            self.keys.patch(self.p, [{"op": "test", "path": "/name", "value": "Bob"}])
+        with self.fails(kvnode.NotFoundError, "KV-KEY-001"):
+            self.keys.patch(self.p + "missing", [{"op": "remove", "path": "/a"}])
+        with self.fails(kvnode.RejectedError, "KV-VAL-003"):
+            self.keys.incr(self.p)
+        self.assertEqual(self.keys.entry(self.p), kvnode.Entry(self.p, {"name": "Ann", "tags": [b"x"]}, version))
+
+        self.assertEqual([self.keys.incr(self.p + "n", by) for by in (1, 0, -3, 0.5)], [1, 1, -2, -1.5])
+        self.keys.update_list(self.p + "l", add=[1, None, 1])
+        self.keys.update_list(self.p + "l", add=["a"], remove=[1])
+        self.assertEqual(self.keys.get(self.p + "l"), ["a", None, 1])
+
+    @slow
+    def test_a_key_expires_after_its_ttl(self):
+        self.keys.put(self.p, 1, ttl=2)
+        entry = self.keys.entry(self.p)
+        self.assertTrue(entry.lease or 0 < entry.ttl <= 2)
+        until(lambda: self.keys.entry(self.p) is None)
+
+    @slow
+    def test_the_largest_value_is_stored_found_and_watched(self):
+        value = bytes(range(256)) * ((16 << 20) // 256 - 1)
+        with self.keys.watch(self.p) as watch:
+            self.keys.put(self.p, value)
+            self.assertTrue(take(watch, 1) == [(self.p, value)])
+        self.assertTrue(self.keys.get(self.p) == value)
+        self.assertTrue([entry.value for entry in self.keys.find(self.p)] == [value])
+        for size in (17 << 20, 100 << 20):
+            self.assertRaises(kvnode.RejectedError, self.keys.put, self.p, "x" * size)
+        self.keys.delete(self.p)
+
+    def test_find_binds_parameters_as_values(self):
+        trap = 'x" or city != "'
+        self.fill({"1": {"city": "Oslo", "age": 41}, "2": {"city": "Oslo", "age": 9}, "3": {"city": trap}, "4": 7})
+
+        def find(where, **params):
+            return [entry.key.removeprefix(self.p) for entry in self.keys.find(self.p, where, params)]
+
+        self.assertEqual(find("city == $city and age >= $age", city="Oslo", age=30), ["1"])
+        self.assertEqual(find("city == $city", city=trap), ["3"])
+        self.assertEqual(find("city == $city", city="$city"), [])
+        with self.fails(kvnode.RejectedError, "KV-FIND-001") as caught:
+            find("age >= 30 and and")
+        self.assertIn("offset", caught.exception.facts)
+        for where in ("city == $unbound", "", "(" * 10_000):
+            self.assertRaises(kvnode.RejectedError, find, where)
+        self.assertRaises(kvnode.RejectedError, self.keys.watch, self.p, "age >")
+
+    def test_find_and_ls_page_lazily(self):
+        for part in range(2):
+            self.fill({f"{n:04}": {"n": n} for n in range(part * 550, part * 550 + 550)})
+        self.assertEqual(len(list(self.keys.ls(self.p))), 1100)
+        matches = self.keys.find(self.p, "n >= 10")
+        self.assertEqual(matches.keys_read, 0)
+        self.assertEqual(next(matches).value, {"n": 10})
+        read_for_one_page = matches.keys_read
+        self.assertEqual([entry.value["n"] for entry in matches], list(range(11, 1100)))
+        self.assertGreater(matches.keys_read, read_for_one_page)
+        for limit in (0, 3, 1001):
+            self.assertEqual(len(list(self.keys.find(self.p, limit=limit))), limit)
+
+    def test_an_index_is_used_until_it_is_removed(self):
+        self.fill({f"{n:02}": {"spec": {"n": n}} for n in range(60)})
+
+        def find():
+            matches = self.keys.find(self.p, "spec.n == 7")
+            self.assertEqual([entry.key for entry in matches], [self.p + "07"])
+            return matches
+
+        self.keys.add_index("spec.n", self.p)
+        self.assertIn(kvnode.Index("spec.n", self.p), self.keys.indexes())
+        until(lambda: (matches := find()).indexes == {"spec.n"} and matches.keys_read < 10)
+        self.keys.remove_index("spec.n", self.p)
+        self.assertNotIn(kvnode.Index("spec.n", self.p), self.keys.indexes())
+        until(lambda: not find().indexes)
+
+    def test_concurrent_transactions_lose_no_update(self):
+        self.fill({"a": 100, "b": 0})
+
+        def transfer(tx):
+            a, b = tx.get(self.p + "a"), tx.get(self.p + "b")
+            tx.put(self.p + "a", a - 1)
+            tx.put(self.p + "b", b + 1)
+            return b
+
+        with ThreadPoolExecutor(4) as pool:
+            seen = pool.map(lambda _: self.keys.transaction(transfer), range(20))
+        self.assertEqual(sorted(seen), list(range(20)))
+        self.assertEqual(self.keys.transaction(lambda tx: [tx.get(self.p + key) for key in "ab"]), [80, 20])
+
+    def test_a_transaction_runs_again_after_a_conflict_on_a_missing_key(self):
+        seen = []
+
+        def body(tx):
+            seen.append(tx.get(self.p + "read"))
+            if len(seen) == 1:
+                self.keys.put(self.p + "read", "new")
+            tx.put(self.p + "written", seen[-1])
+
+        self.keys.transaction(body)
+        self.assertEqual((seen, self.keys.get(self.p + "written")), ([None, "new"], "new"))
+
+        def never_commits(tx):
+            tx.put(self.p + "written", tx.get(self.p + "n"))
+            self.keys.incr(self.p + "n")
+
+        with self.fails(kvnode.ConflictError, "KV-TX-001"):
+            self.keys.transaction(never_commits, timeout=0.2)
+
+    def test_a_transaction_sees_its_own_writes_and_an_exception_discards_them(self):
+        self.fill({"old": [1]})
+
+        def body(tx):
+            tx.get(self.p + "old").append(2)
+            self.assertEqual(tx.get(self.p + "old"), [1])
+            tx.delete(self.p + "old")
+            tx.put(self.p + "new", (b"x", None))
+            self.assertEqual((tx.get(self.p + "old", "gone"), tx.get(self.p + "new")), ("gone", [b"x", None]))
+            raise KeyError
+
+        self.assertRaises(KeyError, self.keys.transaction, body)
+        self.assertEqual(list(self.keys.ls(self.p)), [self.p + "old"])
+        self.assertRaises(RuntimeError, self.keys.transaction(lambda tx: tx).put, self.p, 1)
+
+        async def forgotten(tx):
+            tx.put(self.p, 1)
+
+        self.assertRaises(TypeError, self.keys.transaction, forgotten)
+
+    def test_a_watch_lists_follows_and_resumes_from_its_position(self):
+        a, b = self.p + "a", self.p + "b"
+        self.keys.put(a, 1)
+        with self.keys.watch(self.p, with_values=True) as watch:
+            self.assertEqual(take(watch, 1), [(a, 1)])
+            version = self.keys.put(b, None)
+            self.assertEqual(next(e for e in watch if e.key == b), kvnode.Event(b, None, version))
+            position = watch.position
+        self.assertEqual(list(watch), [])
+        self.keys.delete(a)
+        with self.keys.watch(self.p, position=position) as watch:
+            until(lambda: take(watch, 1) == [(a, "gone")])
+            self.assertTrue(watch.is_current)
+
+    def test_a_key_that_stops_matching_is_reported_as_deleted(self):
+        with self.keys.watch(self.p, "state == $state", {"state": "ready"}) as watch:
+            self.assertIsNone(watch.poll(0.05))
+            self.keys.put(self.p, {"state": "ready"})
+            self.assertEqual(take(watch, 1), [(self.p, {"state": "ready"})])
+            self.keys.patch(self.p, {"state": "done"})
+            until(lambda: take(watch, 1) == [(self.p, "gone")])
+
+    def test_closing_the_client_wakes_a_watcher(self):
+        watch = self.keys.watch(self.p)
+        with ThreadPoolExecutor(1) as pool:
+            events = pool.submit(list, watch)
+            time.sleep(0.1)
+            self.kv.close()
+            self.assertEqual(events.result(TIMEOUT_S), [])
+        self.assertRaises(RuntimeError, self.keys.get, self.p)
+
+    def test_a_mirror_follows_the_ring(self):
+        self.fill({"a": 1, "b": 2})
+        with self.keys.mirror(self.p) as mirror:
+            self.assertEqual(dict(mirror), {self.p + "a": 1, self.p + "b": 2})
+            self.keys.delete(self.p + "a")
+            self.keys.put(self.p + "c", None)
+            self.assertTrue(mirror.wait_for(lambda m: m == {self.p + "b": 2, self.p + "c": None}, TIMEOUT_S))
+            self.assertFalse(mirror.wait_for(lambda m: "other" in m, 0.01))
+        self.assertRaises(RuntimeError, mirror.get, self.p + "b")
+
+    @slow
+    def test_many_mirrors_converge(self):
+        mirrors = [self.keys.mirror(self.p) for _ in range(100)]
+        for n in range(100):
+            self.keys.put(f"{self.p}{n % 10}", n)
+        expected = {f"{self.p}{n % 10}": n for n in range(100)}
+        self.assertTrue(all(mirror.wait_for(lambda m: m == expected, TIMEOUT_S) for mirror in mirrors))
+
+
+class PlainKeys(Verbs, Case):
+    def setUp(self):
+        self.keys = self.kv = self.client(timeout=30)
+        self.p = self.name + "/"
+
+    def test_the_command_line_sees_the_same_documents(self):
+        self.keys.put(self.p, {"a": [1, b"\0"]})
+        self.assertEqual(shared_ring().output("get", self.p).strip(), '{"a":[1,{"$bytes":"AA=="}]}')
+
+    def test_a_transaction_may_write_more_keys_than_one_call(self):
+        self.fill({str(n): n for n in range(1001)})
+        self.assertEqual(len(list(self.keys.ls(self.p))), 1001)
+        with self.fails(kvnode.RejectedError, "KV-KEY-002"):
+            self.fill({"first": 1, "k" * 70_000: 2})
+        self.assertIsNone(self.keys.entry(self.p + "first"))
+
+
+class CollectionKeys(Verbs, Case):
+    def setUp(self):
+        self.kv = self.client(timeout=30)
+        self.keys = self.kv.collection(self.name)
+        self.p = "p/"
+
+    def test_a_collection_needs_a_name(self):
+        with self.fails(kvnode.RejectedError, "KV-REQ-001"):
+            self.kv.collection("")
+
+    def test_a_deleted_prefix_is_found_in_the_history_and_undone(self):
+        first = self.keys.put("p/a", 1)
+        second = self.keys.put("p/a", None)
+        self.keys.put("p/b", 3)
+        self.assertEqual(self.keys.delete_prefix("p/"), 2)
+        deletion, *older = self.keys.history("p/a")
+        self.assertTrue(deletion.is_deleted)
+        self.assertEqual(older, [kvnode.Event("p/a", None, second), kvnode.Event("p/a", 1, first)])
+
+        changes = (kvnode.UndoChange("p/a", "restore"), kvnode.UndoChange("p/b", "restore"))
+        self.assertEqual(self.keys.undo(deletion.version, dry_run=True), kvnode.Undo(0, 2, 0, 0, changes))
+        self.assertEqual(list(self.keys.ls()), [])
+        self.assertGreater(self.keys.undo(deletion.version).revision, deletion.version)
+        self.assertEqual({entry.key: entry.value for entry in self.keys.find()}, {"p/a": None, "p/b": 3})
+        self.assertRaises(kvnode.ConflictError, self.keys.undo, deletion.version)
+        self.assertRaises(kvnode.NotAppliedError, self.keys.undo, deletion.version + 1000)
+        with self.fails(kvnode.NotFoundError, "KV-COL-011"):
+            self.keys.undo(first - 1)
+        with self.keys.watch_from(first, "p/a") as watch:
+            self.assertEqual([value for _, value in take(watch, 4)], [1, None, "gone", None])
+
+    @slow
+    def test_a_long_history_is_paged(self):
+        for _ in range(1010):
+            self.keys.incr("n")
+        self.assertEqual([event.value for event in self.keys.history("n")], list(range(1010, 0, -1)))
