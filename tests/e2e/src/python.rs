@@ -14,10 +14,10 @@ pub struct Packages {
     pub modules: &'static str,
 }
 
-/// Packages for a gRPC client.
+/// Packages for a gRPC client, and to build `client/python` offline.
 pub const GRPC: Packages = Packages {
-    names: &["grpcio", "grpcio-reflection", "grpcio-status", "grpcio-tools"],
-    modules: "grpc, grpc_status, grpc_tools, grpc_reflection.v1alpha.reflection_pb2",
+    names: &["grpcio", "grpcio-reflection", "grpcio-status", "grpcio-tools", "flit_core"],
+    modules: "grpc, grpc_status, grpc_tools, grpc_reflection.v1alpha.reflection_pb2, flit_core",
 };
 /// Packages that drive a browser and check accessibility.
 pub const BROWSER: Packages = Packages {

@@ -1,11 +1,11 @@
-//! The examples of `docs/guide/clients.md`, against a ring that loses the node that they use.
+//! The Python package, and the examples of `docs/guide/clients.md` against a ring that loses the node that they use.
 
-use harness::binary::{kvnode, scratch, workspace};
+use harness::binary::{BINARY_VARIABLE, kvnode, scratch, workspace};
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::python::{GRPC, interpreter};
-use harness::{Res, Ring, cli};
+use harness::{Res, Ring, cli, scope};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -39,19 +39,37 @@ fn generate(protoc: &mut Command, generators: &[&str], out: &Path) -> Res<String
     output(protoc.arg("-I").arg(workspace().join("proto")).args(files("proto/kvnode/v1")?))
 }
 
-pub(crate) fn python() -> Res<()> {
-    let (python, generated) = (interpreter(GRPC)?, scratch("generated")?);
-    generate(
-        Command::new(&python).args(["-m", "grpc_tools.protoc"]),
-        &["python", "grpc_python"],
-        &generated,
-    )?;
-    run_examples(&|name| {
+/// Installs the Python package into a scratch directory, and returns a maker of interpreters that import it from there.
+fn install_python_package() -> Res<impl Fn() -> Command> {
+    let (python, site) = (interpreter(GRPC)?, scratch("site")?);
+    let mut pip = Command::new(&python);
+    pip.args(["-m", "pip", "install", "--quiet", "--no-index", "--no-build-isolation", "--target"]);
+    output(pip.arg(&site).arg(workspace().join("client/python")))?;
+    Ok(move || {
         let mut command = Command::new(&python);
+        command.env("PYTHONPATH", &site).arg("-B");
         command
-            .env("PYTHONPATH", &generated)
-            .arg("-B")
-            .arg(workspace().join(format!("examples/python/{name}.py")));
+    })
+}
+
+/// The package's own tests, which start their rings themselves. The gate leaves out the slow ones.
+pub(crate) fn python_package() -> Res<()> {
+    let python = install_python_package()?;
+    let mut tests = python();
+    tests.args(["-m", "unittest", "discover", "--verbose", "--start-directory"]);
+    tests.arg(workspace().join("client/python/tests")).env(BINARY_VARIABLE, kvnode()?);
+    if scope::is_gate() {
+        tests.env("WIRE_TEST_SHORT", "1");
+    }
+    let status = tests.status().map_err(|e| format!("cannot run Python: {e}"))?;
+    ensure(status.success(), || format!("the tests of the Python package ended with {status}"))
+}
+
+pub(crate) fn python() -> Res<()> {
+    let python = install_python_package()?;
+    run_examples(&|name| {
+        let mut command = python();
+        command.arg(workspace().join(format!("examples/python/{name}.py")));
         command
     })
 }

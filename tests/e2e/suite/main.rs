@@ -100,7 +100,7 @@ enum Need {
     Systemd,
     /// Machines with systemd, and the program of the last release.
     SystemdAndPrevious,
-    /// Python with the gRPC packages.
+    /// Python with the gRPC packages, and the build backend of kvnode's own.
     Python,
     /// Go with its gRPC library and generators.
     Go,
@@ -254,6 +254,7 @@ const CASES: &[Case] = &[
         languages::python,
         Need::Python,
     ),
+    concurrent("languages::the_python_package_passes_its_tests", languages::python_package, Need::Python),
     // It compiles gRPC, which would starve other cases.
     case("languages::the_go_examples_survive_the_loss_of_their_node", languages::go, Need::Go),
     concurrent("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),
