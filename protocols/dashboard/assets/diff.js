@@ -54,7 +54,7 @@ function marked(text, other) {
 }
 
 /** What only `mine` has and what only `theirs` has, among the lines of both. */
-export function difference(mine, theirs) {
+export function difference(mine, theirs, tags = ["yours", "saved"]) {
   const lines = compare(mine.split("\n"), theirs.split("\n"));
   const rows = [];
   const row = (who, tag, text) => rows.push(h("div", { class: who }, h("span", { class: "tag" }, tag), h("span", {}, text)));
@@ -72,8 +72,8 @@ export function difference(mine, theirs) {
       else if (i === first) row("both", "", `… ${hidden} unchanged lines`);
     });
     const own = run("mine", at + same.length), other = run("theirs", at + same.length + own.length);
-    own.forEach((text, i) => row("mine", "yours", marked(text, other[i])));
-    other.forEach((text, i) => row("theirs", "saved", marked(text, own[i])));
+    own.forEach((text, i) => row("mine", tags[0], marked(text, other[i])));
+    other.forEach((text, i) => row("theirs", tags[1], marked(text, own[i])));
     at += same.length + own.length + other.length;
   }
   return h("div", { class: "value diff", tabindex: "0", role: "group", "aria-label": "Difference" }, rows);

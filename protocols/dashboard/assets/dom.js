@@ -167,12 +167,12 @@ export async function during(form, out, words, work) {
 }
 
 /** Asks this node. Errors of the node come back as { error }, as does not reaching it. */
-export async function ask(verb, body, signal) {
+export async function ask(verb, body, signal, { routes = "ui/api/", parse = JSON.parse } = {}) {
   try {
     const options = body === undefined ? {} : {
       method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body),
     };
-    return await (await fetch(`ui/api/${verb}`, { ...options, signal })).json();
+    return parse(await (await fetch(routes + verb, { ...options, signal })).text());
   } catch (e) {
     const cause = String(e.message ?? e);
     return { error: { message: "this node is not responding", cause, fix: "open another node's dashboard" } };

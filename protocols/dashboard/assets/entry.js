@@ -3,13 +3,14 @@
 import { listOf } from "./browse.js";
 import { ask, count, during, errorBox, h, patchRows, scroll, shown, table, text } from "./dom.js";
 import { conflict, editor, write } from "./editor.js";
+import { historyOf } from "./history.js";
 import { colour } from "./live.js";
 import { go, href, keyHref } from "./route.js";
 import { said, valueBox } from "./value.js";
-import { confirmed, factList, panel, pause, read, task, timeLeft } from "./view.js";
+import { confirmed, factList, panel, pause, read, task, timeLeft, whileVisible } from "./view.js";
 
-/** How soon a read is repeated if it was stale or failed, or the key can expire. */
-const RETRY_MS = 3000;
+/** How often a key is read again while no form is open. Each 32 KiB of its value add that time again. */
+const REFRESH_MS = 1500, REFRESH_BYTES = 32 << 10;
 const HOLDS = { value: "the value", nothing: "nothing", silent: "no response", refused: "not voting" };
 
 const readKey = (target, signal) => read(target.collection ? "collections/value" : "get", target, signal);
@@ -55,7 +56,8 @@ export function entry() {
   const close = h("a", { class: "small" }, "Close");
   const view = panel(body);
   const reading = task();
-  let params = {}, nextNote = "";
+  const past = h("div");
+  let params = {}, nextNote = "", versions = null, follow = null;
 
   const open = ({ collection, key, hex }) => go("keys", { collection, ...listOf(params), ...(hex ? { hex } : { key }) });
 
@@ -76,8 +78,8 @@ export function entry() {
   async function remove(target, found, out) {
     const where = target.collection ? ` from the collection ${shown(target.collection)}` : "";
     const what = h("p", {}, h("code", {}, shown(found.key)), ` is deleted${where} if it still has version ${found.version}. This cannot be undone.`);
-    if (!await confirmed("Delete this key?", "Delete if unchanged", what)) return;
     reading.stop();
+    if (!await confirmed("Delete this key?", "Delete if unchanged", what)) return reading.start(follow);
     await during(body, out, "Deleting…", async () => {
       const answer = await write("delete", target, { if: found.version });
       if (answer.present) out.replaceChildren(conflict(answer, () => open(target)));
@@ -107,20 +109,21 @@ export function entry() {
     return [h("p", {}, found.stale ? "The replica that answered does not have this key." : "The key does not exist."), elsewhere, h("div", {}, add)];
   }
 
-  async function load(target, signal) {
-    let drawn = "";
+  /** Keeps a key current. `drawn.state` is what the card shows, also from before a pause. */
+  async function load(target, drawn, signal) {
     while (!signal.aborted) {
       const found = await readKey(target, signal);
       if (signal.aborted) return;
       const now = `${found.version} ${Boolean(found.stale)}`;
-      if (view.show(found) && now !== drawn) {
+      if (view.show(found) && now !== drawn.state) {
+        if (drawn.state) note.replaceChildren();
+        versions?.changed();
         title.replaceChildren(h("code", {}, shown(found.key) || "(the empty key)"), target.hex ? h("span", { class: "badge" }, "binary key") : "");
         body.replaceChildren(...(found.value ? existing(target, found) : missing(target, found, signal)));
-        drawn = now;
+        drawn.state = now;
       }
       if (found.value) text(body.querySelector("#time-left"), expiry(found));
-      if (!found.error && !found.stale && typeof found.ttl_milliseconds !== "number") return;
-      await pause(RETRY_MS);
+      await pause(REFRESH_MS * (1 + (found.value?.text.length ?? 0) / REFRESH_BYTES));
     }
   }
 
@@ -132,6 +135,9 @@ export function entry() {
     reading.stop();
     note.replaceChildren(nextNote);
     nextNote = "";
+    versions?.close();
+    versions = collection && key && !params.new ? historyOf({ collection, key }) : null;
+    past.replaceChildren(versions?.element ?? "");
     close.href = href("keys", list);
     element.hidden = !params.new && key === undefined && !hex;
     if (element.hidden) return false;
@@ -141,11 +147,13 @@ export function entry() {
     } else {
       title.replaceChildren(h("code", {}, shown(key ?? hex)));
       view.loading();
-      reading.start((signal) => load({ collection, key, hex }, signal));
+      const drawn = { state: "" };
+      follow = (signal) => whileVisible(signal, (visible) => load({ collection, key, hex }, drawn, visible));
+      reading.start(follow);
     }
     return true;
   }
 
-  const element = h("section", { class: "card", id: "entry" }, h("div", { class: "card-head" }, title, close), note, view.element);
-  return { element, show, close: reading.stop };
+  const element = h("section", { class: "card", id: "entry" }, h("div", { class: "card-head" }, title, close), note, view.element, past);
+  return { element, show, close: () => { reading.stop(); versions?.close(); } };
 }

@@ -26,6 +26,33 @@ export function indented(json) {
   return out;
 }
 
+const SHOWN_MAX = 256 << 10;
+
+/** A value of the JSON routes in the form in which the dashboard's own routes send it. */
+function typed(json) {
+  const bytes = json.match(/^\{"\$bytes":"([^"]*)"\}$/)?.[1];
+  const [type, text] = bytes !== undefined ? ["bytes", bytes] : json[0] === '"' ? ["string", JSON.parse(json)]
+    : [opens(json[0]) ? "json" : json === "null" ? "null" : /^[tf]/.test(json) ? "bool" : /[.e]/i.test(json) ? "double" : "integer", json];
+  return { type, text: text.slice(0, SHOWN_MAX), whole: text.length <= SHOWN_MAX };
+}
+
+/** Parses a response of the JSON routes without rounding the numbers in its members `value`. */
+export function withExactValues(json) {
+  const all = parts(json), out = [];
+  for (let i = 0; i < all.length; i += 1) {
+    out.push(all[i]);
+    if (all[i] !== ":" || all[i - 1] !== '"value"') continue;
+    const from = i + 1;
+    let depth = 0;
+    do {
+      i += 1;
+      depth += opens(all[i]) ? 1 : all[i] === "]" || all[i] === "}" ? -1 : 0;
+    } while (depth > 0 && i < all.length);
+    out.push(JSON.stringify(typed(all.slice(from, i + 1).join(""))));
+  }
+  return JSON.parse(out.join(""));
+}
+
 const erlangText = (text) => `"${text.replace(/["\\]/g, "\\$&").replace(/\n/g, "\\n")
   .replace(/[\u0000-\u001f\u007f-\u009f]/g, (c) => `\\x{${c.charCodeAt(0).toString(16)}}`)}"`;
 

@@ -9,6 +9,7 @@ import { labelled, submitted, task, textInput } from "./view.js";
 
 export function keys() {
   const key = textInput("key");
+  const where = textInput("where", { class: "mono", placeholder: 'city == "Oslo" and age >= 30' });
   const folders = h("input", { id: "folders", type: "checkbox", onchange: () => search() });
   const grouping = h("label", { class: "check" }, folders, "Group by /");
   const space = collectionPicker("Key space", "Plain keys", (collection) => go("keys", { collection }));
@@ -16,15 +17,16 @@ export function keys() {
   const following = task();
   let params = {};
 
-  const search = () => go("keys", { collection: space.value(), prefix: key.value, folders: folders.checked && "1" });
+  const search = () => go("keys", { collection: space.value(), prefix: key.value, where: where.value.trim(), folders: folders.checked && !where.value.trim() && "1" });
   const select = (what) => go("keys", { collection: space.value(), ...(space.value() === (params.collection ?? "") && listOf(params)), ...what });
 
   function show(next) {
     const isNewList = next.prefix !== params.prefix || next.collection !== params.collection;
     if (isNewList || !key.value) key.value = next.prefix ?? "";
+    if (next.where !== params.where || next.collection !== params.collection) where.value = next.where ?? "";
     params = next;
     space.set(params.collection ?? "");
-    grouping.hidden = !params.collection;
+    grouping.hidden = !params.collection || Boolean(params.where);
     folders.checked = Boolean(params.folders);
     list.show(params);
     collections.element.hidden = chosen.show(params);
@@ -38,7 +40,7 @@ export function keys() {
   const element = h("div", {},
     h("form", { class: "card", onsubmit: submitted(search) },
       h("div", { class: "card-head" }, h("h1", {}, "Keys"), h("button", { type: "button", onclick: () => select({ new: "1" }) }, "New key")),
-      h("div", { class: "row" }, space.elements, labelled("Key or prefix", key, "grow"),
+      h("div", { class: "row" }, space.elements, labelled("Key or prefix", key, "grow"), labelled("Filter by field", where, "grow"),
         h("button", { class: "main", type: "submit" }, "Search"),
         h("button", { type: "button", onclick: () => select({ key: key.value }) }, "Look up"), grouping)),
     h("div", { class: "grid two split" }, list.element, chosen.element, collections.element));

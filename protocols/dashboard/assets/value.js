@@ -46,7 +46,7 @@ export function valueBox(v) {
   });
   show();
   return h("div", {}, h("div", { class: "value-head soft small" },
-    h("span", {}, `${v.type === "bytes" ? "binary data, not text" : v.type === "string" ? "text" : v.type}, ${bytes(v.bytes)} stored`), all.length > 1 ? h("span", {}, "shown as ", how) : v.type === "bytes" && h("span", {}, "shown as base64")),
+    h("span", {}, `${v.type === "bytes" ? "binary data, not text" : v.type === "string" ? "text" : v.type}${v.bytes === undefined ? "" : `, ${bytes(v.bytes)} stored`}`), all.length > 1 ? h("span", {}, "shown as ", how) : v.type === "bytes" && h("span", {}, "shown as base64")),
   shown, v.whole ? null : h("p", { class: "soft small" }, "Truncated: the value is too large to display."));
 }
 

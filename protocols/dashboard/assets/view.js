@@ -33,6 +33,14 @@ export async function poll(signal, get, show, ms = REFRESH_MS) {
   }
 }
 
+/** Runs `work` while the page is visible. Its signal is aborted when the page is hidden, and it starts anew when the page is back. */
+export function whileVisible(signal, work) {
+  const visit = task(), changed = () => (document.hidden ? visit.stop() : visit.start(work));
+  document.addEventListener("visibilitychange", changed, { signal });
+  signal.addEventListener("abort", visit.stop);
+  changed();
+}
+
 /** The time that is left, rounded up to seconds. */
 export const timeLeft = (ms) => span(Math.ceil(ms / 1000));
 

@@ -39,6 +39,8 @@ assets! {
     "/ui/format.js" "format.js" JS;
     "/ui/diff.js" "diff.js" JS;
     "/ui/browse.js" "browse.js" JS;
+    "/ui/documents.js" "documents.js" JS;
+    "/ui/history.js" "history.js" JS;
     "/ui/log.js" "log.js" JS;
     "/ui/login.js" "login.js" JS;
     "/ui/bench.js" "bench.js" JS;

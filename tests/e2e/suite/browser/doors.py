@@ -76,6 +76,11 @@ def login(browser):
     form.locator("textarea").fill("v")
     form.get_by_role("button", name="Add").click()
     expect(tab.locator("#entry h2")).to_have_text("mine")
+    # The JSON routes accept the login's cookie too.
+    expect(tab.locator("#pace")).to_have_text("live")
+    tab.fill("#where", "a == 1")
+    tab.get_by_role("button", name="Search").click()
+    expect(tab.locator("#browse").get_by_role("status")).to_have_text("No key matches.")
     tab.get_by_role("button", name="Log out").click()
     expect(tab.get_by_label("Token")).to_be_visible()
 

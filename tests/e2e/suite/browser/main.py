@@ -3,6 +3,7 @@
 import sys
 
 import collected
+import documents
 import keys
 import leases
 import pages
@@ -29,6 +30,9 @@ def main():
         b.close()
         collected.collected(context)
         collected.from_etcd(context)
+        documents.filtered(context)
+        documents.followed(context)
+        documents.history(context)
         spaces.administered(browser, context)
         leases.locks(context)
         leases.services(context)
