@@ -22,7 +22,7 @@ function missing({ missing: nodes }) {
 /** The lines under the headline as [tone, text], worst first. */
 function lines(status) {
   const report = status.report.filter((line) => !status.outage || !line.text.startsWith(status.outage.summary));
-  const all = report.map((line) => [TONES[line.severity], line.text]);
+  const all = report.map((line) => [status.notes.includes(line.text) ? "info" : TONES[line.severity], line.text]);
   if (status.severity === "good" && status.tolerated_failures > 0) all.unshift(["good", "every key is fully replicated on live nodes"]);
   else if (status.severity === "good") {
     const why = status.replication_factor === 1 ? "keys have only one replica" : "the ring needs a third node to survive one";
@@ -38,10 +38,11 @@ export function healthCard() {
   function update(status) {
     const { outage } = status, all = lines(status);
     const headline = outage ? capitalized(outage.summary) : status.phase === "member" ? status.sentence : "This node is not serving";
-    const now = JSON.stringify([headline, outage, all]);
+    const worst = all[0]?.[0] ?? "", tone = worst !== "bad" && status.failing_services?.instances ? "note" : worst;
+    const now = JSON.stringify([headline, outage, all, tone]);
     if (now === shown) return;
     shown = now;
-    element.className = `card health ${outage ? "bad outage" : all[0]?.[0] ?? ""}`;
+    element.className = `card health ${outage ? "bad outage" : tone}`;
     const advice = outage ? [missing(outage), h("h2", {}, "What to do"), h("ol", {}, outage.advice.map((step) => h("li", {}, sentence(step))))] : [];
     const finding = ([tone, line]) => h("li", { class: tone }, h("span", { class: `badge ${tone}` }, LABELS[tone]), h("span", {}, sentence(line)));
     const findings = all.length > 0 && h("ul", { class: "findings", "aria-label": "Findings" }, all.map(finding));

@@ -4,6 +4,7 @@ import { ask, bytes, clock, count, h, micros, rate, text } from "./dom.js";
 import { chart } from "./chart.js";
 import { healthCard } from "./health.js";
 import { live, watch } from "./live.js";
+import { upkeep } from "./upkeep.js";
 import { panel, poll, task } from "./view.js";
 
 const TILES = [
@@ -20,7 +21,7 @@ const TILES = [
 const isIn = (m) => m.state === "alive" || m.state === "leaving";
 
 export function overview() {
-  const health = healthCard();
+  const health = healthCard(), chores = upkeep();
   const values = TILES.map(([name]) => {
     const number = h("span"), unit = h("small");
     return { number, unit, element: h("dl", { class: "tile" }, h("dt", {}, name), h("dd", {}, number, unit)) };
@@ -34,6 +35,7 @@ export function overview() {
     const state = live.state;
     if (state && what !== "feed") {
       health.update(state.status);
+      chores.update(state.status);
       TILES.forEach(([, of], i) => {
         const [number, unit] = of(state);
         text(values[i].number, number);
@@ -59,7 +61,7 @@ export function overview() {
   const stop = watch(update);
   const polling = task();
   polling.start((signal) => poll(signal, () => (live.isRefused ? {} : ask("history")), refresh, 5000));
-  const element = h("div", {}, health.element, h("div", { class: "tiles eight" }, values.map((v) => v.element)),
+  const element = h("div", {}, health.element, h("div", { class: "tiles eight" }, values.map((v) => v.element)), chores.element,
     h("div", { class: "grid two" },
       h("div", {}, h("section", { class: "card" }, h("h2", {}, "Operations per second, all nodes"), charts[0].element),
         h("section", { class: "card" }, h("h2", {}, "Latency, slowest node"), charts[1].element)),

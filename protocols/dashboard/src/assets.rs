@@ -61,6 +61,7 @@ assets! {
     "/ui/quota.js" "quota.js" JS;
     "/ui/space.js" "space.js" JS;
     "/ui/spaces.js" "spaces.js" JS;
+    "/ui/upkeep.js" "upkeep.js" JS;
     "/ui/view.js" "view.js" JS;
 }
 

@@ -54,6 +54,10 @@ def services(context):
     with running("register", "web", "127.0.0.1:82", "--keep-failing", "--health", "tcp://127.0.0.1:82"):
         expect(tab.get_by_role("table", name="Services")).to_contain_text("1 critical")
         expect(instances).to_contain_text("Connection refused")
+        overview = watched(context, nodes[0][0])
+        expect(overview.locator("#upkeep").get_by_role("link", name="1 instance of 1 service")).to_be_visible(timeout=20000)
+        expect(overview.locator(".health.good")).to_have_count(0)
+        overview.close()
     expect(tab.get_by_text("No service is registered.")).to_be_visible()
     tab.close()
     print("services: listed with tags and metadata, and gone with their owners")

@@ -1,0 +1,38 @@
+// What needs an operator's attention now and then: backups, certificates and failing services.
+
+import { h, plural, span } from "./dom.js";
+import { href } from "./route.js";
+
+const DAY_SECONDS = 86400;
+const EXPIRY_WARNING_SECONDS = 30 * DAY_SECONDS;
+
+/** A time in its largest unit. */
+const roughly = (seconds) => (seconds < 60 ? "less than a minute" : span(seconds).split(" ").slice(0, 2).join(" "));
+
+function expiry(name, at) {
+  const left = Math.floor(at - Date.now() / 1000);
+  return at && [name, left < 0 ? `expired ${roughly(-left)} ago` : `expires in ${roughly(left)}`, left < 0 ? "bad" : left < EXPIRY_WARNING_SECONDS ? "note" : ""];
+}
+
+/** The tiles as [name, words, tone, link]. */
+function facts({ last_backup_age_seconds: age, certificates, failing_services: failing }) {
+  const services = failing?.instances ? [`${plural(failing.instances, "instance")} of ${plural(failing.services, "service")}`, "bad", href("services")] : ["none"];
+  return [
+    ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known"], failing && ["Failing services", ...services],
+    expiry("This node's certificate", certificates?.expires_seconds), expiry("Its CA's certificate", certificates?.authority_expires_seconds),
+  ].filter(Boolean);
+}
+
+/** A row of tiles, and a function that brings it up to date. @type {() => {element: Element, update: (status: object) => void}} */
+export function upkeep() {
+  const element = h("div", { class: "tiles", id: "upkeep" });
+  let shown = "";
+  function update(status) {
+    const all = facts(status);
+    if (JSON.stringify(all) === shown) return;
+    shown = JSON.stringify(all);
+    element.replaceChildren(...all.map(([name, words, tone, link]) => h("dl", { class: "tile" }, h("dt", {}, name),
+      h("dd", { class: tone }, link ? h("a", { href: link }, words) : words))));
+  }
+  return { element, update };
+}
