@@ -17,7 +17,7 @@ pub use watch::{Event, Revision, Watch};
 use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
-use crate::find::{Filter, optional_value};
+use crate::find::{Filter, Find, FindPage, optional_value};
 use crate::hedge::Retry;
 use crate::pool::Node;
 use crate::stale::{self, Stale};
@@ -71,7 +71,7 @@ macro_rules! call {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Collection {
-    pub(crate) client: Client,
+    client: Client,
     name: Arc<str>,
     /// If set, idempotent calls are hedged after this delay.
     hedge_delay: Option<Duration>,
@@ -148,6 +148,11 @@ impl Collection {
             return Err(Error::malformed_response(&node.address, "an update without a result"));
         };
         Ok((done.changed, optional_value(done.sum, &node.address)?))
+    }
+
+    /// Returns one page of the keys that match. All pages of a find are read at one revision.
+    pub async fn find(&self, find: &Find) -> Result<FindPage, Error> {
+        self.client.find_in(self.name(), find).await
     }
 
     /// Deletes the keys in `span` and returns how many existed.

@@ -2,7 +2,7 @@
 
 use crate::attempts::Effect;
 use crate::channel::Channel;
-use crate::{Client, Collection, Error, Item, ListedKey, Ttl, Value};
+use crate::{Client, Error, ListedKey, Ttl, Value};
 use proto::client_api::{value_from_wire, value_to_wire};
 use proto::v1;
 use proto::v1::documents_client::DocumentsClient;
@@ -106,12 +106,6 @@ pub struct Document {
     pub lease: i64,
 }
 
-impl From<Document> for Item {
-    fn from(Document { key, value, version, created, puts, lease, .. }: Document) -> Item {
-        Item { key, value, created, changed: version, puts, lease }
-    }
-}
-
 impl From<Document> for ListedKey {
     fn from(Document { key, version, value_bytes, ttl, .. }: Document) -> ListedKey {
         ListedKey { key, version, value_bytes, ttl }
@@ -138,7 +132,7 @@ impl Client {
         self.find_in("", find).await
     }
 
-    async fn find_in(&self, collection: &str, find: &Find) -> Result<FindPage, Error> {
+    pub(crate) async fn find_in(&self, collection: &str, find: &Find) -> Result<FindPage, Error> {
         let request = &v1::FindRequest { collection: collection.to_owned(), ..find.0.clone() };
         let call = |channel| async move { documents(channel).find(request.clone()).await };
         let route = if collection.is_empty() { &find.0.prefix } else { collection };
@@ -176,12 +170,5 @@ impl Client {
             .ask_any(|c| async move { documents(c).list_indexes(v1::ListIndexesRequest {}).await })
             .await?
             .indexes)
-    }
-}
-
-impl Collection {
-    /// Returns one page of the keys that match. All pages of a find are read at one revision.
-    pub async fn find(&self, find: &Find) -> Result<FindPage, Error> {
-        self.client.find_in(self.name(), find).await
     }
 }

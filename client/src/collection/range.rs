@@ -2,7 +2,7 @@
 
 use crate::Value;
 use crate::error::Error;
-use crate::find::optional_value;
+use crate::find::{Document, optional_value};
 use proto::v1;
 use proto::v1::span::Kind;
 
@@ -89,6 +89,12 @@ pub struct Item {
     pub puts: u32,
     /// The ID of the attached lease, or 0 if there is none.
     pub lease: i64,
+}
+
+impl From<Document> for Item {
+    fn from(Document { key, value, version, created, puts, lease, .. }: Document) -> Item {
+        Item { key, value, created, changed: version, puts, lease }
+    }
 }
 
 impl Item {
