@@ -108,8 +108,8 @@ impl Read for Spooling<'_> {
 
 /// The records of a file.
 enum Records<'a> {
-    Text(RecordReader<&'a mut dyn Read>),
-    Backup(BackupRecords<'a>),
+    Text(Box<RecordReader<&'a mut dyn Read>>),
+    Backup(Box<BackupRecords<'a>>),
 }
 
 impl Import {
@@ -242,9 +242,9 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
     fn records<'a>(&'a self, is_backup: bool, input: &'a mut dyn Read) -> Result<Records<'a>, Diagnostic> {
         if is_backup {
             let records = BackupRecords::open(input, self.collection.clone(), &self.prefix);
-            return records.map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
+            return records.map(Box::new).map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
         }
-        RecordReader::new(input, self.format).map(Records::Text).map_err(|e| self.invalid(e))
+        RecordReader::new(input, self.format).map(Box::new).map(Records::Text).map_err(|e| self.invalid(e))
     }
 
     /// The next record with the prefix, and its line. A backup has no lines, and gives 0.

@@ -9,7 +9,7 @@ use std::io::Read;
 const CHUNK_BYTES: u64 = 32 << 10;
 /// The start of files that people mistake for text.
 const SIGNATURES: [(&[u8], &str, &str); 6] = [
-    (b"\x89KVBACK", "it is a backup", "load it with 'kvnode restore FILE'"),
+    (b"\x89KVBACK", "it is a backup", "omit --format, or load all of it with 'kvnode restore FILE'"),
     (b"\xff\xfe\0\0", "it is UTF-32", "save it as UTF-8"),
     (b"\0\0\xfe\xff", "it is UTF-32", "save it as UTF-8"),
     (b"PK\x03\x04", "it is a ZIP archive or a workbook", "unpack it, or save the sheet as CSV UTF-8"),

@@ -56,7 +56,7 @@ fn width_and_work(class: &ClassSet) -> (usize, usize) {
 fn item_width_and_work(item: &ClassSetItem) -> (usize, usize) {
     match item {
         ClassSetItem::Empty(_) | ClassSetItem::Literal(_) => (1, 0),
-        ClassSetItem::Range(range) => (1 + u32::from(range.end.c).abs_diff(range.start.c.into()) as usize, 0),
+        ClassSetItem::Range(range) => ((range.start.c..=range.end.c).size_hint().0, 0),
         ClassSetItem::Ascii(class) if !class.negated => (128, 128),
         ClassSetItem::Ascii(_) | ClassSetItem::Unicode(_) | ClassSetItem::Perl(_) => {
             (CODE_POINTS, CODE_POINTS)

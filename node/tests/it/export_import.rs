@@ -244,7 +244,7 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
     let json =
         |rest: &str| format!("{good}{rest}\n{}", good.replace('a', "z").replace("vzl", "val")).into_bytes();
     let csv = |rest: &str| format!("key,value,type\r\na,\"1\n\",\r\n{rest}\r\n").into_bytes();
-    let cases: [(Vec<u8>, u64, &str); 32] = [
+    let cases: [(Vec<u8>, u64, &str); 31] = [
         (json(r#"{"key":"b","value":1"#), 2, "lacks a '}'"),
         (json(r#"{"key":"b","value":"x"#), 2, "string"),
         (json(r#"{"key":"b"}"#), 2, "no \"value\""),
@@ -259,7 +259,6 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
         (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"\"},\n".to_vec(), 2, "ends inside an array"),
         (br#"[{"key":"a","value":"abcd"}]"#.to_vec(), 1, "may or may not be base64"),
         ([b"my keys\n", good.as_bytes()].concat(), 1, "JSON has no titles"),
-        (b"\x89KVBACK\n".to_vec(), 1, "it is a backup"),
         (b"/* my\n keys */\n[\n{\"key\":\"a\",\"flags\":0,\"value\":\"\"}]".to_vec(), 1, "precedes the JSON on line 3"),
         (json("/* more keys */"), 2, "this is no record"),
         (br#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"YQ=="}],"count":1}"#.to_vec(), 1, "etcdctl"),
