@@ -55,7 +55,25 @@ fn ring_with_keys() -> Hosts {
 
 /// Two nodes with `count` values, and the links to a third that has yet to start.
 fn before_join(partitions: u32, count: usize, value: &Value, rate: usize, round_trip_ms: u64) -> Hosts {
-    let mut h = hosts(partitions).formed(2);
+    filled(hosts(partitions).formed(2), count, value, rate, round_trip_ms)
+}
+
+/// Two nodes of this release, whose ring is at the feature level of `release`, and so admits it.
+fn upgraded_from(release: Release, partitions: u32) -> Hosts {
+    let mut h = hosts(partitions);
+    h.cluster.install(1, release);
+    let mut h = h.formed(2);
+    if release != Release::Current {
+        h.leave(1);
+        h.advance_ms(2000);
+        h.cluster.install(1, Release::Current);
+        h.start(1, &[2], false);
+        h.until("the node is back", |h| h.is_fully_replicated(2));
+    }
+    h
+}
+
+fn filled(mut h: Hosts, count: usize, value: &Value, rate: usize, round_trip_ms: u64) -> Hosts {
     (0..count).for_each(|i| store(&mut h, 1, &format!("key {i}"), value));
     h.limit_rate(&[1, 2], &[3], rate);
     h.delay(&[1, 2, 3], Duration::from_millis(round_trip_ms / 2));
@@ -84,7 +102,13 @@ fn a_join_fills_its_link_and_sends_each_byte_once() {
         (16, 300, 64 << 10, 20, 80, Release::V0_4),
         (4, 4, 2 * MIB, 2, 600, Release::Current),
     ] {
-        let mut h = before_join(partitions, count, &value(value_bytes), mbit * MBIT, round_trip_ms);
+        let mut h = filled(
+            upgraded_from(release, partitions),
+            count,
+            &value(value_bytes),
+            mbit * MBIT,
+            round_trip_ms,
+        );
         h.cluster.install(3, release);
         h.start(3, &[1], false);
         let time = h.until("the snapshots arrive", |h| u32::try_from(replicas_at(h, 3)) == Ok(partitions));

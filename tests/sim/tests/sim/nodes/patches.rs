@@ -83,7 +83,7 @@ fn a_patch_needs_feature_level_1() {
     assert_eq!(h.call(2, merge("a", Data::Bool(true))), Reply::Failed(Failure::UpgradeNotFinished));
     h.leave(1);
     h.advance_ms(2000);
-    assert_eq!(h.finish_upgrade(2, false).level, 2);
+    assert_eq!(h.finish_upgrade(2, false).level, 3);
     assert!(matches!(h.call(2, merge("a", Data::Bool(true))), Reply::Changed { .. }));
 }
 
