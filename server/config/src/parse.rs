@@ -128,7 +128,7 @@ pub fn host(text: &str, port: u16) -> Result<Host, String> {
     }
 }
 
-/// `250ms`, `1.5s`, `2m`, `1h`, or a sum such as `1m30s`. The result is in whole microseconds.
+/// `250ms`, `1.5s`, `2m`, `1h`, `90d`, or a sum such as `1m30s`. The result is in whole microseconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("\"{text}\" is not a duration such as 250ms, 1.5s or 2m");
     let units = [
@@ -137,6 +137,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         CustomTimeUnit::with_default(TimeUnit::Second, &["s", "sec"]),
         CustomTimeUnit::with_default(TimeUnit::Minute, &["m", "min"]),
         CustomTimeUnit::with_default(TimeUnit::Hour, &["h"]),
+        CustomTimeUnit::with_default(TimeUnit::Day, &["d"]),
     ];
     let parser = |default_unit| {
         let builder = CustomDurationParser::builder().time_units(&units).default_unit(default_unit);
@@ -242,6 +243,7 @@ mod tests {
             ("2m", 120_000_000),
             ("0.5min", 30_000_000),
             ("1h", 3_600_000_000),
+            ("90d", 7_776_000_000_000),
             ("0.333h", 1_198_800_000),
             ("5 s", 5_000_000),
             ("5\ts ", 5_000_000),
