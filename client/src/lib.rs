@@ -505,7 +505,13 @@ impl Client {
 
     async fn refresh(&self) {
         let Some(node) = self.pick(None, 0) else { return };
-        let Ok(channel) = node.channel().await else { return };
+        let Ok(channel) = node.channel().await else {
+            // Routed calls never try this endpoint, so nothing else would move the next refresh to another one.
+            node.start_cooldown();
+            self.0.cursor.fetch_add(1, Ordering::Relaxed);
+            *self.0.refreshed.write() = None;
+            return;
+        };
         let mut cluster = ClusterClient::new(channel);
         let refresh_call = async {
             let members = cluster.members(v1::MembersRequest {}).await.ok()?;
