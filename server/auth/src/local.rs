@@ -138,7 +138,7 @@ impl LocalSources {
         has_changed
     }
 
-    /// What an operator should know: a file on disk is not in force, so a removed user still has access, or nobody can log in.
+    /// What an operator should know: a file on disk is not in force, so a removed user still has access, or no user can log in.
     pub(crate) fn problem(&self) -> Option<String> {
         let error = self.file.as_ref().and_then(|file| file.error.as_ref()).or(self.root_error.as_ref());
         if let Some(Diagnostic { message, cause, .. }) = error {

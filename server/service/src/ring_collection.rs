@@ -1,6 +1,6 @@
 //! The ring's own collection, which holds users, roles, index definitions and the time of the last backup.
 //!
-//! The node reads, writes and follows it with its own permissions. Whoever calls this module has authorized the client.
+//! The node reads, writes and follows it with its own permissions. The caller has authorized the client.
 //!
 //! Invariants:
 //! 1. Nothing is written below feature level 3, where the collection reads as empty.

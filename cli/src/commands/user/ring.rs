@@ -1,4 +1,4 @@
-//! `user` on the ring. A change reads a user, and writes it back on the condition that nobody else has changed it.
+//! `user` on the ring. A change reads a user, and writes it back on the condition that it has not changed.
 
 use super::edit::UserEdit;
 use super::{RoleCommand, UserCommand, done, list};
