@@ -7,6 +7,7 @@
 //! 4. Only the node itself has any permission in the ring's own collection.
 
 use super::denial;
+use super::effective::EffectivePermissions;
 use super::permission::Permission;
 use super::scope::Scope;
 use super::users::User;
@@ -18,6 +19,7 @@ use messages::Request;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::stale::StaleTarget;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, Txn};
@@ -81,7 +83,7 @@ impl Caller {
     /// The collection to which the caller's etcd requests are bound now.
     pub fn etcd_key_space(&self) -> Option<Key> {
         let Principal::User { user, .. } = &self.0 else { return None };
-        user.entry().as_deref()?.etcd_key_space.as_ref().map(|name| Key::new(name.as_bytes()))
+        user.entry().as_deref()?.etcd_key_space().map(|name| Key::new(name.as_bytes()))
     }
 
     /// Checks the caller's current permissions; long-lived streams must check again. The error names the missing
@@ -114,18 +116,16 @@ impl Caller {
     /// Whether the caller may read any key at all. It may then see where keys are, to route its requests and to list its keys.
     pub fn may_read_some_keys(&self) -> bool {
         let Principal::User { user, .. } = &self.0 else { return true };
-        user.entry().as_deref().is_some_and(|entry| {
-            let inside = entry.collections.values().flat_map(|keys| [&keys.read, &keys.write]);
-            [&entry.read, &entry.write].into_iter().chain(inside).any(|prefixes| !prefixes.is_empty())
-        })
+        user.entry()
+            .as_deref()
+            .is_some_and(|entry| entry.readable().chain(entry.readable_inside()).next().is_some())
     }
 
     /// Whether any of the caller's permissions can cover a whole collection.
     pub fn may_read_whole_collections(&self) -> bool {
         let Principal::User { user, .. } = &self.0 else { return true };
         user.entry().as_deref().is_some_and(|entry| {
-            let mut inside = entry.collections.values().flat_map(|keys| keys.read.iter().chain(&keys.write));
-            !entry.read.is_empty() || !entry.write.is_empty() || inside.any(String::is_empty)
+            entry.readable().next().is_some() || entry.readable_inside().any(String::is_empty)
         })
     }
 
@@ -133,14 +133,16 @@ impl Caller {
     /// show them.
     pub fn may_see_key(&self, key: &[u8]) -> bool {
         let Principal::User { user, .. } = &self.0 else { return true };
-        user.entry().as_deref().is_some_and(|entry| user.name == NODES || may_read(entry, key))
+        user.entry()
+            .as_deref()
+            .is_some_and(|entry| user.name == NODES || is_listed(entry, Permission::Read(key)))
     }
 
     /// The prefixes of the keys under `prefix` that the caller may read. They are disjoint and in order.
     pub fn readable_prefixes(&self, prefix: &str) -> Vec<String> {
         let Principal::User { user, .. } = &self.0 else { return vec![prefix.to_owned()] };
         let entry = user.entry();
-        let granted = entry.as_deref().into_iter().flat_map(|entry| entry.read.iter().chain(&entry.write));
+        let granted = entry.as_deref().into_iter().flat_map(EffectivePermissions::readable);
         let within =
             granted.filter(|granted| granted.starts_with(prefix) || prefix.starts_with(granted.as_str()));
         let mut prefixes: Vec<String> =
@@ -287,8 +289,9 @@ impl Caller {
         let Principal::User { user, .. } = &self.0 else { return vec![Key::new(b"")] };
         let Some(entry) = user.entry().clone() else { return Vec::new() };
         let listed = |name: &Key| {
-            let inside = entry.prefixes_in(name).map(|keys| keys.write.clone());
-            inside.into_iter().flatten().chain([String::new()])
+            let inside = entry.entries().filter_map(|entry| entry.prefixes_in(name));
+            let prefixes: BTreeSet<String> = inside.flat_map(|keys| keys.write.clone()).collect();
+            prefixes.into_iter().chain([String::new()])
         };
         let reports =
             listed(&Key::new(COLLECTION.as_bytes())).map(|p| format!("{}{p}", Kind::Report.prefix()));
@@ -345,7 +348,7 @@ fn may_read(entry: &UserEntry, key: &[u8]) -> bool {
     has_prefix(&entry.read, key) || has_prefix(&entry.write, key)
 }
 
-fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
+fn is_granted(entry: &EffectivePermissions, permission: Permission<'_>) -> bool {
     let (Permission::ReadIn(name, scope) | Permission::WriteIn(name, scope)) = permission else {
         return is_listed(entry, permission);
     };
@@ -364,7 +367,7 @@ fn is_granted(entry: &UserEntry, permission: Permission<'_>) -> bool {
 }
 
 /// Whether a scope of the registry has only the reports of instances that the user may register.
-fn may_report(entry: &UserEntry, services: &Key, scope: Scope<'_>) -> bool {
+fn may_report(entry: &EffectivePermissions, services: &Key, scope: Scope<'_>) -> bool {
     match scope.common_prefix().strip_prefix(Kind::Report.prefix().as_bytes()) {
         Some(prefix) => {
             is_listed(entry, Permission::WriteIn(services, Scope::Range(&KeyRange::prefix(prefix))))
@@ -373,8 +376,12 @@ fn may_report(entry: &UserEntry, services: &Key, scope: Scope<'_>) -> bool {
     }
 }
 
-/// Whether the entry names the permission.
-fn is_listed(entry: &UserEntry, permission: Permission<'_>) -> bool {
+/// Whether the user or one of its roles names the permission.
+fn is_listed(all: &EffectivePermissions, permission: Permission<'_>) -> bool {
+    all.entries().any(|entry| is_listed_in(entry, permission))
+}
+
+fn is_listed_in(entry: &UserEntry, permission: Permission<'_>) -> bool {
     let covers =
         |prefixes: &[String], scope: Scope<'_>| prefixes.iter().any(|p| scope.is_within(p.as_bytes()));
     match permission {

@@ -39,9 +39,10 @@ pub fn parse_credentials(headers: &HeaderMap) -> Result<Option<PresentedCredenti
 fn cookie(headers: &HeaderMap) -> Option<PresentedCredentials<'_>> {
     let all = headers.get_all(COOKIE).iter().filter_map(|c| c.to_str().ok()).flat_map(|c| c.split(';'));
     let mut own = all.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == COOKIE_NAME);
-    own.next()
-        .filter(|(_, token)| !token.is_empty())
-        .map(|(_, t)| PresentedCredentials { name: None, token: t.into() })
+    own.next().filter(|(_, token)| !token.is_empty()).map(|(_, t)| PresentedCredentials {
+        name: None,
+        token: t.replace("%3B", ";").replace("%25", "%").into(),
+    })
 }
 
 /// The `Set-Cookie` value that stores a token, or clears it for `None`. Scripts cannot read the cookie, and
@@ -49,9 +50,10 @@ fn cookie(headers: &HeaderMap) -> Option<PresentedCredentials<'_>> {
 pub fn set_cookie(token: Option<&str>, is_https: bool) -> Option<HeaderValue> {
     let end = if token.is_some() { "" } else { "; Max-Age=0" };
     let secure = if is_https { "; Secure" } else { "" };
+    // A root token may have a semicolon, which would end the cookie.
     let text = format!(
         "{COOKIE_NAME}={}; Path=/; HttpOnly; SameSite=Strict{secure}{end}",
-        token.unwrap_or_default()
+        token.unwrap_or_default().replace('%', "%25").replace(';', "%3B")
     );
     HeaderValue::from_str(&text).ok()
 }
@@ -85,6 +87,8 @@ mod tests {
         assert_eq!(with("authorization", "Basic YWxpY2U6dDox"), found(Some("alice")));
         assert_eq!(with("cookie", "a=b; kvnode_token=t:1"), found(None));
         assert_eq!(with("cookie", "a=b; xkvnode_token=t; kvnode_token="), Ok(None));
+        let stored = set_cookie(Some("a;b%3B"), false).unwrap();
+        assert_eq!(with("cookie", stored.to_str().unwrap()), Ok(Some((None, "a;b%3B".to_owned()))));
         assert_eq!(with("x", "y"), Ok(None));
         for wrong in ["Digest x", "Basic x", "Basic YQ=="] {
             assert!(with("authorization", wrong).is_err(), "{wrong}");

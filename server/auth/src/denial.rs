@@ -2,10 +2,10 @@
 //!
 //! Invariant: the suggested command only adds a permission, and never one for more keys than the request needs.
 
+use crate::effective::EffectivePermissions;
 use crate::grant::{Access, Grant, grant_command};
 use crate::permission::Permission;
 use crate::scope::Scope;
-use crate::users_file::UserEntry;
 use errors::text::shell_word;
 use errors::{Diagnostic, key_text};
 use store::{Key, LeaseId};
@@ -40,12 +40,12 @@ fn missing_grant(permission: Permission<'_>) -> Grant {
 }
 
 /// For a user who asks for a plain key and has permissions only inside collections, the start of the fix.
-fn own_collection_hint(entry: &UserEntry, permission: Permission<'_>) -> String {
-    let is_lost = matches!(permission, Permission::Read(_) | Permission::Write(_))
-        && entry.read.is_empty()
-        && entry.write.is_empty();
-    let bound = entry.etcd_key_space.as_ref().filter(|name| entry.collections.contains_key(*name));
-    match bound.or(entry.collections.keys().next()).filter(|_| is_lost) {
+fn own_collection_hint(entry: &EffectivePermissions, permission: Permission<'_>) -> String {
+    let is_lost =
+        matches!(permission, Permission::Read(_) | Permission::Write(_)) && entry.readable().next().is_none();
+    let names = || entry.entries().flat_map(|entry| entry.collections.keys());
+    let bound = entry.etcd_key_space().filter(|bound| names().any(|name| name == *bound));
+    match bound.or_else(|| names().next()).filter(|_| is_lost) {
         Some(name) => {
             let word = shell_word(suggested(name.as_bytes(), "NAME"));
             format!("the user's keys are in a collection, so add --collection={word}; for plain keys, ")
@@ -54,9 +54,10 @@ fn own_collection_hint(entry: &UserEntry, permission: Permission<'_>) -> String 
     }
 }
 
-pub(crate) fn denied(user: &str, entry: &UserEntry, permission: Permission<'_>) -> Diagnostic {
+pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permission<'_>) -> Diagnostic {
     let grant = missing_grant(permission);
-    let has_prefixes = |collection: &Key| entry.prefixes_in(collection).is_some();
+    let has_prefixes =
+        |collection: &Key| entry.entries().any(|entry| entry.prefixes_in(collection).is_some());
     // For a user without permissions inside the collection, the detail `right` stays as released.
     let (right, cause) = match permission {
         Permission::ReadIn(collection, _) | Permission::WriteIn(collection, _)

@@ -3,6 +3,7 @@
 use crate::users_file::UserEntry;
 use core::fmt;
 use errors::text::shell_word;
+use std::collections::BTreeSet;
 
 /// What a user may do with keys. Writing includes reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +21,7 @@ impl fmt::Display for Access {
 }
 
 /// One permission of a user or a role. It is displayed as the flags that grant it, quoted for a shell.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grant {
     /// Access to the keys with a prefix.
     Keys {
@@ -111,7 +112,8 @@ impl UserEntry {
             (core::mem::take(&mut self.tokens), core::mem::take(&mut self.certificates));
         let etcd_key_space = self.etcd_key_space.take();
         *self = UserEntry { tokens, certificates, etcd_key_space, ..UserEntry::default() };
-        for grant in grants {
+        let mut seen = BTreeSet::new();
+        for grant in grants.iter().filter(|grant| seen.insert(*grant)) {
             match grant {
                 Grant::Keys { collection, access, prefix } => {
                     let (read, write) = match collection {
@@ -122,9 +124,7 @@ impl UserEntry {
                         None => (&mut self.read, &mut self.write),
                     };
                     let prefixes = if *access == Access::Read { read } else { write };
-                    if !prefixes.contains(prefix) {
-                        prefixes.push(prefix.clone());
-                    }
+                    prefixes.push(prefix.clone());
                 }
                 Grant::Monitor => self.monitor = true,
                 Grant::Checks => self.checks = true,

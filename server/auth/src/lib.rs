@@ -15,6 +15,7 @@ mod caller;
 mod credentials;
 mod csrf;
 pub mod denial;
+mod effective;
 mod exposure;
 pub mod grant;
 pub mod identity;
@@ -81,10 +82,10 @@ pub fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
 }
 
-fn apply_record<R: Record>(all: &mut BTreeMap<String, R>, key: &[u8], bytes: Option<&[u8]>) {
+fn apply_record<R: Record>(all: &mut BTreeMap<String, Arc<R>>, key: &[u8], bytes: Option<&[u8]>) {
     let Some(name) = R::name_in(key) else { return };
     match bytes.and_then(R::decode) {
-        Some(record) => all.insert(name.to_owned(), record),
+        Some(record) => all.insert(name.to_owned(), Arc::new(record)),
         None => all.remove(name),
     };
 }

@@ -6,6 +6,7 @@
 //!    from the users file into the ring.
 //! 3. A local user hides the ring's user of the same name, with all its credentials.
 
+use crate::effective::EffectivePermissions;
 use crate::identity::CertificateNames;
 use crate::local::{LocalUsers, nodes_token_of};
 use crate::password::Password;
@@ -18,31 +19,15 @@ use std::sync::Arc;
 /// A node's copy of the ring's users and roles.
 #[derive(Debug, Default)]
 pub(crate) struct RingCopy {
-    pub(crate) users: BTreeMap<String, RingUser>,
-    pub(crate) roles: BTreeMap<String, Role>,
-}
-
-impl RingCopy {
-    /// A user's own permissions together with those of its roles, without credentials.
-    fn permissions_of(&self, user: &RingUser) -> UserEntry {
-        let of_role = |name: &String| match self.roles.get(name) {
-            _ if name == ROOT => UserEntry::with_all_permissions().grants(),
-            role => role.map(|role| role.permissions.grants()).unwrap_or_default(),
-        };
-        let grants: Vec<_> =
-            user.entry.grants().into_iter().chain(user.roles.iter().flat_map(of_role)).collect();
-        let mut entry =
-            UserEntry { etcd_key_space: user.entry.etcd_key_space.clone(), ..UserEntry::default() };
-        entry.set_grants(&grants);
-        entry
-    }
+    pub(crate) users: BTreeMap<String, Arc<RingUser>>,
+    pub(crate) roles: BTreeMap<String, Arc<Role>>,
 }
 
 /// A user, as authenticated by one of its credentials.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(super) name: String,
-    entry: RwLock<Option<Arc<UserEntry>>>,
+    entry: RwLock<Option<Arc<EffectivePermissions>>>,
 }
 
 impl User {
@@ -52,12 +37,12 @@ impl User {
     }
 
     /// Its current permissions; none once the credential is revoked.
-    pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<UserEntry>>> {
+    pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<EffectivePermissions>>> {
         self.entry.read()
     }
 
     /// Updates `before` in place if it is the same user, so that its open streams continue.
-    fn updated(before: Option<&Arc<User>>, name: &str, entry: &Arc<UserEntry>) -> Arc<User> {
+    fn updated(before: Option<&Arc<User>>, name: &str, entry: &Arc<EffectivePermissions>) -> Arc<User> {
         let new = || Arc::new(User { name: name.to_owned(), entry: RwLock::default() });
         let user = before.filter(|u| u.name == name).map_or_else(new, Arc::clone);
         *user.entry.write() = Some(Arc::clone(entry));
@@ -108,44 +93,52 @@ impl Users {
         for (name, user) in &before.by_name {
             user.revoke_unless(users.by_name.get(name));
         }
-        let may_read =
-            Arc::new(UserEntry { read: vec![String::new()], monitor: true, ..UserEntry::default() });
+        let may_read = EffectivePermissions::without_roles(UserEntry {
+            read: vec![String::new()],
+            monitor: true,
+            ..UserEntry::default()
+        });
         Users { nodes: Some(User::updated(before.nodes.as_ref(), NODES, &may_read)), ..users }
     }
 
     /// The first user to claim a credential keeps it.
-    fn add_credential(&mut self, credential: &str, name: &str, entry: &Arc<UserEntry>, before: &Users) {
+    fn add_credential(
+        &mut self,
+        credential: &str,
+        name: &str,
+        entry: &Arc<EffectivePermissions>,
+        before: &Users,
+    ) {
         let user = || User::updated(before.by_credential.get(credential), name, entry);
         self.by_credential.entry(credential.to_owned()).or_insert_with(user);
     }
 
-    fn add_name(&mut self, name: &str, entry: &Arc<UserEntry>, before: &Users) {
+    fn add_name(&mut self, name: &str, entry: &Arc<EffectivePermissions>, before: &Users) {
         self.by_name
             .entry(name.to_owned())
             .or_insert_with(|| User::updated(before.by_name.get(name), name, entry));
     }
 
     fn add_local(&mut self, LocalUsers { file, root }: &LocalUsers, before: &Users) {
-        let all = Arc::new(UserEntry::with_all_permissions());
+        let all = EffectivePermissions::without_roles(UserEntry::with_all_permissions());
         if let Some(token) = root {
             self.add_credential(&hash_of(token.as_str()), ROOT, &all, before);
             self.add_name(ROOT, &all, before);
         }
         for (name, entry) in file.iter().flat_map(|file| &file.users) {
-            let entry = Arc::new(entry.clone());
-            entry
-                .tokens
-                .iter()
-                .chain(&entry.certificates)
-                .for_each(|c| self.add_credential(c, name, &entry, before));
-            self.add_name(name, &entry, before);
+            let permissions = EffectivePermissions::without_roles(entry.clone());
+            for credential in entry.tokens.iter().chain(&entry.certificates) {
+                self.add_credential(credential, name, &permissions, before);
+            }
+            self.add_name(name, &permissions, before);
         }
         if root.is_some() {
             // As in etcd. Software that provisions tenants logs in with such a certificate.
             self.add_credential(ROOT, ROOT, &all, before);
         }
         let of_file = file.iter().map(|file| file.nodes.clone()).filter(|token| !token.is_empty());
-        let may_monitor = Arc::new(UserEntry { monitor: true, ..UserEntry::default() });
+        let may_monitor =
+            EffectivePermissions::without_roles(UserEntry { monitor: true, ..UserEntry::default() });
         for token in of_file.chain(root.as_ref().map(nodes_token_of)) {
             self.add_credential(&hash_of(&token), NODES, &may_monitor, before);
             self.nodes_token.get_or_insert(token);
@@ -154,19 +147,14 @@ impl Users {
     }
 
     fn add_ring(&mut self, ring: &RingCopy, now_s: u64, before: &Users) {
-        // Users who have only the same roles share one entry.
-        let mut of_roles = BTreeMap::new();
+        let root = Arc::new(Role { permissions: UserEntry::with_all_permissions() });
+        let role = |name: &String| if name == ROOT { Some(&root) } else { ring.roles.get(name) };
         for (name, user) in &ring.users {
             if self.local_names.contains(name) {
                 continue;
             }
-            let permissions = || Arc::new(ring.permissions_of(user));
-            let entry = match user.entry.grants().is_empty() {
-                true => Arc::clone(
-                    of_roles.entry((&user.roles, &user.entry.etcd_key_space)).or_insert_with(permissions),
-                ),
-                false => permissions(),
-            };
+            let roles = user.roles.iter().filter_map(role).cloned().collect();
+            let entry = Arc::new(EffectivePermissions { user: Arc::clone(user), roles });
             for credential in user.credentials() {
                 let expiry_s = user.expiries.get(credential).copied();
                 if expiry_s.is_none_or(|at| at > now_s) {
@@ -174,7 +162,9 @@ impl Users {
                     self.next_expiry_s = self.next_expiry_s.into_iter().chain(expiry_s).min();
                 }
             }
-            self.add_name(name, &entry, before);
+            if name == ANONYMOUS {
+                self.add_name(name, &entry, before);
+            }
             self.passwords.extend(user.password.clone().map(|password| (name.clone(), password)));
         }
         self.ring_count = Some(ring.users.len());
@@ -228,7 +218,7 @@ mod tests {
     }
 
     fn reads(user: &User) -> Option<String> {
-        user.entry().as_ref().map(|e| e.read.concat())
+        user.entry().as_ref().map(|e| e.readable().cloned().collect())
     }
 
     #[test]
@@ -261,8 +251,10 @@ mod tests {
         let mut user = ring_user(&["old", "new"], &["r"]);
         user.expiries.insert(hash_of("old"), 100);
         let role = Role { permissions: UserEntry { read: vec!["ring/".into()], ..UserEntry::default() } };
-        let ring =
-            RingCopy { users: [("a".to_owned(), user)].into(), roles: [("r".to_owned(), role)].into() };
+        let ring = RingCopy {
+            users: [("a".to_owned(), user.into())].into(),
+            roles: [("r".to_owned(), role.into())].into(),
+        };
         let entry = UserEntry { read: vec!["file/".into()], ..ring_user(&["old"], &[]).entry };
         let file = UsersFile { users: [("a".to_owned(), entry)].into(), ..UsersFile::default() };
 

@@ -1,0 +1,39 @@
+//! A user's own permissions together with those of its roles.
+//!
+//! Invariant: a role is shared and never copied, so memory grows with the sum of users and roles, and not with their product.
+
+use crate::ring_users::{RingUser, Role};
+use crate::users_file::UserEntry;
+use std::sync::Arc;
+
+#[derive(Debug, Default)]
+pub(crate) struct EffectivePermissions {
+    pub(crate) user: Arc<RingUser>,
+    pub(crate) roles: Box<[Arc<Role>]>,
+}
+
+impl EffectivePermissions {
+    pub(crate) fn without_roles(entry: UserEntry) -> Arc<EffectivePermissions> {
+        Arc::new(EffectivePermissions { user: Arc::new(entry.into()), roles: Box::default() })
+    }
+
+    /// The user may do what any of these allows.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &UserEntry> {
+        core::iter::once(&self.user.entry).chain(self.roles.iter().map(|role| &role.permissions))
+    }
+
+    /// The prefixes of the plain keys and of the whole collections that the user may read.
+    pub(crate) fn readable(&self) -> impl Iterator<Item = &String> {
+        self.entries().flat_map(|entry| entry.read.iter().chain(&entry.write))
+    }
+
+    /// The prefixes that the user may read inside any collection.
+    pub(crate) fn readable_inside(&self) -> impl Iterator<Item = &String> {
+        let collections = self.entries().flat_map(|entry| entry.collections.values());
+        collections.flat_map(|keys| keys.read.iter().chain(&keys.write))
+    }
+
+    pub(crate) fn etcd_key_space(&self) -> Option<&String> {
+        self.user.entry.etcd_key_space.as_ref()
+    }
+}
