@@ -47,6 +47,9 @@ const PERMISSION_NOT_GIVEN: &str = "etcdserver: permission not given";
 const PERMISSION_NOT_GRANTED: &str = "etcdserver: permission is not granted to the role";
 const INVALID_MANAGEMENT: &str = "etcdserver: invalid auth management";
 
+/// The longest password, and the longest name in a login. Anyone may send those, and they are copied and hashed.
+const CREDENTIAL_BYTES_MAX: usize = 4096;
+
 type Header = Option<ResponseHeader>;
 
 fn of_user(name: &str, user: Option<RingUser>) -> UserChanges {
@@ -77,11 +80,7 @@ impl Etcd {
         what: &'static str,
         edit: impl Fn(&UserRecords) -> Result<UserChanges, Status>,
     ) -> Result<Header, Status> {
-        let caller = self.api.handle().caller();
-        if !(caller.is_user()
-            && caller.may(Permission::Write(&[]))
-            && caller.may(Permission::Administer(what)))
-        {
+        if !self.api.may_manage_users() {
             self.check_manager(what)?;
         }
         let applied = self.api.change_users(what, edit).await?;
@@ -135,6 +134,10 @@ impl Etcd {
         self.check_manager("hash a password")?;
         if !hashed.is_empty() {
             return Err(Status::invalid_argument("kvnode takes no hashedPassword: send the password"));
+        } else if password.len() > CREDENTIAL_BYTES_MAX {
+            return Err(Status::invalid_argument(format!(
+                "a password has at most {CREDENTIAL_BYTES_MAX} bytes"
+            )));
         } else if password.is_empty() {
             return Ok(None);
         }
@@ -186,6 +189,8 @@ impl Auth for Etcd {
         let access = &self.api.info().access;
         if !access.has_users() {
             return Err(Status::failed_precondition(NOT_ENABLED));
+        } else if name.len().max(password.len()) > CREDENTIAL_BYTES_MAX {
+            return Err(Status::invalid_argument(FAILED));
         }
         let basic = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
         let headers = HeaderMap::from_iter(HeaderValue::from_str(&basic).map(|basic| (AUTHORIZATION, basic)));

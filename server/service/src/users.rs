@@ -33,7 +33,7 @@ const PAGE_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct UserState {
     /// The state of the ring's own collection whose users are in force.
-    applied: Mutex<Option<Arc<RingRecords>>>,
+    applied: Arc<Mutex<Option<Arc<RingRecords>>>>,
     /// Held during a change. Two at once would only make one of them start again.
     changing: Mutex<()>,
     logins: login::PasswordLogins,
@@ -112,12 +112,12 @@ fn page<R: Record, M>(
 impl Api {
     /// Puts the users of the node's copy of the ring's own collection in force.
     async fn apply_copy_of_users(&self) {
-        let (administration, access) = (Arc::clone(&self.administration), Arc::clone(&self.info.access));
-        let collection = Arc::clone(&self.ring_collection);
+        let mut applied = Arc::clone(&self.administration.users.applied).lock_owned().await;
+        let is_new = |copy: &Arc<RingRecords>| applied.as_ref().is_none_or(|old| !Arc::ptr_eq(old, copy));
+        let Some(records) = self.ring_collection.copy().filter(is_new) else { return };
+        let access = Arc::clone(&self.info.access);
         // On another thread, because it takes long with many users, and must not be cancelled halfway.
         offload::join(tokio::task::spawn_blocking(move || {
-            let mut applied = administration.users.applied.blocking_lock();
-            let Some(records) = collection.copy() else { return };
             let changed = records
                 .changed_since(applied.as_deref().unwrap_or(&RingRecords::default()), PREFIX.as_bytes());
             if applied.is_none() || !changed.is_empty() {
@@ -128,6 +128,12 @@ impl Api {
             *applied = Some(records);
         }))
         .await;
+    }
+
+    /// Like [`Api::authorize_user_management`], but without an error or a line in the log.
+    pub fn may_manage_users(&self) -> bool {
+        let caller = self.handle.caller();
+        caller.is_user() && caller.may(Permission::Write(&[])) && caller.may(Permission::Administer(""))
     }
 
     /// Checks that the caller may read and change the ring's users. `what` names the action for the log.

@@ -3,8 +3,9 @@
 use crate::common::folder::{Folder, TLS_FLAGS};
 use crate::common::launch::{self, Requests, TIMEOUT, wait};
 use crate::common::rooted::ROOT_TOKEN;
-use client::{Client, Span, Value};
+use client::{Client, Span, Start, Value};
 use harness::address::{address, addresses};
+use harness::http::{Response, request, send};
 use harness::process::Node;
 use proto::etcd::etcdserverpb::PutRequest;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -13,6 +14,7 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 fn json(text: &str) -> Json {
@@ -197,7 +199,7 @@ async fn write_by(protocol: usize, address: std::net::SocketAddr, token: &str) -
     let bearer = format!("Bearer {token}");
     let http = async |method, path, body| {
         let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
-        let response = harness::http::request(address, method, path, &headers, body).await;
+        let response = request(address, method, path, &headers, body).await;
         response.is_ok_and(|response| response.status == 200 && !response.body.contains("\"error\""))
     };
     match protocol {
@@ -217,11 +219,41 @@ async fn write_by(protocol: usize, address: std::net::SocketAddr, token: &str) -
         2 => http("POST", "/kvnode/v1/kv/put", r#"{"key": "k", "value": 1}"#).await,
         3 => http("POST", "/api/tx.yaws", super::WRITE).await,
         4 => http("PUT", "/v1/kv/k", "v").await,
+        5 => http("POST", "/ui/api/put", r#"{"key": "k", "value": {"type": "string", "text": "v"}}"#).await,
         _ => http("POST", "/v3/kv/put", r#"{"key": "aw=="}"#).await,
     }
 }
 
-const PROTOCOLS: usize = 6;
+const PROTOCOLS: usize = 7;
+
+/// Opens a watch of plain keys, an etcd watch, a dashboard's events and a blocking query. Each task ends when its stream is refused.
+async fn open_streams(node: &Node, token: &str) -> JoinSet<()> {
+    let (address, bearer, mut streams) = (node.client_addr(), format!("Bearer {token}"), JoinSet::new());
+    let client =
+        Client::builder([node.endpoint()]).token(token).route_to_leader(false).connect().await.unwrap();
+    let mut keys = client.watch_keys("idle", None, Start::Now).await.unwrap();
+    streams.spawn(async move {
+        while !keys.next().await.is_err_and(|e| e.detail().is_some_and(|d| d.code == "KV-ACC-002")) {}
+    });
+    for (method, path, body, text) in [
+        ("POST", "/v3/watch", r#"{"create_request": {"key": "aWRsZQ=="}}"#, "invalid auth token"),
+        ("GET", "/events?chord", "", "event: state"),
+    ] {
+        let open = send(address, method, path, &[("authorization", &bearer)], body).await.unwrap();
+        streams.spawn(async move {
+            let ended = Response::read(open).await.unwrap();
+            assert!(ended.status == 200 && ended.body.contains(text), "{path}: {}", ended.body);
+        });
+    }
+    streams.spawn(async move {
+        let get = async |path: &str| {
+            request(address, "GET", path, &[("authorization", &bearer)], "").await.unwrap()
+        };
+        let index = get("/v1/catalog/services").await.header("x-consul-index").to_owned();
+        assert_eq!(get(&format!("/v1/catalog/services?index={index}&wait=5m")).await.status, 403);
+    });
+    streams
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -230,8 +262,8 @@ async fn a_revocation_holds_under_load_with_open_streams_a_paused_node_and_a_res
     let plan = folder.durable_nodes(&ips).env(&[("KVNODE_ROOT_TOKEN", ROOT_TOKEN)]);
     let nodes = plan.spawn_nodes().unwrap();
     folder.wait_healthy(ROOT_TOKEN, &nodes);
-    let [gone, kept] =
-        ["gone", "kept"].map(|name| folder.root(&nodes[0], &format!("user add {name} --write ''")).ok());
+    let [gone, kept] = ["gone", "kept"]
+        .map(|name| folder.root(&nodes[0], &format!("user add {name} --write '' --monitor")).ok());
 
     let (is_revoked, accepted) =
         (Arc::new(AtomicBool::new(false)), Arc::new([const { AtomicUsize::new(0) }; PROTOCOLS]));
@@ -256,20 +288,12 @@ async fn a_revocation_holds_under_load_with_open_streams_a_paused_node_and_a_res
             Client::builder([node.endpoint()]).token(&gone).route_to_leader(false).connect().await.unwrap();
         watches.push(client.collection("idle").watch(Span::prefix(""), None).await.unwrap());
     }
-    let (address, consul_token) = (nodes[1].client_addr(), gone.clone());
-    let blocking = tokio::spawn(async move {
-        let get = async |path: &str| {
-            harness::http::request(address, "GET", path, &[("x-consul-token", &consul_token)], "")
-                .await
-                .unwrap()
-        };
-        let index = get("/v1/catalog/services").await.header("x-consul-index").to_owned();
-        get(&format!("/v1/catalog/services?index={index}&wait=5m")).await.status
-    });
+    let mut streams = open_streams(&nodes[1], &gone).await;
     wait("every protocol has written", || accepted.iter().all(|count| count.load(Ordering::SeqCst) > 2));
 
     nodes[2].signal("STOP").unwrap();
     wait("the others serve", || folder.root(&nodes[0], "user list").code == Some(0));
+    assert!(streams.try_join_next().is_none(), "a stream has ended early");
     let removed = folder.root(&nodes[0], "user remove gone -o json");
     is_revoked.store(true, Ordering::SeqCst);
     assert_eq!(
@@ -279,7 +303,7 @@ async fn a_revocation_holds_under_load_with_open_streams_a_paused_node_and_a_res
     for writer in writers {
         writer.await.unwrap();
     }
-    assert_eq!(timeout(TIMEOUT, blocking).await.unwrap().unwrap(), 403);
+    timeout(TIMEOUT, streams.join_all()).await.unwrap();
     nodes[2].signal("CONT").unwrap();
     for mut watch in watches {
         let is_refused = async {

@@ -4,6 +4,7 @@
 //! thereby serial, and keep these invariants:
 //! 1. A credential belongs to one user.
 //! 2. The roles of a user exist.
+//! 3. No change is stored after the one that takes the permission from its author, however long it has waited.
 
 use super::not_found;
 use crate::Api;
@@ -15,7 +16,7 @@ use messages::Failure;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::offload;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Key;
 
@@ -125,8 +126,9 @@ impl UserChanges {
         let (mut owners, mut has_new) = (BTreeMap::new(), false);
         for (name, user) in self.written_users() {
             let former = records.get::<RingUser>(name).unwrap_or_default();
+            let known: BTreeSet<_> = former.credentials().collect();
             for credential in user.credentials() {
-                has_new = has_new || !former.credentials().any(|old| old == credential);
+                has_new = has_new || !known.contains(credential);
                 if let Some(other) = owners.insert(credential, name) {
                     return Err(shared(name, other, credential));
                 }
@@ -166,6 +168,10 @@ impl Api {
         let turn = self.administration.users.changing.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let records = self.user_records().await?;
+            self.apply_copy_of_users().await;
+            if !self.may_manage_users() {
+                self.authorize_user_management(what).map_err(ApiError::from)?;
+            }
             let changes = edit(&records)?;
             let names: Vec<String> = changes.users.keys().cloned().collect();
             if self.store_changes(&records, changes).await? {

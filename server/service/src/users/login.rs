@@ -3,21 +3,21 @@
 //! Invariants:
 //! 1. At most [`HASHES_MAX`] passwords are hashed at once, and never on the thread of the core or of a connection.
 //! 2. After a burst, a user's password can be guessed once a second at each node.
+//! 3. A user has one place in the queue for hashing, and its concurrent logins share one hash. So its clients cannot lock others out.
 
 use crate::Api;
 use auth::password::Password;
+use auth::users_file::hash_of;
 use core::time::Duration;
 use errors::Diagnostic;
 use parking_lot::Mutex;
 use runtime::offload;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 const HASHES_MAX: usize = 2;
-/// The most logins that run or wait.
-const LOGINS_MAX: usize = 256;
 /// How long a failed attempt counts against its user.
 const FAILURE_COST: Duration = Duration::from_secs(1);
 /// A user is refused while it has this much against it.
@@ -32,9 +32,19 @@ pub enum LoginError {
     TooMany,
 }
 
+/// A password that was found to be right.
+struct Verified {
+    stored: Password,
+    digest: String,
+    login: String,
+}
+
+/// The logins of one user, with the last that succeeded. It exists only while one runs or waits.
+type UserQueue = tokio::sync::Mutex<Option<Verified>>;
+
 #[derive(Debug)]
 pub(super) struct PasswordLogins {
-    waiting: Semaphore,
+    queues: Mutex<BTreeMap<String, Weak<UserQueue>>>,
     hashing: Arc<Semaphore>,
     /// When the failures of a user with a password will be forgotten.
     debts: Mutex<BTreeMap<String, Instant>>,
@@ -43,7 +53,7 @@ pub(super) struct PasswordLogins {
 impl Default for PasswordLogins {
     fn default() -> PasswordLogins {
         PasswordLogins {
-            waiting: Semaphore::new(LOGINS_MAX),
+            queues: Mutex::default(),
             hashing: Arc::new(Semaphore::new(HASHES_MAX)),
             debts: Mutex::default(),
         }
@@ -51,6 +61,16 @@ impl Default for PasswordLogins {
 }
 
 impl PasswordLogins {
+    fn queue_of(&self, name: &str) -> Arc<UserQueue> {
+        let queues = &mut *self.queues.lock();
+        queues.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::default();
+            queues.retain(|_, other| other.strong_count() > 0);
+            queues.insert(name.to_owned(), Arc::downgrade(&queue));
+            queue
+        })
+    }
+
     async fn turn(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.hashing).acquire_owned().await.expect("the semaphore is never closed")
     }
@@ -71,19 +91,25 @@ impl Api {
     pub async fn log_in(&self, name: String, password: String) -> Result<String, LoginError> {
         let stored = self.info.access.password_of(&name).ok_or(LoginError::Wrong)?;
         let logins = &self.administration.users.logins;
-        let _waiting = logins.waiting.try_acquire().map_err(|_| LoginError::TooMany)?;
-        let turn = logins.turn().await;
+        let bytes = name.len() + password.len();
+        let _waiting = self.account().reserve_waiter(bytes).map_err(|_| LoginError::TooMany)?;
+        let mut last = logins.queue_of(&name).lock_owned().await;
         if logins.is_throttled(&name) {
             return Err(LoginError::TooMany);
         }
+        let digest = hash_of(&password);
+        if let Some(same) = last.as_ref().filter(|last| last.stored == stored && last.digest == digest) {
+            return Ok(same.login.clone());
+        }
         // The thread keeps the turn and counts the failure, also if the client has gone.
-        let administration = Arc::clone(&self.administration);
+        let (turn, administration) = (logins.turn().await, Arc::clone(&self.administration));
         let checked = tokio::task::spawn_blocking(move || {
             let login = stored.log_in(&password);
-            if login.is_none() {
-                administration.users.logins.record_failure(name);
+            match login.clone() {
+                Some(login) => *last = Some(Verified { stored, digest, login }),
+                None => administration.users.logins.record_failure(name),
             }
-            drop(turn);
+            drop((turn, last));
             login
         });
         offload::join(checked).await.ok_or(LoginError::Wrong)
