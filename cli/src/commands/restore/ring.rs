@@ -32,6 +32,15 @@ fn unfinished(report: Diagnostic) -> Diagnostic {
     }
 }
 
+/// Names the commands that bring back a part of a backup, if the ring is in use.
+fn with_alternatives(mut report: Diagnostic) -> Diagnostic {
+    if report.code == errors::RING_NOT_EMPTY {
+        report.fix += "; in this ring, 'kvnode import FILE --prefix PREFIX' brings back some keys, and \
+                       'kvnode restore FILE --collection NAME' a collection";
+    }
+    report
+}
+
 impl Job<'_> {
     pub(super) async fn restore_ring(&self) -> Result<Output, Diagnostic> {
         self.complete_ring(self.begin_ring().await?).await
@@ -49,7 +58,9 @@ impl Job<'_> {
             value_bytes_max,
         };
         Ok(Begun {
-            response: retried(self.format, || self.client.begin_restore(begin)).await?,
+            response: retried(self.format, || self.client.begin_restore(begin))
+                .await
+                .map_err(with_alternatives)?,
             first_version,
         })
     }

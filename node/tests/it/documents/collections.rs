@@ -112,6 +112,7 @@ fn some_keys_of_a_backup_are_imported_into_a_ring_that_serves() {
     run(&["backup", file], 0, "");
     run(&["del", "--prefix", "cfg/", "--yes"], 0, "");
     run(&["txn", "put cfg/b 2", "del other"], 0, "");
+    run(&["restore", file], 4, "kvnode import FILE --prefix");
     run(&["import", file, "--prefix", "cfg/"], 8, "\"cfg/b\"");
     assert_eq!(run(&["ls", ""], 0, ""), "cfg/a\ncfg/b\n");
     run(&["get", "cfg/b"], 0, "2");
