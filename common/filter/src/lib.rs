@@ -60,6 +60,20 @@ pub struct SyntaxError {
     pub problem: String,
 }
 
+/// Where documents of a known form have a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// At its path.
+    Direct,
+    /// The path starts with a list, and continues in its elements. A comparison holds if it does for one of them.
+    InElements,
+    /// Nowhere, because it is always empty, 0 or false.
+    Omitted,
+}
+
+/// Finds the field with a path. `None` if the documents cannot have it.
+pub type Schema = fn(&[&str]) -> Option<Place>;
+
 /// A compiled expression.
 #[derive(Debug)]
 pub struct Filter {
@@ -73,6 +87,8 @@ enum Node {
     And(Vec<Node>),
     Or(Vec<Node>),
     Not(Box<Node>),
+    /// It holds for an element of this list.
+    Any(Selector, Box<Node>),
     Comparison(Selector, Test),
 }
 
@@ -93,7 +109,12 @@ enum Test {
 impl Filter {
     /// Parses an expression and binds its parameters.
     pub fn compile(source: &FilterSource) -> Result<Filter, SyntaxError> {
-        parse::filter(source)
+        parse::filter(source, None)
+    }
+
+    /// Parses an expression as Consul does: an unknown field is a mistake, and a value takes the type of its field, with or without quotes.
+    pub fn compile_for(schema: Schema, expression: &str) -> Result<Filter, SyntaxError> {
+        parse::filter(&FilterSource::new(expression), Some(schema))
     }
 
     /// Whether the value is a document for which the expression holds.
@@ -124,6 +145,9 @@ impl Node {
             Node::And(operands) => operands.iter().all(|node| node.holds(document)),
             Node::Or(operands) => operands.iter().any(|node| node.holds(document)),
             Node::Not(operand) => !operand.holds(document),
+            Node::Any(list, operand) => list
+                .select(document)
+                .is_some_and(|list| list.elements().any(|element| operand.holds(&element))),
             Node::Comparison(selector, test) => {
                 selector.select(document).map_or(matches!(test, Test::IsEmpty), |field| test.holds(&field))
             }

@@ -15,7 +15,7 @@
 use crate::field::{Field, Number, Scalar};
 use crate::pattern::{Cost, Pattern};
 use crate::selector::{Selector, continues_name, starts_name};
-use crate::{Filter, FilterSource, Node, SOURCE_BYTES_MAX, SyntaxError, Test, json};
+use crate::{Filter, FilterSource, Node, Place, SOURCE_BYTES_MAX, Schema, SyntaxError, Test, json};
 use core::cmp::Ordering;
 use core::str::FromStr;
 use store::Value;
@@ -27,7 +27,7 @@ const COMPARISONS_MAX: usize = 500;
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-pub(crate) fn filter(source: &FilterSource) -> Parsed<Filter> {
+pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Filter> {
     if source.size_bytes() > SOURCE_BYTES_MAX {
         let size = source.size_bytes();
         return fail(
@@ -35,7 +35,7 @@ pub(crate) fn filter(source: &FilterSource) -> Parsed<Filter> {
             format!("with its parameters it has {size} bytes, and the limit is {SOURCE_BYTES_MAX}"),
         );
     }
-    let mut parser = Parser::new(&source.expression, &source.parameters);
+    let mut parser = Parser { schema, ..Parser::new(&source.expression, &source.parameters) };
     let root = parser.expression(0)?;
     if !parser.rest().is_empty() {
         return parser.expected("'and', 'or' or the end");
@@ -80,11 +80,12 @@ struct Parser<'a> {
     at: usize,
     comparisons: usize,
     patterns: Cost,
+    schema: Option<Schema>,
 }
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str, parameters: &'a [(String, Value)]) -> Parser<'a> {
-        Parser { text, parameters, at: 0, comparisons: 0, patterns: Cost::default() }
+        Parser { text, parameters, at: 0, comparisons: 0, patterns: Cost::default(), schema: None }
     }
 
     /// Skips spaces, and returns the text after them.
@@ -164,18 +165,43 @@ impl<'a> Parser<'a> {
         }
         let left = self.operand("a field")?;
         let mut is_negated = self.keyword("not");
-        let comparison = if self.keyword("in") {
+        let offset = left.offset;
+        let (selector, test) = if self.keyword("in") {
             if self.rest().starts_with(['(', '[']) {
                 return fail(
                     self.at,
                     "expected a field's name; to allow several values, join comparisons with 'or'",
                 );
             }
-            Node::Comparison(self.operand("a field")?.into_selector()?, Test::Contains(left.value))
+            (self.operand("a field")?.into_selector()?, Test::Contains(left.value))
         } else {
-            Node::Comparison(left.into_selector()?, self.test(&mut is_negated)?)
+            (left.into_selector()?, self.test(&mut is_negated)?)
         };
-        Ok(if is_negated { Node::Not(Box::new(comparison)) } else { comparison })
+        let signed = |node| if is_negated { Node::Not(Box::new(node)) } else { node };
+        let Some(schema) = self.schema else { return Ok(signed(Node::Comparison(selector, test))) };
+        let path: Vec<&str> = selector.0.iter().map(String::as_str).collect();
+        let tests: Vec<Test> = with_typed_operand(&test).into_iter().chain([test]).collect();
+        self.comparisons += tests.len() - 1;
+        let compare = |path: &[String], tests: Vec<Test>| {
+            signed(Node::Or(
+                tests.into_iter().map(|test| Node::Comparison(Selector(path.to_vec()), test)).collect(),
+            ))
+        };
+        match schema(&path) {
+            Some(Place::Direct) => Ok(compare(&selector.0, tests)),
+            Some(Place::InElements) => {
+                let (list, rest) = selector.0.split_at(1);
+                Ok(Node::Any(Selector(list.to_vec()), Box::new(compare(rest, tests))))
+            }
+            Some(Place::Omitted) => {
+                let zeros =
+                    [Scalar::String("".into()), Scalar::Number(Number::Integer(0)), Scalar::Bool(false)];
+                let holds =
+                    zeros.map(Field::Scalar).iter().any(|zero| tests.iter().any(|test| test.holds(zero)));
+                Ok(signed(if holds { Node::And(Vec::new()) } else { Node::Or(Vec::new()) }))
+            }
+            None => fail(offset, format!("there is no field {selector}")),
+        }
     }
 
     fn test(&mut self, is_negated: &mut bool) -> Parsed<Test> {
@@ -223,6 +249,9 @@ impl<'a> Parser<'a> {
         if rest.starts_with(starts_name) || rest.starts_with('[') {
             let selector = Some(self.selector()?);
             let value = match &self.text[offset..self.at] {
+                word @ ("null" | "true" | "false") if self.schema.is_some() => {
+                    Scalar::String(word.to_owned().into())
+                }
                 "null" => Scalar::Null,
                 word @ ("true" | "false") => Scalar::Bool(word == "true"),
                 word if word.contains('[') && what != "a field" => {
@@ -234,7 +263,10 @@ impl<'a> Parser<'a> {
         } else if !rest.starts_with(|first: char| first.is_ascii_digit() || "-\"`$".contains(first)) {
             return self.expected(what);
         }
-        let value = self.literal()?;
+        let mut value = self.literal()?;
+        if let (Scalar::Number(_), Some(_)) = (&value, self.schema) {
+            value = Scalar::String(self.text[offset..self.at].to_owned().into());
+        }
         let selector = if let (Scalar::String(text), true) = (&value, rest.starts_with('"')) {
             pointer(text)
         } else {
@@ -307,6 +339,21 @@ impl<'a> Parser<'a> {
                 |n| Ok(Scalar::Number(n)),
             )
         }
+    }
+}
+
+/// With a schema, every value is parsed as a string. This is the same test for a field that is a number or a boolean.
+fn with_typed_operand(test: &Test) -> Option<Test> {
+    let typed = |operand: &Scalar<'_>| {
+        let Scalar::String(text) = operand else { return None };
+        text.parse().ok().map(Scalar::Bool).or_else(|| Number::parse(text).map(Scalar::Number))
+    };
+    match test {
+        Test::Equals(operand) => typed(operand).map(Test::Equals),
+        Test::Ordered { order, or_equal, operand } => {
+            Some(Test::Ordered { order: *order, or_equal: *or_equal, operand: typed(operand)? })
+        }
+        Test::Contains(_) | Test::IsEmpty | Test::Matches(_) => None,
     }
 }
 

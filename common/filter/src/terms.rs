@@ -100,7 +100,7 @@ impl Node {
                     None => operands.iter().find_map(|node| node.term_ranges(field)),
                 }
             }
-            Node::Not(_) => None,
+            Node::Not(_) | Node::Any(..) => None,
         }
     }
 
