@@ -5,7 +5,9 @@
 //!
 //! Failing instances, and those that are registered over HTTP, are [`records`] of a second collection. [`instance`] joins the two.
 
+pub mod changes;
 mod details;
+pub mod host;
 pub mod instance;
 pub mod records;
 pub mod registry;

@@ -3,12 +3,13 @@
 use crate::grpc_health;
 use crate::http_client::{self, explain_tls_error};
 use formats::discovery::records::{OUTPUT_BYTES_MAX, Status, truncate_output};
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri};
 use std::io;
 use std::time::Duration;
 use tls::MaybeTlsStream;
 use tokio::time::{Instant, timeout_at};
+use url::Url;
 
 /// The most of a body that is read, so that an ordinary server can finish writing it.
 const DRAINED_BYTES_MAX: usize = 1 << 20;
@@ -22,12 +23,24 @@ pub struct Outcome {
     pub output: String,
     /// Whether the result certainly comes from the target. Otherwise the fault may lie with this machine or the network.
     pub has_response: bool,
+    /// The request for which an HTTP redirect asks.
+    pub redirect: Option<Box<HealthCheck>>,
 }
 
 impl Outcome {
     /// A failure without a response.
     pub fn no_response(cause: &str) -> Outcome {
-        Outcome { status: Status::Critical, output: truncate_output(cause), has_response: false }
+        Outcome {
+            status: Status::Critical,
+            output: truncate_output(cause),
+            has_response: false,
+            redirect: None,
+        }
+    }
+
+    /// A result that comes from the target.
+    pub fn response(status: Status, output: &str) -> Outcome {
+        Outcome { status, output: truncate_output(output.trim_end()), has_response: true, redirect: None }
     }
 }
 
@@ -155,32 +168,46 @@ impl HealthCheck {
         connect: impl Future<Output = io::Result<MaybeTlsStream>>,
         timeout: Duration,
     ) -> Outcome {
-        match self.call(connect, timeout).await {
-            Ok((status, output)) => {
-                Outcome { status, output: truncate_output(output.trim_end()), has_response: true }
-            }
-            Err(cause) => Outcome::no_response(&cause),
+        self.call(connect, timeout).await.unwrap_or_else(|cause| Outcome::no_response(&cause))
+    }
+
+    /// The request that follows a redirect. The headers may have credentials, so they go to no other host, and do not leave TLS.
+    fn redirected(&self, status: StatusCode, location: &str) -> Option<HealthCheck> {
+        let url = Url::parse(&self.url).ok()?.join(location).ok()?;
+        let mut next =
+            HealthCheck::parse(url.as_str()).ok().filter(|next| next.protocol == Protocol::Http)?;
+        match status.as_u16() {
+            301..=303 if self.method != Method::HEAD => {}
+            301..=303 | 307 | 308 => (next.method, next.body) = (self.method.clone(), self.body.clone()),
+            _ => return None,
         }
+        if next.host.eq_ignore_ascii_case(&self.host) && (next.is_secure || !self.is_secure) {
+            next.headers.clone_from(&self.headers);
+        }
+        if next.port != self.port {
+            next.headers.remove(HOST);
+        }
+        Some(next)
     }
 
     async fn call(
         &self,
         connect: impl Future<Output = io::Result<MaybeTlsStream>>,
         timeout: Duration,
-    ) -> Result<(Status, String), String> {
+    ) -> Result<Outcome, String> {
         let deadline = Instant::now() + timeout;
         let late = |_| format!("no answer within {timeout:?}");
         let failed = |e| explain_tls_error(e).to_string();
         let stream = timeout_at(deadline, connect).await.map_err(late)?.map_err(failed)?;
         let mut request = match self.protocol {
-            Protocol::Tcp => return Ok((Status::Passing, "it accepts connections".to_owned())),
+            Protocol::Tcp => return Ok(Outcome::response(Status::Passing, "it accepts connections")),
             Protocol::Grpc => {
                 let scheme = if self.is_secure { "https" } else { "http" };
                 let origin =
                     format!("{scheme}://{}", self.authority).parse::<Uri>().map_err(|e| e.to_string())?;
                 let check = grpc_health::check(stream, origin, self.path.trim_start_matches('/'));
                 timeout_at(deadline, check).await.map_err(late)??;
-                return Ok((Status::Passing, "it answers SERVING".to_owned()));
+                return Ok(Outcome::response(Status::Passing, "it answers SERVING"));
             }
             Protocol::Http => Request::builder()
                 .method(&self.method)
@@ -204,13 +231,32 @@ impl HealthCheck {
             StatusCode::TOO_MANY_REQUESTS => Status::Warning,
             _ => Status::Critical,
         };
-        Ok((status, format!("it answers {}\n{}", response.status, String::from_utf8_lossy(&body))))
+        let output = format!("it answers {}\n{}", response.status, String::from_utf8_lossy(&body));
+        let redirect = response
+            .location
+            .and_then(|to| self.redirected(response.status, &String::from_utf8_lossy(to.as_bytes())));
+        Ok(Outcome { redirect: redirect.map(Box::new), ..Outcome::response(status, &output) })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_redirect_keeps_the_method_only_with_307_and_the_headers_only_for_the_same_host() {
+        let check = HealthCheck::parse("https://web/a/b").unwrap();
+        let check = check.with_request("POST", &[("X-Key".into(), "secret".into())], "").unwrap();
+        let follow = |status, to| {
+            let next = check.redirected(StatusCode::from_u16(status).unwrap(), to)?;
+            Some(format!("{} {} {}", next.method, next.url, next.headers.len()))
+        };
+        assert_eq!(follow(301, "b/").unwrap(), "GET https://web/a/b/ 1");
+        assert_eq!(follow(307, "../c?d").unwrap(), "POST https://web/c?d 1");
+        assert_eq!(follow(302, "//other/").unwrap(), "GET https://other/ 0");
+        assert_eq!(follow(302, "http://web/").unwrap(), "GET http://web/ 0");
+        assert_eq!((follow(201, "/"), follow(302, "tcp://web:22")), (None, None));
+    }
 
     #[test]
     fn urls_are_split_into_host_port_and_path() {

@@ -1,6 +1,6 @@
 //! One HTTP/1.1 request over an open connection, for health checks and Docker's API.
 
-use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use http::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -20,6 +20,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 pub struct Response {
     /// Its status.
     pub status: StatusCode,
+    pub(crate) location: Option<HeaderValue>,
     body: Incoming,
     /// Drives the connection until this is dropped.
     _connection: JoinSet<hyper::Result<()>>,
@@ -53,7 +54,13 @@ pub(crate) async fn send(
     driver.spawn(connection);
     match sender.send_request(request).await {
         Ok(response) => {
-            Ok(Response { status: response.status(), body: response.into_body(), _connection: driver })
+            let location = response.headers().get(LOCATION).cloned();
+            Ok(Response {
+                status: response.status(),
+                location,
+                body: response.into_body(),
+                _connection: driver,
+            })
         }
         // The connection failed before the request was sent, and has the cause.
         Err(e) if e.is_canceled() || e.is_closed() => {

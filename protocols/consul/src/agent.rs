@@ -1,55 +1,95 @@
-//! `agent/self`, `agent/members` and `status`. The partition of the collection `services` stands for Consul's Raft cluster.
+//! `agent/self`, `agent/members`, `status` and `operator`. The partition of the collection `services` stands for Consul's Raft cluster.
 
-use crate::response::Error;
+use crate::catalog::schema;
+use crate::list_filter::ListFilter;
+use crate::params::Params;
+use crate::response::{self, Error};
+use auth::Caller;
 use core::time::Duration;
 use formats::discovery::COLLECTION;
+use formats::discovery::records::{Id, NodeRecord};
+use formats::discovery::registry::Registry;
+use http::{Response, StatusCode};
 use messages::api::PartitionView;
 use messages::{Reply, Request};
 use ring::members::MemberState;
+use runtime::budget::Class;
 use serde_json::{Value as Json, json};
 use service::Api;
+use service::discovery::access::authorize_read;
 use service::error::{closed, unexpected};
 use std::net::SocketAddr;
 use store::Key;
 use tokio::time::timeout;
+use tonic::body::Body;
 
 /// Without an answer from a quorum in this time, there is no leader. An ordinary failover takes less.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The oldest version that Nomad accepts. Clients would expect more routes of a later one.
 const CONSUL_VERSION: &str = "1.8.0";
+/// The approximate memory of a member as a tree of JSON.
+const MEMBER_BYTES: usize = 2 << 10;
 
 /// The caller's agent, and this node as its Consul server. It needs no quorum.
 pub(crate) async fn describe(api: &Api, agent: &str) -> Result<Json, Error> {
     let reply = request(api, Request::Status).await?;
     let Reply::Status(status) = reply else { return Err(unexpected(&reply).into()) };
     let (info, revision) = (api.info(), format!("kvnode-{}", api.info().version));
-    Ok(json!({
+    let mut json = json!({
         "Config": {
             "Datacenter": info.settings.discovery.datacenter,
             "PrimaryDatacenter": info.settings.discovery.datacenter, "NodeName": agent,
             "NodeID": status.node.id.to_string(), "Revision": revision, "Server": true, "Version": CONSUL_VERSION,
         },
         "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
-        "Member": member(api, info.client_addr, info.overlay_addr, MemberState::Alive),
+        "Member": member(api, &info.client_addr.to_string(), "consul", info.overlay_addr, MemberState::Alive),
         "Meta": {},
         "Stats": {
             "build": { "revision": revision, "version": CONSUL_VERSION },
             "consul": { "server": "true", "leader_addr": last_known_leader(api).await? },
         },
-    }))
+    });
+    if let Some(view) = api.catalog().last_known()
+        && let Some((node, member)) = host(api, &view.registry, agent)
+    {
+        (json["Config"]["NodeID"], json["Config"]["Server"]) = (json!(node.uuid), json!(false));
+        (json["Member"], json["Meta"]) = (member, json!(node.meta));
+        json["Stats"]["consul"]["server"] = json!("false");
+    }
+    Ok(json)
 }
 
-/// The members of the ring as Consul servers.
-pub(crate) async fn members(api: &Api) -> Result<Vec<Json>, Error> {
+/// The record of a host with an agent, and the host as a member.
+fn host<'a>(api: &Api, registry: &'a Registry, name: &str) -> Option<(&'a NodeRecord, Json)> {
+    let state = if registry.host_health(name)?.is_expired { MemberState::Dead } else { MemberState::Alive };
+    let node = &registry.nodes.get(&Id::new(name, ""))?.record;
+    Some((node, member(api, name, "node", SocketAddr::new(node.address.parse().ok()?, 0), state)))
+}
+
+/// The members of the ring as Consul servers, and the hosts with an agent as its clients. It needs no quorum.
+pub(crate) async fn members(api: &Api, caller: &Caller, params: &Params) -> Result<Response<Body>, Error> {
     let reply = request(api, Request::Members).await?;
     let Reply::Members(members) = reply else { return Err(unexpected(&reply).into()) };
-    let infos = members.iter().map(|view| &view.info);
-    Ok(infos
-        .map(|info| member(api, info.client_addr.unwrap_or(info.node.addr), info.node.addr, info.state))
-        .collect())
+    let suffix =
+        if params.is_wan { format!(".{}", api.info().settings.discovery.datacenter) } else { String::new() };
+    let mut all = Vec::new();
+    for info in members.iter().map(|view| &view.info) {
+        let name = format!("{}{suffix}", info.client_addr.unwrap_or(info.node.addr));
+        all.push(member(api, &name, "consul", info.node.addr, info.state));
+    }
+    if let Some(view) =
+        api.catalog().last_known().filter(|_| !params.is_wan && authorize_read(caller, None).is_ok())
+    {
+        params.account.hold(Class::Responses, MEMBER_BYTES * view.registry.nodes.iter().count())?;
+        all.extend(
+            view.registry.nodes.iter().filter_map(|(id, _)| Some(host(api, &view.registry, &id.node)?.1)),
+        );
+    }
+    let filter = ListFilter::compile(schema::member, params).await?;
+    response::json(&filter.keep(all.iter().collect(), |member| member).await?, params)
 }
 
-fn member(api: &Api, client_addr: SocketAddr, peer_addr: SocketAddr, state: MemberState) -> Json {
+fn member(api: &Api, name: &str, role: &str, peer_addr: SocketAddr, state: MemberState) -> Json {
     let serf_status = match state {
         MemberState::Alive => 1,
         MemberState::Leaving => 2,
@@ -59,8 +99,8 @@ fn member(api: &Api, client_addr: SocketAddr, peer_addr: SocketAddr, state: Memb
     // Nomad takes a build without a revision for a very old one.
     let build = format!("{CONSUL_VERSION}:kvnode");
     json!({
-        "Name": client_addr, "Addr": peer_addr.ip(), "Port": peer_addr.port(), "Status": serf_status,
-        "Tags": { "dc": api.info().settings.discovery.datacenter, "role": "consul", "build": build, "vsn": "2", "segment": "" },
+        "Name": name, "Addr": peer_addr.ip(), "Port": peer_addr.port(), "Status": serf_status,
+        "Tags": { "dc": api.info().settings.discovery.datacenter, "role": role, "build": build, "vsn": "2", "segment": "" },
     })
 }
 
@@ -83,6 +123,34 @@ async fn last_known_leader(api: &Api) -> Result<String, Error> {
 pub(crate) async fn peers(api: &Api) -> Result<Vec<SocketAddr>, Error> {
     let members = partition(api).await?.0.map(|view| view.members).unwrap_or_default();
     Ok(members.iter().map(|(node, _)| node.addr).collect())
+}
+
+/// The replicas as Raft servers, with the members that both routes of `operator` give them.
+pub(crate) async fn servers(api: &Api) -> Result<Vec<Json>, Error> {
+    let leader = leader(api).await?;
+    let members = partition(api).await?.0.map(|view| view.members).unwrap_or_default();
+    let servers = members.iter().map(|(node, is_alive)| {
+        json!({
+            "ID": node.id.to_string(), "Node": node.addr, "Name": node.addr, "Address": node.addr,
+            "Leader": node.addr.to_string() == leader, "Voter": true, "Version": CONSUL_VERSION,
+            "Healthy": is_alive, "SerfStatus": if *is_alive { "alive" } else { "failed" },
+        })
+    });
+    Ok(servers.collect())
+}
+
+/// It is healthy with a leader and all replicas alive. Otherwise the status is 429, as in Consul.
+pub(crate) async fn autopilot_health(api: &Api, params: &Params) -> Result<Response<Body>, Error> {
+    let servers = servers(api).await?;
+    let count = |name: &str| servers.iter().filter(|server| server[name] == true).count();
+    let is_healthy = count("Leader") == 1 && count("Healthy") == servers.len();
+    let tolerance = count("Healthy").saturating_sub(servers.len() / 2 + 1);
+    let health = json!({ "Healthy": is_healthy, "FailureTolerance": tolerance, "Servers": servers });
+    let mut response = response::json(&health, params)?;
+    if !is_healthy {
+        *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    }
+    Ok(response)
 }
 
 /// The partition of the services and the address of its preferred leader, if this node is in a ring.

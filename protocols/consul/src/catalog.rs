@@ -1,15 +1,19 @@
 //! The reads of `/v1/catalog` and `/v1/health`: what each selects.
 
+pub(crate) mod index;
 pub(crate) mod json;
+pub(crate) mod schema;
 
 use crate::endpoint::{Form, Scope, Selection};
+use crate::list_filter::ListFilter;
 use crate::params::Params;
 use crate::response::{self, Error};
+use filter::Schema;
 use formats::discovery::instance::{Instance, Machine};
 use formats::discovery::records::Status;
 use formats::discovery::registry::Facet;
 use http::Response;
-use json::NodeServices;
+use json::{NodeServices, PlacedCheck};
 use serde::{Serialize, Serializer};
 use service::discovery::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,66 +37,108 @@ pub(crate) fn size_bytes(selection: &Selection, view: &View) -> usize {
     }
 }
 
-pub(crate) fn render(
+/// The fields by which a form is filtered.
+pub(crate) fn schema_of(form: Form) -> Schema {
+    match form {
+        Form::ServiceTags | Form::CatalogEntries => schema::catalog_entry,
+        Form::HealthEntries => schema::health_entry,
+        Form::Checks => schema::check,
+        Form::Nodes => schema::node,
+        Form::NodeWithServiceMap | Form::NodeWithServiceList => schema::service,
+    }
+}
+
+pub(crate) async fn render(
     selection: &Selection,
     view: &View,
     datacenter: &str,
+    filter: &ListFilter,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
+    if selection.form == Form::ServiceTags && params.node_meta.is_empty() && params.filter.is_none() {
+        // Every watcher of the catalog asks for this after each change, so it builds no instances.
+        let entries =
+            view.snapshot.one_per_tags.iter().map(|entry| (&entry.service, &entry.stored.record.tags));
+        let registered = view.registry.one_per_tags.iter().map(|instance| name_and_tags(instance));
+        return response::json(&tags_by_service(entries.chain(registered)), params);
+    }
     let (instances, machines) =
         (instances(selection, view, params), machines(&selection.scope, view, params));
-    let all = instances.iter().map(Arc::as_ref);
-    let nodes = || {
-        let with_instances = all.clone().rev().map(|i| (&*i.machine, Some(i)));
-        let by_name: BTreeMap<_, _> = machines
-            .iter()
-            .map(|m| (*m, None))
-            .chain(with_instances)
-            .map(|node| (&node.0.name, node))
-            .collect();
-        by_name.into_values().map(|(machine, instance)| json::node(machine, instance, datacenter))
-    };
+    let all = near_first(instances.iter().map(Arc::as_ref).collect(), params, |i| &i.machine.name);
+    let node = |(machine, instance)| json::node(machine, instance, datacenter);
+    let catalog_entry = |instance| json::catalog_entry(instance, datacenter);
     match selection.form {
-        Form::CatalogEntries => {
-            response::json(&List(all.map(|i| json::catalog_entry(i, datacenter))), params)
-        }
-        Form::HealthEntries => response::json(&List(all.map(|i| json::health_entry(i, datacenter))), params),
+        Form::CatalogEntries => list(all, catalog_entry, filter, params).await,
+        Form::HealthEntries => list(all, |i| json::health_entry(i, datacenter), filter, params).await,
         Form::Checks => {
-            let checks = machines
-                .iter()
-                .copied()
-                .flat_map(json::machine_checks)
-                .chain(all.flat_map(json::instance_checks));
-            let is_selected = |check: &json::Check<'_>| !matches!(selection.scope, Scope::State(state) if state != check.status);
-            response::json(&List(checks.filter(is_selected)), params)
+            let checks = near_first(checks(&selection.scope, &machines, &all), params, |check| check.0);
+            list(checks, json::check, filter, params).await
         }
-        Form::ServiceTags => response::json(&tags_by_service(view, params), params),
-        Form::Nodes => response::json(&nodes().collect::<Vec<_>>(), params),
+        Form::ServiceTags => {
+            let kept = filter.keep(all, catalog_entry).await?;
+            response::json(&tags_by_service(kept.into_iter().map(name_and_tags)), params)
+        }
+        Form::Nodes => {
+            list(near_first(nodes(&machines, &all), params, |node| &node.0.name), node, filter, params).await
+        }
         Form::NodeWithServiceMap => {
-            let services = Some(all.clone().map(|i| (&i.id, json::service(i))).collect::<BTreeMap<_, _>>());
-            response::json(&nodes().next().map(|node| NodeServices { node: Some(node), services }), params)
+            let node = nodes(&machines, &all).pop().map(node);
+            let kept = filter.keep(all, json::service).await?;
+            let services = Some(kept.iter().map(|i| (&i.id, json::service(i))).collect::<BTreeMap<_, _>>());
+            response::json(&node.is_some().then_some(NodeServices { node, services }), params)
         }
         Form::NodeWithServiceList => {
-            let services = (!instances.is_empty()).then(|| List(all.clone().map(json::service)));
-            response::json(&NodeServices { node: nodes().next(), services }, params)
+            let node = nodes(&machines, &all).pop().map(node);
+            let kept = filter.keep(all, json::service).await?;
+            let services = (!instances.is_empty()).then(|| List(kept.iter().copied().map(json::service)));
+            response::json(&NodeServices { node, services }, params)
         }
     }
 }
 
-/// Every watcher of the catalog asks for this after each change, so it builds no instances.
-fn tags_by_service<'a>(view: &'a View, params: &Params) -> BTreeMap<&'a str, BTreeSet<&'a String>> {
+async fn list<T: Copy, J: Serialize>(
+    elements: Vec<T>,
+    json: impl Fn(T) -> J + Copy,
+    filter: &ListFilter,
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    let kept = filter.keep(elements, json).await?;
+    response::json(&List(kept.iter().copied().map(json)), params)
+}
+
+/// Nothing measures the distances between hosts, so all others are equally far.
+fn near_first<T>(mut elements: Vec<T>, params: &Params, node: impl Fn(&T) -> &str) -> Vec<T> {
+    if let Some(near) = &params.near {
+        elements.sort_by_key(|element| node(element) != near);
+    }
+    elements
+}
+
+/// Each machine once, with its first instance.
+fn nodes<'a>(
+    machines: &[&'a Machine],
+    instances: &[&'a Instance],
+) -> Vec<(&'a Machine, Option<&'a Instance>)> {
+    let with_instances = instances.iter().rev().map(|i| (&*i.machine, Some(*i)));
+    let all = machines.iter().map(|machine| (*machine, None)).chain(with_instances);
+    all.map(|node| (&node.0.name, node)).collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+fn checks<'a>(scope: &Scope, machines: &[&'a Machine], instances: &[&'a Instance]) -> Vec<PlacedCheck<'a>> {
+    let of_machines = machines.iter().copied().flat_map(json::machine_checks);
+    let all = of_machines.chain(instances.iter().copied().flat_map(json::instance_checks));
+    all.filter(|(_, check, _)| !matches!(scope, Scope::State(state) if *state != check.status())).collect()
+}
+
+fn name_and_tags(instance: &Instance) -> (&String, &Vec<String>) {
+    (&instance.service().name, &instance.service().tags)
+}
+
+fn tags_by_service<'a>(
+    instances: impl Iterator<Item = (&'a String, &'a Vec<String>)>,
+) -> BTreeMap<&'a str, BTreeSet<&'a String>> {
     let mut services: BTreeMap<&str, BTreeSet<&String>> = BTreeMap::new();
-    for entry in view.snapshot.one_per_tags.iter().filter(|_| params.node_meta.is_empty()) {
-        services.entry(&entry.service).or_default().extend(&entry.stored.record.tags);
-    }
-    let registered: Vec<_> = if params.node_meta.is_empty() {
-        view.registry.one_per_tags.iter().collect()
-    } else {
-        view.registry.instances().filter(|i| !i.needs_entry() && has_node_meta(&i.machine, params)).collect()
-    };
-    for instance in registered {
-        services.entry(&instance.service().name).or_default().extend(&instance.service().tags);
-    }
+    instances.for_each(|(name, tags)| services.entry(name).or_default().extend(tags));
     services
 }
 
@@ -104,7 +150,6 @@ fn has_node_meta(machine: &Machine, params: &Params) -> bool {
 /// The instances that the path and the filters select.
 fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Instance>> {
     let mut instances = match &selection.scope {
-        _ if selection.form == Form::ServiceTags => Vec::new(),
         Scope::All if selection.form == Form::Nodes => view.one_per_machine(),
         Scope::All | Scope::State(_) | Scope::Node(_) => {
             view.instances_with(facet(&selection.scope).as_ref())

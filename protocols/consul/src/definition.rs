@@ -12,8 +12,8 @@ use errors::{Diagnostic, abbreviate};
 use formats::discovery::instance::{check_type, default_check_id, default_check_name};
 use formats::discovery::parse_meta;
 use formats::discovery::records::{
-    CHECKS_MAX, CheckRecord, NodeRecord, ProbeDefinition, ProbeThresholds, ServiceRecord, Status,
-    truncate_output,
+    CHECKS_MAX, CheckRecord, NodeRecord, OUTPUT_BYTES_MAX, ProbeDefinition, ProbeThresholds, ServiceRecord,
+    Status, truncate_output,
 };
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,6 +122,11 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
         meta: text_map(members, "NodeMeta")?,
     };
     let checks = embedded_checks(members, |check, _, _| {
+        refuse_other_catalog(check)?;
+        let node = members.text("Node")?;
+        if first_text(check, &["Node"])?.is_some_and(|own| !own.eq_ignore_ascii_case(node)) {
+            return Err(malformed("the Node of a check is not that of the request"));
+        }
         let record = CheckRecord {
             service_id: check.text("ServiceID")?.to_owned(),
             name: check.text("Name")?.to_owned(),
@@ -133,12 +138,35 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
                 .to_owned(),
             status: status(check)?.unwrap_or_default(),
             output: truncate_output(check.text("Output")?),
+            definition: check.object("Definition")?.map(external_definition).transpose()?.unwrap_or_default(),
             ..CheckRecord::default()
         };
         Ok(NewCheck { id: required(check, &["CheckID", "Name"])?, record, probe: None })
     })?;
     let service = members.object("Service")?.map(|members| service(members, "Service")).transpose()?;
     Ok(Additions { node: Some(node), keeps_node, service, checks, replaces_checks: false })
+}
+
+/// What a program such as consul-esm needs to run a check. Go's clients fail on a whole response in which one member has the wrong type.
+fn external_definition(members: Members<'_>) -> Decoded<BTreeMap<String, Json>> {
+    let mut kept = BTreeMap::new();
+    for name in ["HTTP", "Method", "Body", "TLSServerName", "TCP", "UDP", "GRPC", "H2PING", "OSService"] {
+        kept.insert(name, Json::from(members.text(name)?));
+    }
+    for name in ["TLSSkipVerify", "DisableRedirects", "TCPUseTLS", "GRPCUseTLS", "H2PingUseTLS"] {
+        kept.insert(name, members.flag(name)?.into());
+    }
+    for name in ["Interval", "Timeout", "DeregisterCriticalServiceAfter"] {
+        kept.insert(name, duration(members, name)?.map(|time| format!("{time:?}")).into());
+    }
+    if !headers(members)?.is_empty() {
+        kept.insert("Header", members.get("Header").cloned().into());
+    }
+    Ok(kept
+        .into_iter()
+        .filter(|(_, value)| !is_zero(value))
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect())
 }
 
 pub(crate) fn status(members: Members<'_>) -> Decoded<Option<Status>> {
@@ -148,7 +176,9 @@ pub(crate) fn status(members: Members<'_>) -> Decoded<Option<Status>> {
 
 fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceRecord)> {
     let fix = "register the service without the service mesh";
-    refuse(members, &["Kind", "Proxy", "Connect"], fix)?;
+    refuse(members, &["Kind", "Proxy", "Connect", "SocketPath"], fix)?;
+    refuse(members, &["Ports"], "register a service for each port")?;
+    refuse_other_catalog(members)?;
     // An empty object asks for a sidecar with the default settings.
     if members.object("Connect")?.is_some_and(|connect| connect.get("SidecarService").is_some()) {
         return Err(not_supported("the member SidecarService", fix));
@@ -158,10 +188,7 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
         return Err(malformed(format!("no client can reach the Address {address}")));
     }
     let meta = text_map(members, "Meta")?;
-    for (name, value) in &meta {
-        parse_meta(&format!("{name}={value}"))
-            .map_err(|cause| malformed(format!("Meta has \"{}\": {cause}", abbreviate(name))))?;
-    }
+    check_meta(&meta)?;
     let tagged = |(name, json): (&String, &Json)| -> Decoded<_> {
         let address = Members::of(json, "a tagged address")?;
         Ok((name.clone(), (address.text("Address")?.to_owned(), short(address, "Port")?)))
@@ -187,6 +214,14 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
         return Err(malformed("the weight for Passing is 0, but must be at least 1"));
     }
     Ok((required(members, &["ID", name_member])?, record))
+}
+
+pub(crate) fn check_meta(meta: &BTreeMap<String, String>) -> Decoded<()> {
+    for (name, value) in meta {
+        parse_meta(&format!("{name}={value}"))
+            .map_err(|cause| malformed(format!("Meta has \"{}\": {cause}", abbreviate(name))))?;
+    }
+    Ok(())
 }
 
 /// Decodes `Check` and `Checks`, each with its position and their number.
@@ -216,7 +251,7 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
     refuse(
         members,
         &scripts,
-        "nodes never run scripts: run it yourself, and report its result to a TTL check",
+        "nodes and agents never run scripts: run it yourself, and report its result to a TTL check",
     )?;
     let other_types = ["AliasNode", "AliasService", "H2PING", "UDP", "OSService", "TCPUseTLS"];
     refuse(members, &other_types, "use an HTTP, TCP, gRPC or TTL check")?;
@@ -231,6 +266,9 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
         r#type: check_type(probe.as_ref().map_or("", |probe| &probe.url)).to_owned(),
         status: status(members)?.unwrap_or_default(),
         ttl_s: ttl.map(seconds),
+        output_bytes_max: usize::try_from(members.number("OutputMaxSize")?)
+            .ok()
+            .filter(|bytes| (1..OUTPUT_BYTES_MAX).contains(bytes)),
         deregister_after_s: duration(members, "DeregisterCriticalServiceAfter")?
             .map(|time| seconds(time.max(DEREGISTER_AFTER_MIN))),
         ..base
@@ -251,17 +289,6 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
         ["", "", address] => url_of(if members.flag("GRPCUseTLS")? { "grpcs" } else { "grpc" }, address),
         _ => return Err(malformed("a check can have only one of HTTP, TCP and GRPC")),
     };
-    let mut headers = Vec::new();
-    for (name, values) in entries(members, "Header")? {
-        for value in values.as_array().ok_or_else(|| malformed("a member of Header is not a list"))? {
-            if name.len() > ID_BYTES_MAX || headers.len() == HEADERS_MAX {
-                return Err(malformed(format!(
-                    "Header has more than {HEADERS_MAX} values, or a name of more than {ID_BYTES_MAX} bytes"
-                )));
-            }
-            headers.push((name.clone(), text(value, "Header")?));
-        }
-    }
     let critical = members.number("FailuresBeforeCritical")?;
     let warning =
         Some(members.number("FailuresBeforeWarning")?).filter(|count| *count > 0).unwrap_or(critical);
@@ -274,15 +301,31 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
         interval_ms: milliseconds(interval),
         timeout_ms: milliseconds(duration(members, "Timeout")?.unwrap_or(TIMEOUT_DEFAULT)),
         method: members.text("Method")?.to_owned(),
-        headers,
+        headers: headers(members)?,
         body: members.text("Body")?.to_owned(),
         tls_server_name: members.text("TLSServerName")?.to_owned(),
         tls_skip_verify: members.flag("TLSSkipVerify")?,
+        refuses_redirects: members.flag("DisableRedirects")?,
         thresholds: Some(thresholds).filter(|thresholds| *thresholds != ProbeThresholds::default()),
     };
-    crate::registrar::dialer::validate(&definition)
+    probe::dialer::validate(&definition)
         .map_err(|cause| malformed(format!("the target of the check is refused: {cause}")))?;
     Ok(Some(definition))
+}
+
+fn headers(members: Members<'_>) -> Decoded<Vec<(String, String)>> {
+    let mut headers = Vec::new();
+    for (name, values) in entries(members, "Header")? {
+        for value in values.as_array().ok_or_else(|| malformed("a member of Header is not a list"))? {
+            if name.len() > ID_BYTES_MAX || headers.len() == HEADERS_MAX {
+                return Err(malformed(format!(
+                    "Header has more than {HEADERS_MAX} values, or a name of more than {ID_BYTES_MAX} bytes"
+                )));
+            }
+            headers.push((name.clone(), text(value, "Header")?));
+        }
+    }
+    Ok(headers)
 }
 
 fn refuse(members: Members<'_>, names: &[&str], fix: &str) -> Decoded<()> {
@@ -290,12 +333,17 @@ fn refuse(members: Members<'_>, names: &[&str], fix: &str) -> Decoded<()> {
     used.map_or(Ok(()), |name| Err(not_supported(&format!("the member {name}"), fix)))
 }
 
-fn refuse_unknown(members: Members<'_>, known: &[&str]) -> Decoded<()> {
-    for name in ["Namespace", "Partition"] {
+pub(crate) fn refuse_other_catalog(members: Members<'_>) -> Decoded<()> {
+    for name in ["Namespace", "Partition", "PeerName"] {
         if members.text(name)? != "default" {
             refuse(members, &[name], "leave it out: a ring has one catalog")?;
         }
     }
+    Ok(())
+}
+
+fn refuse_unknown(members: Members<'_>, known: &[&str]) -> Decoded<()> {
+    refuse_other_catalog(members)?;
     members
         .other_than(known)
         .map_or(Ok(()), |name| Err(malformed(format!("unknown field \"{}\"", abbreviate(name)))))

@@ -4,10 +4,12 @@ use crate::diagnostics::{malformed, not_supported};
 use crate::entry::parse_key;
 use auth::Caller;
 use errors::{Diagnostic, abbreviate};
+use formats::discovery::host::HEARTBEAT_PATH;
 use formats::discovery::records::Status;
 use http::Method;
 use percent_encoding::percent_decode_str;
 use service::discovery::access::authorize_read;
+use service::discovery::{Revisions, View};
 use std::net::IpAddr;
 use store::Key;
 
@@ -18,6 +20,10 @@ pub(crate) enum Endpoint {
     Datacenters,
     AgentSelf,
     Members,
+    /// Of `kvnode agent`.
+    HostHeartbeat,
+    RaftConfiguration,
+    AutopilotHealth,
     Local(LocalRoute),
     Registration(RegistrationRoute),
     Leader,
@@ -34,6 +40,8 @@ pub(crate) enum LocalRoute {
     Services,
     Service(String),
     Checks,
+    HealthById(String),
+    HealthByName(String),
 }
 
 /// A write of services or checks, with the ID in its path.
@@ -49,6 +57,8 @@ pub(crate) enum RegistrationRoute {
     Maintenance(Option<String>),
     Catalog,
     RemoveFromCatalog,
+    /// With the name of a host.
+    ForceLeave(String),
 }
 
 /// A route below `/v1/session`, with its session ID or node name.
@@ -76,7 +86,7 @@ pub(crate) enum Scope {
     Node(String),
     /// The checks in this state.
     State(Status),
-    /// An unknown state.
+    /// An unknown state, or the proxies of the service mesh.
     Nothing,
 }
 
@@ -108,7 +118,13 @@ impl Endpoint {
         if let Some(route) = decoded.strip_prefix("/v1/agent/")
             && let Some(endpoint) = parse_agent_route(route)
         {
-            return if route.splitn(3, '/').last() == Some("") { unnamed() } else { Ok(endpoint) };
+            return if matches!(route, "health/service/id/" | "health/service/name/")
+                || route.splitn(3, '/').last() == Some("")
+            {
+                unnamed()
+            } else {
+                Ok(endpoint)
+            };
         }
         let segments: Vec<&str> = decoded.splitn(5, '/').skip(2).collect();
         let (scope, form) = match segments[..] {
@@ -119,6 +135,9 @@ impl Endpoint {
             }
             ["status", "leader"] => return Ok(Endpoint::Leader),
             ["status", "peers"] => return Ok(Endpoint::Peers),
+            ["operator", "raft", "configuration"] => return Ok(Endpoint::RaftConfiguration),
+            ["operator", "autopilot", "health"] => return Ok(Endpoint::AutopilotHealth),
+            _ if path == HEARTBEAT_PATH => return Ok(Endpoint::HostHeartbeat),
             ["txn"] => return Ok(Endpoint::Txn),
             ["session", "renew" | "destroy" | "info" | "node", ""] => return unnamed(),
             ["session", "create"] => return session(SessionRoute::Create),
@@ -133,6 +152,8 @@ impl Endpoint {
             ["catalog", "node", name] => (node(name), Form::NodeWithServiceMap),
             ["catalog", "node-services", name] => (node(name), Form::NodeWithServiceList),
             ["health", "service", name] => (service(name), Form::HealthEntries),
+            ["catalog", "connect", _] => (Scope::Nothing, Form::CatalogEntries),
+            ["health", "connect" | "ingress", _] => (Scope::Nothing, Form::HealthEntries),
             ["health", "checks", name] => (service(name), Form::Checks),
             ["health", "node", name] => (node(name), Form::Checks),
             ["health", "state", "any"] => (Scope::All, Form::Checks),
@@ -157,7 +178,10 @@ impl Endpoint {
             "GET, HEAD, PUT, DELETE, OPTIONS"
         } else if matches!(
             self,
-            Endpoint::Txn | Endpoint::Registration(_) | Endpoint::Session(Create | Renew(_) | Destroy(_))
+            Endpoint::Txn
+                | Endpoint::HostHeartbeat
+                | Endpoint::Registration(_)
+                | Endpoint::Session(Create | Renew(_) | Destroy(_))
         ) {
             "PUT, OPTIONS"
         } else {
@@ -179,6 +203,14 @@ fn parse_agent_route(route: &str) -> Option<Endpoint> {
         ["members"] => return Some(Endpoint::Members),
         ["services"] => return Some(Endpoint::Local(LocalRoute::Services)),
         ["checks"] => return Some(Endpoint::Local(LocalRoute::Checks)),
+        ["health", "service", rest] => {
+            return match rest.split_once('/')? {
+                ("id", id) => Some(Endpoint::Local(LocalRoute::HealthById(id.to_owned()))),
+                ("name", name) => Some(Endpoint::Local(LocalRoute::HealthByName(name.to_owned()))),
+                _ => None,
+            };
+        }
+        ["force-leave", node] => RegistrationRoute::ForceLeave(node.to_owned()),
         ["maintenance"] => Maintenance(None),
         ["service", "register"] => Service,
         ["service", "deregister", id] => RemoveService(id.to_owned()),
@@ -197,6 +229,15 @@ impl Selection {
     /// The one service that it is about, if any.
     pub(crate) fn service(&self) -> Option<&str> {
         if let Scope::Service(name) = &self.scope { Some(name) } else { None }
+    }
+
+    /// Revisions since which its result has not changed.
+    pub(crate) fn changed_at(&self, view: &View) -> Revisions {
+        match (&self.scope, self.form) {
+            (Scope::Node(name), _) => view.node_changed_at(name),
+            (_, Form::ServiceTags | Form::Nodes) => view.listed_at(),
+            _ => view.changed_at(self.service()),
+        }
     }
 
     pub(crate) fn authorize(&self, caller: &Caller) -> Result<(), Diagnostic> {

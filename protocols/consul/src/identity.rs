@@ -9,18 +9,22 @@ use crate::diagnostics::malformed;
 use auth::Caller;
 use config::discovery::Networks;
 use errors::{Diagnostic, abbreviate};
+use formats::discovery::host::AGENT_HEADER;
 use http::HeaderMap;
 use http::request::Parts;
 use http_server::client_identity::ClientAddress;
 use service::info::ServerInfo;
+use sha2::{Digest, Sha256};
 use std::net::{IpAddr, SocketAddr};
 
 const NODE_NAME_BYTES_MAX: usize = 253;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Agent {
     /// The name of its node in the catalog.
     pub(crate) name: String,
+    /// Whether the request has given that name, as those through `kvnode agent` do.
+    pub(crate) is_named: bool,
     /// It is unknown behind a proxy that does not forward it.
     pub(crate) address: Option<IpAddr>,
     /// Where the request really came from. A check may call the loopback address only of that machine.
@@ -35,12 +39,17 @@ impl Agent {
         // Every machine has the same loopback address. Such a caller is on the machine of this node.
         let own = info.overlay_addr.ip();
         let address = address.map(|ip| if ip.is_loopback() && !own.is_loopback() { own } else { ip });
-        let name = match (head.headers.get("x-kvnode-agent"), address) {
+        let name = match (head.headers.get(AGENT_HEADER), address) {
             (Some(name), _) => node_name(&String::from_utf8_lossy(name.as_bytes()))?,
             (None, Some(ip)) => ip.to_string(),
             (None, None) => node_name(&format!("user-{}", caller.name().replace([' ', '/'], "-")))?,
         };
-        Ok(Agent { address: name.parse().ok().or(address), origin: address, name })
+        Ok(Agent {
+            address: name.parse().ok().or(address),
+            origin: address,
+            name,
+            is_named: head.headers.contains_key(AGENT_HEADER),
+        })
     }
 }
 
@@ -72,6 +81,13 @@ pub(crate) fn node_name(name: &str) -> Result<String, Diagnostic> {
         )));
     }
     Ok(name.parse().map_or_else(|_| name.to_owned(), |ip: IpAddr| ip.to_string()))
+}
+
+/// The UUID of a node for which no client has chosen one. Traefik tells the instances of two machines apart by it.
+pub(crate) fn node_id(name: &str) -> String {
+    let bits = Sha256::digest(name).iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte));
+    let hex = format!("{bits:032x}");
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, and `transact` repeats an attempt after a conflict.
 
 mod blocking;
+pub(crate) mod range_indexes;
 pub(crate) mod reader;
 mod sessions;
 mod transact;
@@ -17,6 +18,7 @@ use consul_keys::backend::Backend;
 use consul_keys::layout::{self, Session};
 use errors::Diagnostic;
 use messages::collections::LeaseView;
+use range_indexes::RangeIndexes;
 use service::Api;
 use service::collections::{CollectionError, Collections};
 use service::error::collection_error;
@@ -24,14 +26,15 @@ use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 
 /// The collection of Consul's keys, as one caller uses it.
 pub(crate) struct Keyspace<'a> {
-    api: &'a Api,
-    caller: &'a Caller,
+    pub(crate) api: &'a Api,
+    pub(crate) caller: &'a Caller,
+    indexes: &'a RangeIndexes,
     name: Key,
 }
 
 impl<'a> Keyspace<'a> {
-    pub(crate) fn new(api: &'a Api, caller: &'a Caller) -> Keyspace<'a> {
-        Keyspace { api, caller, name: Key::new(api.info().settings.consul_collection.as_bytes()) }
+    pub(crate) fn new(api: &'a Api, caller: &'a Caller, indexes: &'a RangeIndexes) -> Keyspace<'a> {
+        Keyspace { api, caller, indexes, name: Key::new(api.info().settings.consul_collection.as_bytes()) }
     }
 
     pub(crate) fn authorize_read(&self, scope: Scope<'_>) -> Result<(), Diagnostic> {

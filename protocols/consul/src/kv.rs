@@ -30,8 +30,8 @@ pub(crate) async fn get(
     let prefix = KeyRange::prefix(key.as_bytes());
     let authorize = || keyspace.authorize_read(Scope::Range(&prefix));
     authorize()?;
-    let (mut reader, same_index) =
-        keyspace.wait_for_range(&layout::tree_span(key), params, authorize).await?;
+    let span = layout::tree_span(key);
+    let (mut reader, same_index) = keyspace.wait_for_range(&span, params, authorize).await?;
     let mut response = if params.kv.lists_keys {
         let names = reader.names(key, params.kv.separator.as_bytes()).await?;
         let names: Vec<_> = names.iter().map(|name| String::from_utf8_lossy(name.as_bytes())).collect();
@@ -46,7 +46,7 @@ pub(crate) async fn get(
         let entries: Vec<_> = entries.iter().map(|(key, entry)| EntryJson::new(key, entry, true)).collect();
         if entries.is_empty() { response::not_found() } else { response::json(&entries, params)? }
     };
-    let index = same_index.unwrap_or(reader.revision());
+    let index = same_index.unwrap_or_else(|| reader.index_of(&span, &params.kv.separator, params.index));
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }

@@ -6,7 +6,7 @@
 //! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an ignored filter for a match.
 //!
 //! `endpoint`, `params` and `body` parse a request. For services, `read` waits for the catalog, and `catalog` and `agent` build the JSON.
-//! `registration` and `local` serve the agent that `identity` finds, and `definition` decodes what it registers.
+//! `registration` and `local` serve the agent that `identity` finds, and `definition` decodes what it registers. `heartbeat` serves `kvnode agent`.
 //! `kv`, `session` and `txn` serve their routes from `keyspace`, which keeps keys and sessions in a collection.
 
 mod agent;
@@ -16,9 +16,11 @@ mod definition;
 mod diagnostics;
 mod endpoint;
 mod entry;
+mod heartbeat;
 mod identity;
 mod keyspace;
 mod kv;
+mod list_filter;
 mod local;
 mod params;
 mod read;
@@ -27,6 +29,7 @@ mod registration;
 mod response;
 mod session;
 mod txn;
+mod upgrade;
 
 use auth::{Caller, Scope};
 use endpoint::{Endpoint, Selection};
@@ -40,22 +43,34 @@ use http_server::pages;
 use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route};
 use identity::Agent;
 use keyspace::Keyspace;
+use keyspace::range_indexes::RangeIndexes;
+use list_filter::ListFilter;
 use params::Params;
 use response::Error;
 use runtime::budget::Account;
 use runtime::task;
+use serde_json::json;
 use service::Api;
 use service::discovery::access::{authorize_any_read, authorize_spelling};
 use std::io;
+use std::sync::Arc;
 use store::Key;
 use tonic::body::Body;
+use upgrade::Upgrade;
 
-struct ConsulProtocol;
+struct ConsulProtocol(Arc<Shared>);
+
+/// What a node keeps between requests.
+#[derive(Default)]
+struct Shared {
+    upgrade: Upgrade,
+    indexes: RangeIndexes,
+}
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     task::spawn(crate::registrar::runner::run(setup.api.clone()));
-    Ok(Box::new(ConsulProtocol))
+    Ok(Box::new(ConsulProtocol(Arc::default())))
 }
 
 impl Protocol for ConsulProtocol {
@@ -65,10 +80,10 @@ impl Protocol for ConsulProtocol {
     }
 
     fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {
-        let api = api.on_behalf_of(Caller::default());
+        let (api, shared) = (api.on_behalf_of(Caller::default()), Arc::clone(&self.0));
         Box::pin(async move {
             let (head, mut body) = request.into_parts();
-            let response = answer(&api, &head, &mut body).await.unwrap_or_else(Error::into_response);
+            let response = answer(&api, &shared, &head, &mut body).await.unwrap_or_else(Error::into_response);
             Ok(drain_request(response, body))
         })
     }
@@ -78,7 +93,12 @@ impl Protocol for ConsulProtocol {
     }
 }
 
-async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Response<Body>, Error> {
+async fn answer(
+    api: &Api,
+    Shared { upgrade, indexes }: &Shared,
+    head: &Parts,
+    body: &mut ClientBody,
+) -> Result<Response<Body>, Error> {
     if let Some(redirect) = response::redirect_to_clean_path(&head.uri) {
         return Ok(redirect);
     }
@@ -88,8 +108,8 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     } else if head.method == Method::OPTIONS {
         return Ok(pages::options());
     }
-    let params =
-        Params { account: api.account().clone(), ..Params::parse(head.uri.query().unwrap_or_default())? };
+    let mut params = Params::parse(head.uri.query().unwrap_or_default())?.with_headers(&head.headers);
+    params.account = api.account().clone();
     let caller = authenticate(api, head, &params)?;
     let is_keys = matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_) | Endpoint::Txn);
     let collection = if is_keys { &api.info().settings.consul_collection } else { REGISTRY };
@@ -99,7 +119,7 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     api.account().charge_to_user(&caller);
     api.account().charge_to_collection(&Key::new(collection.as_bytes()));
     let (keyspace, datacenter) =
-        (Keyspace::new(api, &caller), api.info().settings.discovery.datacenter.as_str());
+        (Keyspace::new(api, &caller, indexes), api.info().settings.discovery.datacenter.as_str());
     if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
         && !matches!(
             endpoint,
@@ -110,7 +130,13 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
     }
     if matches!(
         endpoint,
-        Endpoint::Datacenters | Endpoint::AgentSelf | Endpoint::Leader | Endpoint::Peers | Endpoint::Members
+        Endpoint::Datacenters
+            | Endpoint::AgentSelf
+            | Endpoint::Leader
+            | Endpoint::Peers
+            | Endpoint::Members
+            | Endpoint::RaftConfiguration
+            | Endpoint::AutopilotHealth
     ) {
         // The clients of keys ask for these too.
         authorize_any_read(&caller)
@@ -121,11 +147,22 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
         api.info().access.check_rebinding(&head.headers)?;
     }
     let own_agent = || Agent::of(head, &caller, api.info());
+    if matches!(params.near.as_deref(), Some("_agent" | "_ip")) {
+        params.near = Some(own_agent()?.name);
+    }
     match endpoint {
-        Endpoint::Catalog(selection) => answer_from_catalog(api, &caller, &selection, &params).await,
+        Endpoint::Catalog(selection) => answer_from_catalog(api, upgrade, &caller, &selection, &params).await,
         Endpoint::Datacenters => response::json(&[datacenter], &params),
         Endpoint::AgentSelf => response::json(&agent::describe(api, &own_agent()?.name).await?, &params),
-        Endpoint::Members => response::json(&agent::members(api).await?, &params),
+        Endpoint::Members => agent::members(api, &caller, &params).await,
+        Endpoint::HostHeartbeat => {
+            heartbeat::answer(api, upgrade, &caller, &own_agent()?, &params, body).await
+        }
+        Endpoint::RaftConfiguration => {
+            let servers = agent::servers(api).await?;
+            response::json(&json!({ "Servers": servers, "Index": 0 }), &params)
+        }
+        Endpoint::AutopilotHealth => agent::autopilot_health(api, &params).await,
         Endpoint::Local(route) => local::answer(api, &caller, &own_agent()?.name, &route, &params).await,
         Endpoint::Registration(route) => {
             registration::answer(api, &caller, &own_agent()?, &route, &params, body).await
@@ -138,7 +175,7 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
             _ => kv::get(&keyspace, &key, &params).await,
         },
         Endpoint::Session(route) => {
-            session::answer(&keyspace, &route, &own_agent()?.name, &params, body).await
+            session::answer(&keyspace, &route, upgrade, &own_agent()?, &params, body).await
         }
         Endpoint::Txn => txn::run(&keyspace, &params, body).await,
     }
@@ -146,15 +183,18 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Respon
 
 async fn answer_from_catalog(
     api: &Api,
+    upgrade: &Upgrade,
     caller: &Caller,
     selection: &Selection,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
     selection.authorize(caller)?;
-    let (view, index) = read::read(api, caller, selection, params).await?;
+    let filter = ListFilter::compile(catalog::schema_of(selection.form), params).await?;
+    let (view, index) = read::read(api, upgrade, caller, selection, params).await?;
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
     read::await_turn(api, catalog::size_bytes(selection, &view)).await?;
-    let mut response = catalog::render(selection, &view, &api.info().settings.discovery.datacenter, params)?;
+    let mut response =
+        catalog::render(selection, &view, &api.info().settings.discovery.datacenter, &filter, params).await?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());
     response::add_catalog_headers(&mut response, view.age, params);
     Ok(response)
@@ -165,6 +205,7 @@ pub fn fuzz(account: &Account, bytes: &[u8]) {
     if body::hold_tree(account, bytes).is_ok() {
         registration::fuzz(bytes);
         let _ = txn::decode(bytes);
+        let _ = heartbeat::decode(bytes);
         let _ = session::decode(bytes, "");
     }
     consul_keys::layout::fuzz(bytes);

@@ -1,15 +1,20 @@
 //! The reads of `/v1/agent`: what the caller's agent has registered, as far as the caller may read it.
 
-use crate::catalog::json;
+use crate::catalog::json::{self, PlacedCheck};
+use crate::catalog::schema;
 use crate::endpoint::LocalRoute;
+use crate::list_filter::ListFilter;
 use crate::params::Params;
 use crate::read::await_turn;
+use crate::registrar::change::MAINTENANCE;
 use crate::response::{self, Error};
 use auth::Caller;
 use errors::abbreviate;
-use formats::discovery::instance::Instance;
-use formats::discovery::records::Id;
-use http::{Response, StatusCode};
+use formats::discovery::instance::{Check, Instance};
+use formats::discovery::records::{Id, Status};
+use formats::discovery::registry::Registry;
+use http::{HeaderValue, Response, StatusCode};
+use serde::Serialize;
 use service::Api;
 use service::discovery::access::{authorize_any_read, authorize_read};
 use std::collections::BTreeMap;
@@ -25,40 +30,108 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Error> {
     authorize_any_read(caller)?;
     let registry = api.catalog().sync_registry().await?;
-    if !matches!(route, LocalRoute::Service(_)) {
+    if !matches!(route, LocalRoute::Service(_) | LocalRoute::HealthById(_)) {
         await_turn(api, registry.services.of_node(agent).map(|(_, service)| service.size_bytes).sum())
             .await?;
     }
-    let may_read = |instance: &&Instance| authorize_read(caller, Some(&instance.service().name)).is_ok();
-    let readable = |id| registry.instance(id).map(Arc::as_ref).filter(may_read);
-    let instances = || registry.services.of_node(agent).filter_map(|(id, _)| readable(id));
+    let mut node_checks = registry.checks_of(&Id::new(agent, ""));
+    node_checks.retain(|check| !check.stored.record.is_host_health());
+    let local = Local { registry: &registry, caller, agent, node_checks };
     match route {
-        LocalRoute::Services => response::json(
-            &instances().map(|i| (&i.id, json::agent_service(i))).collect::<BTreeMap<_, _>>(),
-            params,
-        ),
-        LocalRoute::Service(local) => {
-            let id = Id::new(agent, local);
-            let unknown = || {
-                Error::not_registered(
-                    StatusCode::NOT_FOUND,
-                    format!("unknown service ID: {}", abbreviate(local)),
-                    &id,
-                )
-            };
-            let instance = registry.instance(&id).map(Arc::as_ref).filter(may_read);
-            response::json(&json::agent_service(instance.ok_or_else(unknown)?), params)
+        LocalRoute::Services => {
+            let filter = ListFilter::compile(schema::service, params).await?;
+            let kept = filter.keep(local.instances(), json::agent_service).await?;
+            let by_id: BTreeMap<_, _> = kept.iter().map(|i| (&i.id, json::agent_service(i))).collect();
+            response::json(&by_id, params)
         }
+        LocalRoute::Service(id) => response::json(&json::agent_service(local.instance(id)?), params),
         LocalRoute::Checks => {
-            let own = registry.checks_of(&Id::new(agent, ""));
-            let of_node =
-                own.iter().filter(|_| authorize_read(caller, None).is_ok()).map(|check| (check, None));
-            let all =
-                of_node.chain(instances().flat_map(|i| i.checks.iter().map(move |check| (check, Some(i)))));
-            response::json(
-                &all.map(|(check, i)| (&check.id, json::check(agent, check, i))).collect::<BTreeMap<_, _>>(),
-                params,
-            )
+            let filter = ListFilter::compile(schema::check, params).await?;
+            let kept = filter.keep(local.checks(&local.instances()), json::check).await?;
+            let by_id: BTreeMap<_, _> = kept.iter().map(|check| (&check.1.id, json::check(*check))).collect();
+            response::json(&by_id, params)
         }
+        LocalRoute::HealthById(id) => {
+            let instance = local.instance(id)?;
+            health_response(&local.health(instance), state(&[instance]), params)
+        }
+        LocalRoute::HealthByName(name) => {
+            let mut instances = local.instances();
+            instances.retain(|instance| instance.service().name == *name);
+            let healths: Vec<_> = instances.iter().map(|instance| local.health(instance)).collect();
+            health_response(&healths, state(&instances), params)
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Health<'a> {
+    aggregated_status: &'static str,
+    service: json::AgentService<'a>,
+    checks: Vec<json::Check<'a>>,
+}
+
+/// The worst state of these instances.
+fn state(instances: &[&Instance]) -> (StatusCode, &'static str) {
+    let is_in_maintenance =
+        instances.iter().flat_map(|i| i.all_checks()).any(|check| check.stored.record.r#type == MAINTENANCE);
+    match instances.iter().map(|instance| instance.status()).max() {
+        None => (StatusCode::NOT_FOUND, "not found"),
+        Some(_) if is_in_maintenance => (StatusCode::SERVICE_UNAVAILABLE, MAINTENANCE),
+        Some(state @ Status::Critical) => (StatusCode::SERVICE_UNAVAILABLE, state.name()),
+        Some(state @ Status::Warning) => (StatusCode::TOO_MANY_REQUESTS, state.name()),
+        Some(state @ Status::Passing) => (StatusCode::OK, state.name()),
+    }
+}
+
+/// Load balancers read only the status.
+fn health_response(
+    json: &impl Serialize,
+    (status, state): (StatusCode, &'static str),
+    params: &Params,
+) -> Result<Response<Body>, Error> {
+    let mut response =
+        if params.is_text { response::raw(state.as_bytes(), params)? } else { response::json(json, params)? };
+    *response.status_mut() = status;
+    response.headers_mut().insert("x-consul-reason", HeaderValue::from_static(state));
+    Ok(response)
+}
+
+/// One agent's part of the registry, as a caller sees it.
+struct Local<'a> {
+    registry: &'a Registry,
+    caller: &'a Caller,
+    agent: &'a str,
+    /// As in Consul, an agent does not list its own health.
+    node_checks: Vec<Check>,
+}
+
+impl Local<'_> {
+    fn readable(&self, id: &Id) -> Option<&Instance> {
+        let instance = self.registry.instance(id).map(Arc::as_ref);
+        instance.filter(|instance| authorize_read(self.caller, Some(&instance.service().name)).is_ok())
+    }
+
+    fn instances(&self) -> Vec<&Instance> {
+        self.registry.services.of_node(self.agent).filter_map(|(id, _)| self.readable(id)).collect()
+    }
+
+    fn instance(&self, local: &str) -> Result<&Instance, Error> {
+        let id = Id::new(self.agent, local);
+        let text = || format!("unknown service ID: {}", abbreviate(local));
+        self.readable(&id).ok_or_else(|| Error::not_registered(StatusCode::NOT_FOUND, text(), &id))
+    }
+
+    /// The checks of the node and of these instances.
+    fn checks<'a>(&'a self, instances: &[&'a Instance]) -> Vec<PlacedCheck<'a>> {
+        let of_node = self.node_checks.iter().filter(|_| authorize_read(self.caller, None).is_ok());
+        let of_instances = instances.iter().copied().flat_map(json::instance_checks);
+        of_node.map(|check| (self.agent, check, None)).chain(of_instances).collect()
+    }
+
+    fn health<'a>(&'a self, instance: &'a Instance) -> Health<'a> {
+        let checks = self.checks(&[instance]).into_iter().map(json::check).collect();
+        Health { aggregated_status: state(&[instance]).1, service: json::agent_service(instance), checks }
     }
 }

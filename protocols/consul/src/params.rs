@@ -3,6 +3,8 @@
 use crate::diagnostics::{malformed, not_supported};
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
+use http::HeaderMap;
+use http::header::{ACCEPT, CACHE_CONTROL};
 use percent_encoding::percent_decode_str;
 use runtime::budget::Account;
 
@@ -38,6 +40,14 @@ pub(crate) struct Params {
     pub(crate) node_meta: Vec<(String, String)>,
     /// Only instances whose checks all pass.
     pub(crate) is_passing: bool,
+    /// An expression that the elements of a list must match.
+    pub(crate) filter: Option<String>,
+    /// The node whose elements come first.
+    pub(crate) near: Option<String>,
+    /// Only the servers are members, named with their datacenter.
+    pub(crate) is_wan: bool,
+    /// The health of a service is one word instead of JSON.
+    pub(crate) is_text: bool,
     pub(crate) replaces_checks: bool,
     /// Whether maintenance mode is turned on or off.
     pub(crate) enable: Option<bool>,
@@ -48,6 +58,8 @@ pub(crate) struct Params {
     pub(crate) is_pretty: bool,
     /// The client accepts an answer from the cache of a Consul agent. The catalog is that cache.
     pub(crate) is_cached: bool,
+    /// The age up to which it does.
+    pub(crate) cache_age_max: Option<Duration>,
     pub(crate) kv: KvParams,
 }
 
@@ -111,13 +123,18 @@ impl Params {
                 }
                 ("dc", _) => params.datacenter = Some(value),
                 ("token", _) => params.token = Some(value),
-                ("filter", _) => {
+                ("filter", _) => params.filter = Some(value),
+                ("near", _) => params.near = Some(value),
+                ("wan", _) => params.is_wan = true,
+                ("format", _) => params.is_text = value == "text",
+                ("hash", _) => {
                     return Err(not_supported(
-                        "the parameter filter",
-                        "select instances with the parameter tag",
+                        "the parameter hash",
+                        "wait with the parameter index on health/service/NAME",
                     ));
                 }
-                ("ns" | "partition" | "peer" | "sameness-group", _) => {
+                ("segment", "_all") => {}
+                ("ns" | "partition" | "peer" | "sameness-group" | "segment", _) => {
                     return Err(not_supported(
                         &format!("the parameter {name}"),
                         "leave it out: a ring has one catalog and one key space",
@@ -142,10 +159,29 @@ impl Params {
         Ok(params)
     }
 
+    /// Adds what Consul takes from the headers.
+    pub(crate) fn with_headers(mut self, headers: &HeaderMap) -> Params {
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        self.is_text |= text(ACCEPT).starts_with("text/plain");
+        let directives = text(CACHE_CONTROL).split(',').map(str::trim);
+        let seconds = |name| directives.clone().find_map(|own| own.strip_prefix(name)?.parse::<u64>().ok());
+        let age_max = if directives.clone().any(|own| own == "must-revalidate") {
+            Some(0)
+        } else {
+            seconds("max-age=")
+        };
+        // The catalog only gets old through an error.
+        self.cache_age_max =
+            age_max.map(|age| Duration::from_secs(age.max(seconds("stale-if-error=").unwrap_or(0))));
+        self
+    }
+
     /// The consistency of a read of the catalog. As in Consul, other routes ignore `cached`.
     pub(crate) fn catalog_consistency(&self) -> Consistency {
         match self.consistency {
-            Consistency::Default if self.is_cached => Consistency::Stale(Duration::MAX),
+            Consistency::Default if self.is_cached => {
+                Consistency::Stale(self.cache_age_max.unwrap_or(Duration::MAX))
+            }
             Consistency::Default | Consistency::Consistent | Consistency::Stale(_) => self.consistency,
         }
     }
@@ -204,6 +240,17 @@ mod tests {
     }
 
     #[test]
+    fn cache_control_limits_the_age_of_a_cached_answer() {
+        for (header, age_s) in
+            [("max-age=5", 5), ("max-age=5, stale-if-error=60", 60), ("must-revalidate", 0)]
+        {
+            let headers = HeaderMap::from_iter([(CACHE_CONTROL, header.parse().unwrap())]);
+            let params = Params::parse("cached").unwrap().with_headers(&headers);
+            assert_eq!(params.catalog_consistency(), Consistency::Stale(Duration::from_secs(age_s)));
+        }
+    }
+
+    #[test]
     fn invalid_and_unsupported_parameters_are_errors() {
         let status = |query: &str| Params::parse(query).unwrap_err().code.http;
         for query in [
@@ -218,7 +265,7 @@ mod tests {
         ] {
             assert_eq!(status(query), 400, "{query}");
         }
-        for query in ["filter=Service.Port==80", "ns=team", "peer=other"] {
+        for query in ["hash=1", "ns=team", "peer=other"] {
             assert_eq!(status(query), 501, "{query}");
         }
     }

@@ -1,13 +1,12 @@
 //! Consistency modes and blocking queries of the catalog.
 //!
 //! A blocking query waits for the node's catalog to change, so it costs the ring nothing while it waits.
-//!
-//! Invariant: the index of a response is one at which its content was current. It is the latest, or the client's own if certainly nothing has
-//! changed since. The revision of the last change would not do: a node that has loaded its catalog later does not know it.
 
+use crate::catalog::index::Indexing;
 use crate::endpoint::Selection;
 use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
+use crate::upgrade::Upgrade;
 use auth::Caller;
 use core::pin::pin;
 use core::time::Duration;
@@ -25,6 +24,7 @@ const UNCERTAIN_PAUSE: Duration = Duration::from_millis(100);
 /// The services for a request and the value of `X-Consul-Index`, after waiting for a change if the request asks for that.
 pub(crate) async fn read(
     api: &Api,
+    upgrade: &Upgrade,
     caller: &Caller,
     selection: &Selection,
     params: &Params,
@@ -32,7 +32,7 @@ pub(crate) async fn read(
     let consistency = params.catalog_consistency();
     let mut view = view_for(api, consistency).await?;
     // Another node may be ahead in one collection and behind in the other, so the index does not show whether this one lags.
-    let may_lag = params.index > view.index() || params.index > 0 && view.registry.revision() > 1;
+    let may_lag = params.index > view.snapshot.revision() || params.index > 0 && view.registry.revision() > 1;
     if may_lag
         && !view.age.is_zero()
         && !view.is_stale()
@@ -40,9 +40,10 @@ pub(crate) async fn read(
     {
         view = current;
     }
-    let changed_at = view.changed_at(selection.service());
-    if !view.has_seen(params.index, changed_at) {
-        if params.index >= changed_at.index() {
+    let (changed_at, is_upgraded) = (selection.changed_at(&view), upgrade.is_finished(api).await?);
+    let indexing = |view: &View| Indexing::new(is_upgraded, view.revisions(), selection.changed_at(view));
+    if !indexing(&view).blocks(params.index) {
+        if indexing(&view).is_uncertain(params.index) {
             sleep(UNCERTAIN_PAUSE.min(params.wait)).await;
             view = view_for(api, consistency).await?;
         }
@@ -55,8 +56,7 @@ pub(crate) async fn read(
         // A client would take a missing instance for one that has gone.
         return Err(Error::catalog_too_large());
     }
-    let is_unchanged = view.has_seen(params.index, view.changed_at(selection.service()));
-    let index = if is_unchanged { view.index().min(params.index) } else { view.index() };
+    let index = indexing(&view).answer(params.index);
     Ok((view, index))
 }
 
@@ -70,7 +70,7 @@ async fn wait_for_change(
     let _waiter = api.account().reserve_waiter(0)?;
     let (catalog, consistency) = (api.catalog(), params.catalog_consistency());
     // Any change ends the wait, so a client whose index is from an earlier ring sees the next change.
-    let mut changed = pin!(catalog.wait_for(|view| view.changed_at(selection.service()) != changed_at));
+    let mut changed = pin!(catalog.wait_for(|view| selection.changed_at(view) != changed_at));
     let mut expired = pin!(sleep(params.wait));
     let is_usable = |view: &View| match consistency {
         Consistency::Stale(age_max) => view.age <= age_max,

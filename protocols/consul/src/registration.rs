@@ -10,11 +10,14 @@ use crate::registrar::change::{Additions, MAINTENANCE, NewCheck, RegistryChange,
 use crate::response::{self, Error};
 use auth::Caller;
 use errors::Diagnostic;
-use formats::discovery::records::{CheckRecord, truncate_output};
+use formats::discovery::instance::Machine;
+use formats::discovery::records::{CheckRecord, Id, Kind, truncate_output};
+use formats::discovery::registry::Registry;
 use http::Response;
 use http_server::body::ClientBody;
 use service::Api;
-use service::discovery::access::authorize_any_write;
+use service::discovery::access::{authorize_any_write, authorize_read};
+use std::sync::Arc;
 use tonic::body::Body;
 
 const BODY_BYTES_MAX: usize = 128 << 10;
@@ -29,13 +32,47 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Error> {
     authorize_any_write(caller)?;
     let body = body::read_json(body, BODY_BYTES_MAX).await?;
-    let (node, change) = decode(route, agent, params, &body, &api.info().settings.discovery.datacenter)?;
-    crate::registrar::commit::apply(api, caller, &node, &change).await?;
+    let mut agent = agent.clone();
+    if agent.address.is_none() && agent.is_named && *route == Route::Service {
+        // Behind a proxy, only its heartbeat tells the address of a host.
+        let registry = api.catalog().sync_registry().await?;
+        agent.address =
+            registry.nodes.get(&Id::new(&agent.name, "")).and_then(|node| node.record.address.parse().ok());
+    }
+    let (node, change) = decode(route, &agent, params, &body, &api.info().settings.discovery.datacenter)?;
+    let before = crate::registrar::commit::apply(api, caller, &node, &change).await?;
+    if let Route::RemoveService(local) | Route::RemoveCheck(local) = route {
+        refuse_foreign_id(&before, caller, route, &Id::new(&node, local))?;
+    }
     if matches!(route, Route::Catalog | Route::RemoveFromCatalog) {
         response::json(&true, params)
     } else {
         Ok(Response::new(Body::empty()))
     }
+}
+
+/// Removing nothing succeeds, unless the caller probably means the instance or check of another machine. Consul would have removed that,
+/// because all callers of one address share its agent. A caller of `kvnode agent` means that agent's host.
+fn refuse_foreign_id(registry: &Registry, caller: &Caller, route: &Route, id: &Id) -> Result<(), Error> {
+    let (kind, noun) = if matches!(route, Route::RemoveCheck(_)) {
+        (Kind::Check, "check")
+    } else {
+        (Kind::Service, "service")
+    };
+    if registry.mod_revision(kind, id).is_some() || registry.host_health(&id.node).is_some() {
+        return Ok(());
+    }
+    let is_meant = |machine: &&Arc<Machine>| {
+        let other = Id::new(&machine.name, &id.local);
+        let owner = registry.owner_of(&other).filter(|_| kind == Kind::Check);
+        let service = registry.services.get(owner.as_ref().unwrap_or(&other));
+        registry.mod_revision(kind, &other).is_some()
+            && (machine.stored.is_none() || registry.host_health(&machine.name).is_some())
+            && authorize_read(caller, service.map(|service| service.record.name.as_str())).is_ok()
+    };
+    let mut machines =
+        registry.one_per_machine.iter().map(|instance| &instance.machine).chain(registry.machines(None));
+    machines.find(is_meant).map_or(Ok(()), |owner| Err(Error::registered_elsewhere(noun, id, &owner.name)))
 }
 
 /// The node that a request changes, and how.
@@ -64,6 +101,7 @@ fn decode(
             RegistryChange::Heartbeat(id.clone(), status, members()?.text("Output")?.to_owned())
         }
         Route::Maintenance(service_id) => maintenance(service_id.as_deref(), params)?,
+        Route::ForceLeave(node) => return Ok((node_name(node)?, RegistryChange::RemoveDeadHost)),
         Route::Catalog => {
             return Ok((
                 catalog_node(members()?, datacenter)?,
@@ -91,6 +129,7 @@ fn register_check(check: NewCheck) -> RegistryChange {
 }
 
 fn catalog_node(members: Members<'_>, datacenter: &str) -> Result<String, Error> {
+    definition::refuse_other_catalog(members)?;
     match members.text("Datacenter")? {
         asked if asked.is_empty() || asked.eq_ignore_ascii_case(datacenter) => {
             Ok(node_name(members.text("Node")?)?)
@@ -130,7 +169,8 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     if bytes.len() > BODY_BYTES_MAX {
         return;
     }
-    let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), origin: None };
+    let agent =
+        Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), origin: None, is_named: true };
     for route in [
         Route::Service,
         Route::Check,
@@ -149,7 +189,12 @@ mod tests {
 
     /// Only decodes, so no check is run.
     fn refusal(check: &str) -> (u16, String) {
-        let agent = Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), origin: None };
+        let agent = Agent {
+            name: "agent".to_owned(),
+            address: Some([10, 2, 1, 7].into()),
+            origin: None,
+            is_named: true,
+        };
         let body = format!(r#"{{"Name":"web","Check":{{"Interval":"1s",{check}}}}}"#);
         let error = decode(&Route::Service, &agent, &Params::default(), body.as_bytes(), "dc1").unwrap_err();
         let text = format!("{error:?}");

@@ -60,6 +60,10 @@ impl Error {
         Error { status, consul_text: Some(consul_text.into()), ..report.into() }
     }
 
+    pub(crate) fn with_status(self, status: StatusCode) -> Error {
+        Error { status, ..self }
+    }
+
     pub(crate) fn is(&self, code: &Code) -> bool {
         self.report.code == code
     }
@@ -102,6 +106,21 @@ impl Error {
             "register it again; behind a load balancer, set --trusted-proxies or send the header X-Kvnode-Agent",
         );
         Error::with_text(status, consul_text, report)
+    }
+
+    /// An ID to deregister that only the node `owner` has.
+    pub(crate) fn registered_elsewhere(kind: &str, id: &Id, owner: &str) -> Error {
+        let report = Diagnostic::new(
+            errors::SERVICE_NOT_FOUND,
+            format!("\"{}\" is registered on \"{owner}\"; nothing was applied", abbreviate(&id.local)),
+            format!("an ID is valid only on its own agent, and this request is for \"{}\"", id.node),
+            format!("send the header 'X-Kvnode-Agent: {owner}', or use catalog/deregister"),
+        );
+        Error::with_text(
+            StatusCode::NOT_FOUND,
+            format!("Unknown {kind} ID {:?}", abbreviate(&id.local)),
+            report,
+        )
     }
 
     pub(crate) fn method_not_allowed(method: &Method, allowed: &'static str) -> Error {

@@ -1,16 +1,22 @@
 //! `/v1/session`.
 
+pub(crate) mod ties;
+
 use crate::body::{self, Members};
+use crate::definition::refuse_other_catalog;
 use crate::diagnostics::malformed;
 use crate::endpoint::SessionRoute;
+use crate::identity::Agent;
 use crate::keyspace::Keyspace;
 use crate::params::{Params, parse_duration};
 use crate::response::{self, Error};
+use crate::upgrade::Upgrade;
 use auth::Scope;
 use consul_keys::layout::{self, Behavior, Session, SessionRecord};
 use core::ops::RangeInclusive;
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
+use formats::discovery::host::HOST_CHECK;
 use http::Response;
 use http_server::body::ClientBody;
 use serde::Serialize;
@@ -24,8 +30,6 @@ const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 /// A smaller number as `LockDelay` counts seconds, and a larger one nanoseconds.
 const LOCK_DELAY_NS_MIN: u64 = 1000;
-/// The check of an agent's liveness, which Consul adds by default. There are no agents here, so it always passes.
-const AGENT_CHECK: &str = "serfHealth";
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -39,7 +43,7 @@ struct SessionJson<'a> {
     #[serde(rename = "TTL")]
     ttl: &'a str,
     node_checks: Option<&'a [String]>,
-    service_checks: (),
+    service_checks: Option<Vec<Json>>,
     create_index: u64,
     modify_index: u64,
 }
@@ -54,7 +58,8 @@ fn render(session: &Session) -> SessionJson<'_> {
         behavior: record.behavior,
         ttl: &record.ttl,
         node_checks: Some(record.node_checks.as_slice()).filter(|checks| !checks.is_empty()),
-        service_checks: (),
+        service_checks: (!record.service_checks.is_empty())
+            .then(|| record.service_checks.iter().map(|id| json!({ "ID": id, "Namespace": "" })).collect()),
         create_index: *index,
         modify_index: *index,
     }
@@ -63,15 +68,17 @@ fn render(session: &Session) -> SessionJson<'_> {
 pub(crate) async fn answer(
     keyspace: &Keyspace<'_>,
     route: &SessionRoute,
-    own_node: &str,
+    upgrade: &Upgrade,
+    agent: &Agent,
     params: &Params,
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
     match route {
         SessionRoute::Create => {
             keyspace.authorize_write(Scope::Any)?;
-            let (record, ttl) = decode(&body::read_json(body, BODY_BYTES_MAX).await?, own_node)?;
-            response::json(&json!({ "ID": keyspace.create_session(record, ttl).await? }), params)
+            let (record, ttl) = decode(&body::read_json(body, BODY_BYTES_MAX).await?, &agent.name)?;
+            let id = ties::create(keyspace, upgrade, agent, record, ttl).await?;
+            response::json(&json!({ "ID": id }), params)
         }
         SessionRoute::Renew(id) => {
             keyspace.authorize_write(Scope::Any)?;
@@ -101,12 +108,12 @@ async fn list(
     authorize()?;
     let (mut reader, same_index) = keyspace.wait_for_range(&span, params, authorize).await?;
     let mut sessions = Vec::new();
-    for span in node.map_or(vec![span], layout::node_sessions_spans) {
+    for span in node.map_or_else(|| vec![span.clone()], layout::node_sessions_spans) {
         sessions.extend(reader.sessions(span).await?);
     }
     sessions.retain(|session| node.is_none_or(|node| session.record.node.eq_ignore_ascii_case(node)));
     let mut response = response::json(&sessions.iter().map(render).collect::<Vec<_>>(), params)?;
-    let index = same_index.unwrap_or(reader.revision());
+    let index = same_index.unwrap_or_else(|| reader.index_of(&span, node.unwrap_or_default(), params.index));
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }
@@ -116,6 +123,7 @@ pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Opti
     let json = if body.is_empty() { Json::Null } else { body::parse(body)? };
     let json = if json.is_null() { json!({}) } else { json };
     let members = Members::of(&json, "the body")?;
+    refuse_other_catalog(members)?;
     let behavior = match members.text("Behavior")? {
         "" | "release" => Behavior::Release,
         "delete" => Behavior::Delete,
@@ -133,6 +141,8 @@ pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Opti
         lock_delay_ns: u64::try_from(lock_delay(members)?.as_nanos()).unwrap_or(u64::MAX),
         delay_lease: 0,
         owner: None,
+        service_checks: service_checks(members)?,
+        ties: None,
     };
     let ttl = ttl(&record.ttl)?;
     Ok((record, ttl))
@@ -157,20 +167,26 @@ fn lock_delay(members: Members<'_>) -> Result<Duration, Diagnostic> {
     delay.ok_or_else(|| malformed("LockDelay is not a duration such as \"15s\""))
 }
 
-/// A session that would outlive a failing check must not be created.
-fn node_checks(members: Members<'_>) -> Result<Vec<String>, Error> {
-    let lists = [members.list("Checks")?, members.list("NodeChecks")?, members.list("ServiceChecks")?];
-    let mut named = lists.into_iter().flatten().flatten().peekable();
-    let has_agent_check = named.peek().is_some() || lists[..2].iter().all(Option::is_none);
-    if let Some(check) = named.find(|check| *check != AGENT_CHECK) {
-        let name = check.as_str().or_else(|| check.get("ID")?.as_str()).unwrap_or_default();
-        let cause = format!("a session can have a TTL, but no other check than {AGENT_CHECK}");
-        return Err(Error::invalid_setting(
-            format!("Missing check '{}' registration", abbreviate(name)),
-            cause,
-        ));
+/// By default, a session ends with its host.
+fn node_checks(members: Members<'_>) -> Result<Vec<String>, Diagnostic> {
+    let lists = [members.list("Checks")?, members.list("NodeChecks")?];
+    if lists.iter().all(Option::is_none) {
+        return Ok(vec![HOST_CHECK.to_owned()]);
     }
-    Ok(has_agent_check.then(|| AGENT_CHECK.to_owned()).into_iter().collect())
+    let ids = lists.into_iter().flatten().flatten().map(|id| id.as_str().map(str::to_owned));
+    let mut ids =
+        ids.collect::<Option<Vec<_>>>().ok_or_else(|| malformed("the ID of a check is not a string"))?;
+    ids.dedup();
+    Ok(ids)
+}
+
+fn service_checks(members: Members<'_>) -> Result<Vec<String>, Diagnostic> {
+    let id = |json| {
+        let check = Members::of(json, "an element of ServiceChecks")?;
+        refuse_other_catalog(check)?;
+        Ok(check.text("ID")?.to_owned())
+    };
+    members.list("ServiceChecks")?.into_iter().flatten().map(id).collect()
 }
 
 #[cfg(test)]

@@ -203,6 +203,21 @@ pub struct SessionRecord {
     /// The user that has created it, in a ring with users.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// The checks that the client has named as those of services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub service_checks: Vec<String>,
+    /// The checks with which it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ties: Option<Ties>,
+}
+
+/// Checks of a session's node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ties {
+    /// Their IDs.
+    pub checks: Vec<String>,
+    /// A revision of the registry at which none of them was critical.
+    pub healthy_at: u64,
 }
 
 impl SessionRecord {

@@ -150,6 +150,12 @@ fn a_session_record_keeps_its_owner() {
 }
 
 #[test]
+fn a_session_record_keeps_its_checks() {
+    let text = include_str!("golden/tied-session.json").trim_end();
+    assert_eq!(layout::encode(&serde_json::from_str::<SessionRecord>(text).unwrap()), Value::string(text));
+}
+
+#[test]
 fn the_sessions_of_a_node_are_found_without_reading_those_of_others() {
     let spans = layout::node_sessions_spans("A");
     let is_read = |id: &str| spans.iter().any(|span| span.contains(&layout::session_key(id)));

@@ -27,7 +27,11 @@ impl Check {
 
     /// Why it is in that state.
     pub fn output(&self) -> &str {
-        if self.is_expired { "TTL expired" } else { &self.stored.record.output }
+        match self.is_expired {
+            true if self.stored.record.is_host_health() => "Agent not live or unreachable",
+            true => "TTL expired",
+            false => &self.stored.record.output,
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! The records of the registry: what is registered over HTTP, and the health of instances (`docs/design/registry.md`).
 //!
-//! Data directories and backups contain them, so they are a stored format. `golden/records.txt` pins it.
+//! Data directories and backups contain them, so they are a stored format. The files in `golden` pin it.
 
+use core::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -115,7 +116,7 @@ impl Status {
     }
 }
 
-/// A node that was registered by name. Other nodes exist only through their services and checks.
+/// A node that was registered by name, or by its agent. Other nodes exist only through their services and checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeRecord {
@@ -166,7 +167,7 @@ pub struct CheckRecord {
     pub name: String,
     /// A description for people.
     pub notes: String,
-    /// `http`, `tcp`, `grpc`, `ttl` or `maintenance`. It is empty if only clients set the state.
+    /// `http`, `tcp`, `grpc`, `ttl` or `maintenance`. It is empty if only clients set the state, and for the health of a host.
     pub r#type: String,
     /// The state as last written.
     pub status: Status,
@@ -178,6 +179,22 @@ pub struct CheckRecord {
     /// Its instance is deregistered when the check has been critical for this long.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deregister_after_s: Option<u64>,
+    /// A limit on its output that is lower than [`OUTPUT_BYTES_MAX`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output_bytes_max: Option<usize>,
+    /// The revision just before its last recovery. Sessions that were tied to it earlier have to end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub critical_at: Option<u64>,
+    /// Consul's `Definition`, for the external program that runs it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub definition: BTreeMap<String, serde_json::Value>,
+}
+
+impl CheckRecord {
+    /// Whether an agent's heartbeat has written it. Every other check with a TTL has a type.
+    pub fn is_host_health(&self) -> bool {
+        self.ttl_s.is_some() && self.r#type.is_empty()
+    }
 }
 
 /// How the ring runs a check. It may contain credentials.
@@ -210,6 +227,16 @@ pub struct ProbeDefinition {
     /// Consecutive results that are needed to change the state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub thresholds: Option<ProbeThresholds>,
+    /// Whether a redirect is a failure, instead of being followed.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub refuses_redirects: bool,
+}
+
+impl ProbeDefinition {
+    /// The time between two runs. Consul has the same minimum, and the maximum only keeps the arithmetic in range.
+    pub fn interval(&self) -> Duration {
+        Duration::from_millis(self.interval_ms.clamp(1000, 30 * 24 * 3_600_000))
+    }
 }
 
 /// Numbers of consecutive results. 0 means the same as 1.
@@ -238,6 +265,9 @@ pub struct ProbeRecord {
     /// The state that the failing runner found, until the next has confirmed or refuted it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspected: Option<Status>,
+    /// Whether it is known to have been registered from its agent's host, whatever address that has now.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_local: bool,
 }
 
 /// The health of an instance as `kvnode register --keep-failing` reports it.
@@ -294,7 +324,7 @@ mod tests {
     fn every_stored_record_is_read_whole() {
         let lines: Vec<_> = include_str!("golden/records.txt").lines().collect();
         assert_eq!(lines.len(), Kind::ALL.len());
-        for line in lines {
+        for line in lines.into_iter().chain(include_str!("golden/records-level-3.txt").lines()) {
             let (key, value) = line.split_once(' ').unwrap();
             let (key, value) = (Key::new(key.as_bytes()), Value::string(value));
             let (kind, id) = Kind::split(&key).unwrap();

@@ -2,12 +2,14 @@
 //!
 //! Invariants:
 //! 1. The instances depend only on the records, not on the order in which those were applied.
-//! 2. [`Registry::index_of`] rises whenever an instance of that service, or one of its checks, changes.
+//! 2. [`Registry::index_of`] rises whenever an instance of that service, or one of its checks, changes. A new output of a TTL check does not count.
 //! 3. Its size is bounded. A record that does not fit is left out, and the registry is then incomplete.
 //!
 //! A clone takes constant time.
 
+use super::changes::{LastChanges, RecentChanges};
 use super::check_name;
+use super::host::HOST_CHECK;
 use super::instance::{Check, Instance, Machine, Origin};
 use super::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, Marker, NodeRecord, ProbeRecord, Report, ServiceRecord, Status,
@@ -68,6 +70,10 @@ pub struct Registry {
     pub one_per_tags: Representatives<Instance>,
     /// Likewise, one for each machine.
     pub one_per_machine: Representatives<Instance>,
+    /// When each node, or something on it, has last changed.
+    pub node_changes: LastChanges,
+    /// The nodes on which a check has become critical, or has been removed.
+    pub recent_failures: RecentChanges,
     reports: Table<Report>,
     /// The id of an instance or a node, with the ID of each of its checks.
     check_ids: RedBlackTreeSetSync<(Id, String)>,
@@ -79,8 +85,9 @@ pub struct Registry {
     failing_machines: RedBlackTreeSetSync<String>,
     revision: u64,
     changed_at: u64,
-    /// The last revision at which a service may have lost its last instance.
-    removed_at: u64,
+    listed_at: u64,
+    /// When each service has lost its last instance.
+    removals: LastChanges,
     space: Space,
     report_space: Space,
 }
@@ -107,7 +114,10 @@ impl Registry {
             failing_machines: RedBlackTreeSetSync::new_sync(),
             revision,
             changed_at: revision,
-            removed_at: revision,
+            listed_at: revision,
+            removals: LastChanges::new(revision),
+            node_changes: LastChanges::new(revision),
+            recent_failures: RecentChanges::new(revision),
             report_space: Space { used_bytes: 0, bytes_max: REPORTS_BYTES_MAX, has_overflowed: false },
             space: Space { used_bytes: 0, bytes_max, has_overflowed: false },
         }
@@ -133,9 +143,14 @@ impl Registry {
         self.changed_at
     }
 
+    /// A revision since which nothing but checks has changed.
+    pub fn listed_at(&self) -> u64 {
+        self.listed_at
+    }
+
     /// A revision since which the service with this lowercase name has not changed. It need not exist.
     pub fn index_of(&self, name: &str) -> u64 {
-        self.groups.get(name).map_or(self.removed_at, |group| group.index)
+        self.groups.get(name).map_or_else(|| self.removals.of(name), |group| group.index)
     }
 
     /// The lowercase names of all services, in order.
@@ -189,10 +204,20 @@ impl Registry {
         })
     }
 
-    /// The checks of an instance, or those of a node itself.
+    /// The health of a node, if it has an agent.
+    pub fn host_health(&self, node: &str) -> Option<Check> {
+        self.check(&Id::new(node, HOST_CHECK)).filter(|check| check.stored.record.is_host_health())
+    }
+
+    /// Whether a check exists and is not critical.
+    pub fn is_healthy(&self, check: &Id) -> bool {
+        self.check(check).is_some_and(|check| check.status() != Status::Critical)
+    }
+
+    /// The checks of an instance, or those of a node itself. The health of a host does not count towards their limit.
     pub fn checks_of(&self, owner: &Id) -> Vec<Check> {
         let ids = self.check_ids.range((owner.clone(), String::new())..).take_while(|(of, _)| of == owner);
-        ids.filter_map(|(_, local)| self.check(&Id::new(&owner.node, local))).take(CHECKS_MAX).collect()
+        ids.filter_map(|(_, local)| self.check(&Id::new(&owner.node, local))).take(CHECKS_MAX + 1).collect()
     }
 
     /// The revision that last wrote a record, if it exists.
@@ -215,6 +240,7 @@ impl Registry {
             Kind::Check => {
                 let (mut check, new) = (self.checks.get(&id)?.record.clone(), decode::<CheckRecord>(value)?);
                 (check.status, check.output) = (new.status, truncate_output(&new.output));
+                check.critical_at = new.critical_at;
                 Some(encode(&check) == *value)
             }
             Kind::Report => {
@@ -241,7 +267,26 @@ impl Registry {
     pub fn apply<'a>(&mut self, items: impl IntoIterator<Item = &'a CollectionItem>) {
         let mut owners = BTreeSet::new();
         items.into_iter().for_each(|item| self.apply_record(item, &mut owners));
-        owners.iter().for_each(|owner| self.rebuild(owner));
+        for owner in &owners {
+            self.rebuild(owner);
+            self.note_change(owner);
+        }
+    }
+
+    /// Raises the indexes of an instance, or of a node and its instances.
+    fn note_change(&mut self, owner: &Id) {
+        self.changed_at = self.revision;
+        self.node_changes.note(&owner.node, self.revision);
+        let services = self.services.clone();
+        let of_node =
+            services.of_node(&owner.node).take_while(|_| owner.local.is_empty()).map(|(_, service)| service);
+        of_node.chain(services.get(owner)).for_each(|service| self.raise_index(&service.record.name));
+    }
+
+    fn raise_index(&mut self, service: &str) {
+        if let Some(group) = self.groups.get_mut(&service.to_ascii_lowercase()) {
+            group.index = self.revision;
+        }
     }
 
     /// Collects the instances and nodes that have to be built again.
@@ -251,6 +296,7 @@ impl Registry {
             self.report_usage.set(&item.key, instance, bytes);
         }
         let Some((kind, id)) = Kind::split(&item.key) else { return };
+        let was_healthy = matches!(kind, Kind::Check | Kind::Heartbeat) && self.is_healthy(&id);
         match kind {
             Kind::Probe => {
                 self.probes.apply(&id, item, &mut self.space);
@@ -265,16 +311,22 @@ impl Registry {
             }
             Kind::Node => {
                 self.nodes.apply(&id, item, &mut self.space);
-                owners.insert(id);
+                owners.insert(id.clone());
             }
             Kind::Service => {
                 if let Some(old) = self.services.apply(&id, item, &mut self.space) {
                     self.list(&old.record.name, (Origin::Http, id.clone()), None);
+                    self.raise_index(&old.record.name);
                 }
-                owners.insert(id);
+                owners.insert(id.clone());
             }
         }
-        self.changed_at = self.revision;
+        if matches!(kind, Kind::Node | Kind::Report | Kind::Service) {
+            (self.changed_at, self.listed_at) = (self.revision, self.revision);
+        }
+        if was_healthy && !self.is_healthy(&id) {
+            self.recent_failures.note(&id.node, self.revision);
+        }
     }
 
     /// The instance or node to which a check belongs.
@@ -284,8 +336,16 @@ impl Registry {
 
     fn apply_check(&mut self, id: &Id, item: &CollectionItem, owners: &mut BTreeSet<Id>) {
         let before = self.owner_of(id);
-        self.checks.apply(id, item, &mut self.space);
+        let old = self.checks.apply(id, item, &mut self.space);
         let after = self.owner_of(id);
+        // Clients put a time or a load into each heartbeat, which must not wake every watcher of their service.
+        if let (Some(old), Some(new), Some(owner)) = (old, self.checks.get(id), &after)
+            && old.record.ttl_s.is_some()
+            && old.record.output != new.record.output
+            && old.record == (CheckRecord { output: old.record.output.clone(), ..new.record.clone() })
+        {
+            return self.rebuild(owner);
+        }
         if let Some(owner) = before.filter(|before| Some(before) != after.as_ref()) {
             self.check_ids.remove_mut(&(owner.clone(), id.local.clone()));
             owners.insert(owner);
@@ -303,6 +363,8 @@ impl Registry {
         let key = format!("{name}/{}", id.local);
         let instance = self.reports.get(id).map(|report| Instance::of_report(&key, (name, address), report));
         self.list(name, (Origin::Report, id.clone()), instance);
+        self.raise_index(name);
+        self.node_changes.note(&address.ip().to_string(), self.revision);
     }
 
     /// Counts the records of an instance towards its service.
@@ -331,7 +393,11 @@ impl Registry {
         if failures(&checks).next().is_some() {
             self.failing_machines.insert_mut(name.clone());
         }
-        if stored.is_none() && checks.is_empty() {
+        let is_empty = stored.is_none() && checks.is_empty();
+        if is_empty == self.machines.contains_key(&name) {
+            self.listed_at = self.revision;
+        }
+        if is_empty {
             self.machines.remove_mut(&name);
         } else {
             self.machines.insert_mut(name.clone(), Arc::new(Machine { name, stored, checks }));
@@ -383,9 +449,9 @@ impl Registry {
         }
         if group.instances.is_empty() {
             self.groups.remove_mut(&name);
-            self.removed_at = self.revision;
+            self.removals.note(&name, self.revision);
         } else {
-            self.groups.insert_mut(name, Group { index: self.revision, ..group });
+            self.groups.insert_mut(name, group);
         }
     }
 }
@@ -508,6 +574,9 @@ mod tests {
                 items.insert(key.clone(), change(&mut followed, &key, json.as_deref()));
                 let is_same = before.instances_of("web").eq(followed.instances_of("web"));
                 prop_assert!(is_same || followed.index_of("web") > before.index_of("web"));
+                let on_node = Facet::Node("n".into());
+                let is_same = before.instances_with(&on_node) == followed.instances_with(&on_node);
+                prop_assert!(is_same || followed.node_changes.of("n") > before.node_changes.of("n"));
             }
             let mut loaded = Registry::new(1, 1 << 20);
             loaded.apply(items.values());

@@ -35,7 +35,8 @@ impl Target {
                 let length = stream.read(&mut request).unwrap_or(0);
                 let (status, requests) = &mut *state.lock().unwrap();
                 requests.push(String::from_utf8_lossy(&request[..length]).into_owned());
-                if *status != 0 {
+                let status = if request.starts_with(b"GET /moved ") { 200 } else { *status };
+                if status != 0 {
                     let response = format!(
                         "HTTP/1.0 {status} X\r\nLocation: /moved\r\n\r\n{} {}",
                         requests.len(),
@@ -75,7 +76,10 @@ fn has_run_checks(node: &Node) -> bool {
 #[ignore = "slow"]
 fn an_http_check_follows_its_status_and_writes_only_changes() {
     let (node, target) = (launch::node(), Target::start());
-    let check = json!({ "HTTP": target.url(), "Interval": "1s", "Method": "POST", "Header": { "X-Key": ["secret"] } });
+    let check = json!({
+        "HTTP": target.url(), "Interval": "1s", "Method": "POST", "Header": { "X-Key": ["secret"] },
+        "DisableRedirects": true,
+    });
     write(&node, "agent/service/register", json!({ "Name": "web", "Check": check }));
     let passing = wait_states(&node, "web", &["passing"]);
     assert_eq!(passing[0]["Output"].as_str().unwrap().len(), 512);
@@ -91,6 +95,21 @@ fn an_http_check_follows_its_status_and_writes_only_changes() {
             .iter()
             .all(|request| request.starts_with("POST /health ") && request.contains("X-Key: secret"))
     );
+}
+
+#[test]
+fn a_check_follows_a_redirect_unless_that_is_disabled_or_endless() {
+    let (node, target) = (launch::node(), Target::start());
+    target.answer(307);
+    let checks = json!([
+        { "HTTP": target.url(), "Interval": "1s", "OutputMaxSize": 14 },
+        { "HTTP": target.url(), "Interval": "1s", "Status": "passing", "DisableRedirects": true },
+        { "HTTP": target.url(), "Interval": "1s", "Status": "passing", "Method": "POST" },
+    ]);
+    write(&node, "agent/service/register", json!({ "Name": "web", "Checks": checks }));
+    let checks = wait_states(&node, "web", &["passing", "critical", "critical"]);
+    assert_eq!(checks[0]["Output"], "it answers 200");
+    assert_eq!(checks[2]["Output"], "it still redirects after 10 requests");
 }
 
 #[test]

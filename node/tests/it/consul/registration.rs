@@ -132,6 +132,20 @@ fn clients_behind_a_trusted_proxy_are_separate_agents() {
 }
 
 #[test]
+fn deregistering_what_only_another_machine_has_is_refused() {
+    let (node, other) = (launch::node(), [("x-kvnode-agent", "other")]);
+    write(&node, "agent/service/register", web("1h"));
+    for (route, status) in [
+        ("service/deregister/a/1", 404),
+        ("check/deregister/service:a/1", 404),
+        ("service/deregister/none", 200),
+    ] {
+        assert_eq!(put(&node, &format!("agent/{route}"), &other, &Json::Null).status, status, "{route}");
+    }
+    wait_states(&node, "web", &["critical"]);
+}
+
+#[test]
 fn no_check_outlives_an_instance_that_is_deregistered_at_the_same_time() {
     let node = launch::node();
     for _ in 0..30 {
@@ -187,6 +201,9 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
             json!({ "Name": "_service_maintenance:a/1", "ServiceID": "db", "TTL": "1s" }),
             400,
         ),
+        (&db_user, "kvnode/heartbeat", json!({ "address": "10.2.1.9" }), 403),
+        (&writer, "kvnode/heartbeat", json!({ "address": "10.2.1.9" }), 403),
+        (&db_user, "agent/force-leave/host", Json::Null, 403),
         (&reader, "agent/service/deregister/none", Json::Null, 403),
     ] {
         let response = put(&node, route, &[("x-consul-token", token)], &body);

@@ -1,9 +1,11 @@
 //! Nodes, instances and checks as Consul's JSON.
 
+use crate::identity::node_id;
 use formats::discovery::instance::{self, Instance, Machine, Origin};
 use formats::discovery::records::{ServiceRecord, Status};
 use formats::discovery::table::Stored;
 use serde::Serialize;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -41,7 +43,7 @@ struct TaggedAddress<'a> {
 #[serde(rename_all = "PascalCase")]
 struct NodeIdentity<'a> {
     #[serde(rename = "ID")]
-    id: &'a str,
+    id: Cow<'a, str>,
     node: &'a str,
     address: String,
     datacenter: &'a str,
@@ -92,7 +94,7 @@ pub(crate) struct Check<'a> {
     #[serde(rename = "CheckID")]
     check_id: &'a str,
     name: &'a str,
-    pub(super) status: Status,
+    status: Status,
     notes: &'a str,
     output: &'a str,
     #[serde(rename = "ServiceID")]
@@ -100,7 +102,7 @@ pub(crate) struct Check<'a> {
     service_name: &'a str,
     service_tags: &'a [String],
     r#type: &'a str,
-    definition: Empty,
+    definition: &'a BTreeMap<String, serde_json::Value>,
     #[serde(flatten)]
     indexes: Indexes,
 }
@@ -153,7 +155,7 @@ pub(super) fn node<'a>(machine: &'a Machine, instance: Option<&Instance>, datace
     let record = machine.stored.as_ref().map(|stored| &stored.record);
     let own_address = || record.map_or(&machine.name, |record| &record.address).clone();
     let identity = NodeIdentity {
-        id: record.map_or("", |record| &record.uuid),
+        id: record.map_or_else(|| node_id(&machine.name).into(), |record| record.uuid.as_str().into()),
         node: &machine.name,
         address: instance.map_or_else(own_address, Instance::machine_address),
         datacenter,
@@ -202,12 +204,10 @@ pub(super) fn service(instance: &Instance) -> Service<'_> {
     }
 }
 
-/// A check of an instance, or of the node itself.
-pub(crate) fn check<'a>(
-    node: &'a str,
-    check: &'a instance::Check,
-    instance: Option<&'a Instance>,
-) -> Check<'a> {
+/// A check with the name of its node, and its instance unless it is one of the node itself.
+pub(crate) type PlacedCheck<'a> = (&'a str, &'a instance::Check, Option<&'a Instance>);
+
+pub(crate) fn check((node, check, instance): PlacedCheck<'_>) -> Check<'_> {
     let record = &check.stored.record;
     Check {
         node,
@@ -220,24 +220,24 @@ pub(crate) fn check<'a>(
         service_name: instance.map_or("", |i| &i.service().name),
         service_tags: instance.map_or(&[], |i| &i.service().tags),
         r#type: &record.r#type,
-        definition: Empty {},
+        definition: &record.definition,
         indexes: indexes(&check.stored),
     }
 }
 
-pub(super) fn machine_checks(machine: &Machine) -> impl Iterator<Item = Check<'_>> + Clone {
-    machine.checks.iter().map(|own| check(&machine.name, own, None))
+pub(super) fn machine_checks(machine: &Machine) -> impl Iterator<Item = PlacedCheck<'_>> {
+    machine.checks.iter().map(|own| (machine.name.as_str(), own, None))
 }
 
-pub(super) fn instance_checks(instance: &Instance) -> impl Iterator<Item = Check<'_>> + Clone {
-    instance.checks.iter().map(|own| check(&instance.machine.name, own, Some(instance)))
+pub(crate) fn instance_checks(instance: &Instance) -> impl Iterator<Item = PlacedCheck<'_>> {
+    instance.checks.iter().map(move |own| (instance.machine.name.as_str(), own, Some(instance)))
 }
 
 pub(super) fn health_entry<'a>(instance: &'a Instance, datacenter: &'a str) -> HealthEntry<'a> {
     HealthEntry {
         node: node(&instance.machine, Some(instance), datacenter),
         service: service(instance),
-        checks: machine_checks(&instance.machine).chain(instance_checks(instance)).collect(),
+        checks: machine_checks(&instance.machine).chain(instance_checks(instance)).map(check).collect(),
     }
 }
 

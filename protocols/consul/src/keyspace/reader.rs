@@ -5,6 +5,7 @@
 //! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
 
 use super::Keyspace;
+use super::range_indexes::Fingerprint;
 use crate::params::Consistency;
 use crate::response::Error;
 use consul_keys::layout::{self, Kind, Records, Session};
@@ -38,6 +39,7 @@ pub(crate) struct Reader<'a> {
     kept_bytes: usize,
     reserved_bytes: usize,
     scanned_records: u64,
+    fingerprint: Fingerprint,
 }
 
 impl<'a> Reader<'a> {
@@ -51,6 +53,7 @@ impl<'a> Reader<'a> {
             kept_bytes: 0,
             reserved_bytes: 0,
             scanned_records: 0,
+            fingerprint: Fingerprint::default(),
         }
     }
 
@@ -67,6 +70,22 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The index of what it has read: all of `span`, or the part that the parameter `part` selects. It is above the index that the client
+    /// has `sent`, unless that is in the future.
+    pub(crate) fn index_of(&self, span: &KeyRange, part: &str, sent: u64) -> u64 {
+        match self.keyspace.indexes.get(span, part) {
+            Some((records, index))
+                if records == self.fingerprint && sent < index && index <= self.revision =>
+            {
+                index
+            }
+            Some(_) | None => {
+                self.keyspace.indexes.set(span, part, self.fingerprint, self.revision);
+                self.revision
+            }
+        }
     }
 
     /// The age of the oldest replica that has answered. [`Duration::MAX`] if it is unknown.
@@ -174,6 +193,11 @@ impl<'a> Reader<'a> {
             return Ok(true);
         }
         // Nothing was written, so any change is a deletion.
+        if let Some((before, _)) =
+            self.keyspace.indexes.get(span, "").filter(|(_, read_at)| *read_at == index)
+        {
+            return Ok(before.records != now.count);
+        }
         match self.count(&RangeQuery { revision: index, projection: Projection::Count, ..all }).await {
             Ok(before) => Ok(before.count != now.count),
             Err(CollectionError::Store(StoreError::Compacted(_))) => Ok(true),
@@ -241,6 +265,7 @@ impl<'a> Reader<'a> {
         if self.revision == 0 {
             self.revision = page.revision;
         }
+        page.items.iter().for_each(|item| self.fingerprint.add(item));
         Ok((page.items, page.next.map(|from| KeyRange { from, until })))
     }
 

@@ -9,7 +9,10 @@ use consul_keys::sessions;
 use core::time::Duration;
 use errors::Diagnostic;
 use runtime::task;
+use store::collection::{KeyRange, RangeQuery};
 use store::{CollectionEdit, LeaseId};
+
+const PAGE_SESSIONS_MAX: u64 = 500;
 
 impl Keyspace<'_> {
     /// Creates a session and returns its ID.
@@ -39,7 +42,24 @@ impl Keyspace<'_> {
     pub(crate) async fn destroy_session(&self, id: &str) -> Result<(), Error> {
         let Some(session) = Reader::new(self, Consistency::Default).session(id).await? else { return Ok(()) };
         self.authorize_session(&session).await?;
-        if let Some(delay) = sessions::destroy(self, &session).await? {
+        self.end_session(&session).await
+    }
+
+    /// The first sessions of `span`, and the rest of the span if it has more. It is for the node's own work, and authorizes nothing.
+    pub(crate) async fn session_page(
+        &self,
+        span: KeyRange,
+    ) -> Result<(Vec<Session>, Option<KeyRange>), Error> {
+        let range = RangeQuery { limit: PAGE_SESSIONS_MAX, ..RangeQuery::of(span) };
+        let page = self.collections().list(&self.name, &range).await.map_err(|e| self.error(e))?;
+        let next = page.items.last().filter(|_| page.has_more).map(|last| layout::joined(&last.key, b"\0"));
+        let sessions = page.items.iter().filter_map(Session::from_item).collect();
+        Ok((sessions, next.map(|from| KeyRange { from, ..range.span })))
+    }
+
+    /// Like [`Keyspace::destroy_session`], without authorization.
+    pub(crate) async fn end_session(&self, session: &Session) -> Result<(), Error> {
+        if let Some(delay) = sessions::destroy(self, session).await? {
             let (collections, name) = (self.collections().clone(), self.name.clone());
             let revoke = CollectionEdit::Revoke { lease: LeaseId(session.record.delay_lease) };
             task::spawn(async move {

@@ -6,13 +6,14 @@
 //! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent deregistration conflicts.
 //! 3. A change that leaves everything as it is writes nothing.
 
+use crate::registrar::host;
 use crate::registrar::plan::Plan;
 use crate::response::Error;
 use auth::{Caller, Permission};
 use errors::{Diagnostic, abbreviate};
+use formats::discovery::host::HOST_CHECK;
 use formats::discovery::records::{
     CHECKS_MAX, CheckRecord, Id, Kind, NodeRecord, ProbeDefinition, ProbeRecord, ServiceRecord, Status,
-    truncate_output,
 };
 use http::StatusCode;
 use service::discovery::access::{authorize_change, authorize_write};
@@ -48,7 +49,7 @@ pub(crate) struct NewCheck {
 pub(crate) struct Additions {
     /// The node itself.
     pub(crate) node: Option<NodeRecord>,
-    /// Whether a node that has a record keeps it.
+    /// Whether a node that has a record keeps it. One with an agent always does.
     pub(crate) keeps_node: bool,
     /// An instance and its ID.
     pub(crate) service: Option<(String, ServiceRecord)>,
@@ -81,6 +82,10 @@ pub(crate) enum RegistryChange {
     RemoveNode,
     /// Sets the state and output of the TTL check with this ID, and restarts its TTL.
     Heartbeat(String, Status, String),
+    /// Registers the node as the host of an agent, and restarts the TTL of its health.
+    KeepHostAlive(NodeRecord),
+    /// Removes the node and everything on it, if its agent is dead.
+    RemoveDeadHost,
 }
 
 type Planned = Result<(), Error>;
@@ -116,15 +121,23 @@ impl Planner<'_, '_> {
                 authorize_write(self.caller, None)?;
                 self.plan.remove_node(self.node);
             }
+            RegistryChange::KeepHostAlive(record) => {
+                host::authorize(self.caller)?;
+                host::keep_alive(self.plan, self.node, record)?;
+            }
+            RegistryChange::RemoveDeadHost => {
+                authorize_write(self.caller, None)?;
+                host::remove_if_dead(self.plan, self.node)?;
+            }
             RegistryChange::Heartbeat(local, status, output) => {
                 let id = self.id(local);
                 self.authorize_check(&id)?;
-                let old = registry.checks.get(&id).filter(|check| check.record.ttl_s.is_some());
+                let old = registry
+                    .checks
+                    .get(&id)
+                    .filter(|check| check.record.ttl_s.is_some() && !check.record.is_host_health());
                 let old = old.ok_or_else(|| no_ttl_check(&id))?.record.clone();
-                self.write_check(
-                    &id,
-                    &CheckRecord { status: *status, output: truncate_output(output), ..old },
-                );
+                self.plan.write_check(&id, CheckRecord { status: *status, output: output.clone(), ..old });
             }
         }
         Ok(())
@@ -142,9 +155,10 @@ impl Planner<'_, '_> {
 
     fn register(&mut self, additions: &Additions) -> Planned {
         let registry = self.plan.registry;
+        let has_agent = registry.host_health(self.node).is_some();
         if let Some(new) = &additions.node {
             let old = registry.nodes.get(&self.id("")).map(|node| &node.record);
-            let new = old.filter(|_| additions.keeps_node).unwrap_or(new);
+            let new = old.filter(|_| additions.keeps_node || has_agent).unwrap_or(new);
             if old != Some(new) {
                 authorize_write(self.caller, None)?;
             }
@@ -173,8 +187,13 @@ impl Planner<'_, '_> {
                 additions.checks.iter().filter(|c| c.record.service_id == *owner).map(|c| c.id.clone()),
             );
             self.register_check(check, additions)?;
-            // Maintenance mode always finds a place.
-            if ids.difference(&removed).filter(|id| **id != maintenance_id(owner)).count() >= CHECKS_MAX {
+            // Maintenance mode and the health of the host always find a place.
+            if ids
+                .difference(&removed)
+                .filter(|id| **id != maintenance_id(owner) && *id != HOST_CHECK)
+                .count()
+                >= CHECKS_MAX
+            {
                 return Err(too_many_checks().into());
             }
         }
@@ -186,10 +205,11 @@ impl Planner<'_, '_> {
         self.authorize_check(&id)?;
         if (new.id == NODE_MAINTENANCE || new.id.starts_with(SERVICE_MAINTENANCE))
             && new.id != maintenance_id(&owner.local)
+            || new.id == HOST_CHECK && registry.host_health(self.node).is_some()
         {
             let (message, cause) = (
                 "the ID of the check is reserved; nothing was applied",
-                "it belongs to the maintenance mode of another instance or node",
+                "it belongs to the agent, or to the maintenance mode of another instance or node",
             );
             return Err(
                 Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "choose another ID").into()
@@ -225,16 +245,8 @@ impl Planner<'_, '_> {
         if let Some(old) = old.filter(|_| new.probe.is_some() || record.ttl_s.is_some()) {
             (record.status, record.output) = (old.status(), old.output().to_owned());
         }
-        self.write_check(&id, &record);
+        self.plan.write_check(&id, record);
         Ok(())
-    }
-
-    fn write_check(&mut self, id: &Id, record: &CheckRecord) {
-        self.plan.replace(Kind::Check, id, self.plan.registry.checks.get(id).map(|old| &old.record), record);
-        match record.ttl_s.filter(|_| record.status != Status::Critical) {
-            Some(ttl_s) => self.plan.keep_alive(id, ttl_s),
-            None => self.plan.delete(Kind::Heartbeat, id),
-        }
     }
 }
 

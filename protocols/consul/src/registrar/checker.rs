@@ -1,11 +1,10 @@
-//! Runs the checks that are assigned to this node, each in a task of its own.
+//! Runs the checks that are assigned to this node, each in a task of its own. Those of a host with an agent are left to that.
 //!
 //! Invariants:
 //! 1. A result is written only if the check and this node's registration as a runner are as they were before the run began.
 //! 2. The open connections and name lookups are bounded. Critical checks have their own bounds, and so have new and suspected ones, so that targets that never answer delay no others.
 
 use crate::registrar::assignment::{Assignment, Duty, hash};
-use crate::registrar::dialer::{Dialer, local_to};
 use crate::registrar::plan::Plan;
 use crate::registrar::verdict::{Judge, Verdict};
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +13,7 @@ use formats::discovery::records::{CheckRecord, Id, Kind, ProbeRecord, Status};
 use formats::discovery::registry::Registry;
 use formats::discovery::table::Stored;
 use messages::Failure;
+use probe::dialer::{Dialer, local_to};
 use runtime::task;
 use rustix::process::{Resource, getrlimit};
 use service::Api;
@@ -25,9 +25,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
 
-/// Consul has the same least interval. The greatest only keeps the arithmetic in range.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
-const INTERVAL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// A standby runs a check once in this many intervals.
 const STANDBY_INTERVALS: u32 = 3;
 /// The most concurrent runs of each of those groups. Each also gets at most a sixteenth of the open files.
@@ -114,7 +111,7 @@ impl Checker {
     /// Starts and stops tasks, so that they match the assignment.
     pub(crate) fn reconcile(&mut self, registry: &Registry, assignment: &Assignment<'_>) {
         let mut before = core::mem::take(&mut self.scheduled);
-        for (id, probe) in registry.probes.iter() {
+        for (id, probe) in registry.probes.iter().filter(|(id, _)| registry.host_health(&id.node).is_none()) {
             let duty = assignment.duty(id, &probe.record, local_to(&probe.record.definition));
             let Some(duty) = duty.filter(|duty| *duty == Duty::Primary || is_known_critical(registry, id))
             else {
@@ -127,7 +124,7 @@ impl Checker {
                     let is_changed = old.is_some_and(|old| old.duty == duty);
                     let is_urgent =
                         duty == Duty::Primary && (is_new || is_changed || probe.record.suspected.is_some());
-                    let interval = Duration::from_millis(probe.record.definition.interval_ms);
+                    let interval = probe.record.definition.interval();
                     let task =
                         task::spawn(Arc::clone(&self.shared).repeat(id.clone(), duty, interval, is_urgent));
                     Scheduled { duty, probe: Arc::clone(probe), task }
@@ -140,8 +137,7 @@ impl Checker {
 
 impl Shared {
     async fn repeat(self: Arc<Self>, id: Id, duty: Duty, interval: Duration, is_urgent: bool) {
-        let interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX)
-            * if duty == Duty::Standby { STANDBY_INTERVALS } else { 1 };
+        let interval = interval * if duty == Duty::Standby { STANDBY_INTERVALS } else { 1 };
         let (mut judge, mut written_at) = (Judge::default(), Instant::now());
         // Checks that start together spread over their interval.
         let mut next = Instant::now() + interval * u32::from(hash(&id).to_be_bytes()[0]) / 256;
@@ -183,7 +179,11 @@ impl Shared {
                 &probe.record,
                 local_to(&probe.record.definition),
             );
-            (current == Some(duty)).then_some((check, probe, registry.mod_revision(Kind::Runner, &self.own)))
+            (current == Some(duty) && registry.host_health(&id.node).is_none()).then_some((
+                check,
+                probe,
+                registry.mod_revision(Kind::Runner, &self.own),
+            ))
         };
         let before = basis(&*self.registry()?)?;
         let (check, probe) = (&before.0.record, &before.1.record);
@@ -208,7 +208,7 @@ impl Shared {
         }
         let mut plan = Plan::new(&registry);
         plan.depend_on(Kind::Runner, &self.own);
-        plan.replace(Kind::Check, id, Some(check), &new_check);
+        plan.write_check(id, new_check);
         plan.replace(Kind::Probe, id, Some(probe), &new_probe);
         *written_at = Instant::now();
         let result = plan.commit(self.api.collections()).await;

@@ -14,6 +14,7 @@ use service::Api;
 use service::discovery::REGISTRY_BYTES_MAX;
 use service::discovery::admission::admit_registration;
 use service::error::collection_error;
+use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,13 +22,13 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// Applies a change on the Consul node `node`. `api` has the permissions of the server.
+/// Applies a change on the Consul node `node`, and returns the registry before it. `api` has the permissions of the server.
 pub(crate) async fn apply(
     api: &Api,
     caller: &Caller,
     node: &str,
     change: &RegistryChange,
-) -> Result<(), Error> {
+) -> Result<Arc<Registry>, Error> {
     let (deadline, mut backoff) = (Instant::now() + CONFLICT_TIMEOUT, BACKOFF_MIN);
     loop {
         let registry = api.catalog().sync_registry().await?;
@@ -37,7 +38,7 @@ pub(crate) async fn apply(
             check_space(api, caller, &registry, node, change, bytes).await?;
         }
         if plan.commit(api.collections()).await.map_err(|e| collection_error(&collection(), e))? {
-            return Ok(());
+            return Ok(registry);
         }
         if Instant::now() > deadline {
             let cause = format!("for {}, other clients changed it first", duration_text(CONFLICT_TIMEOUT));
@@ -59,7 +60,17 @@ async fn check_space(
     change: &RegistryChange,
     record_bytes: usize,
 ) -> Result<(), Error> {
-    let RegistryChange::Register(additions) = change else { return Ok(()) };
+    let (is_maintenance, is_update) = if let RegistryChange::Register(additions) = change {
+        let exists = |(id, _): &(String, _)| registry.services.get(&Id::new(node, id)).is_some();
+        (
+            additions.is_maintenance(),
+            additions.is_maintenance() || additions.service.as_ref().is_some_and(exists),
+        )
+    } else if matches!(change, RegistryChange::KeepHostAlive(_)) {
+        (false, registry.host_health(node).is_some())
+    } else {
+        return Ok(());
+    };
     // The rest is for the output of a check.
     if record_bytes > RECORD_BYTES_MAX / 2 {
         let cause = format!(
@@ -70,9 +81,6 @@ async fn check_space(
         let fix = "store large values under a key of their own";
         return Err(Diagnostic::new(errors::VALUE_TOO_LONG, message, cause, fix).into());
     }
-    let is_maintenance = additions.is_maintenance();
-    let exists = |(id, _): &(String, _)| registry.services.get(&Id::new(node, id)).is_some();
-    let is_update = is_maintenance || additions.service.as_ref().is_some_and(exists);
     let bytes_max = (REGISTRY_BYTES_MAX / 2).min(api.info().settings.core.memory_bytes_max / 8);
     let free_bytes =
         (bytes_max + if is_update { bytes_max / 4 } else { 0 }).saturating_sub(registry.size_bytes());

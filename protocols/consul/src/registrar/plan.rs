@@ -2,7 +2,10 @@
 //!
 //! Invariant: they apply together, and only if every record that they write or depend on is still as in that state.
 
-use formats::discovery::records::{Id, Kind, Marker, REGISTRY, encode};
+use formats::discovery::host::HOST_CHECK;
+use formats::discovery::records::{
+    CheckRecord, Id, Kind, Marker, OUTPUT_BYTES_MAX, REGISTRY, Status, encode,
+};
 use formats::discovery::registry::Registry;
 use futures_util::{StreamExt, stream};
 use messages::Failure;
@@ -107,8 +110,23 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Writes a check if it has changed, and restarts its TTL.
+    pub(crate) fn write_check(&mut self, id: &Id, mut record: CheckRecord) {
+        let old = self.registry.checks.get(id).map(|old| &old.record);
+        let recovers = record.status != Status::Critical && !self.registry.is_healthy(id);
+        record.critical_at =
+            old.and_then(|old| if recovers { Some(self.registry.revision()) } else { old.critical_at });
+        let output_bytes = record.output_bytes_max.unwrap_or(usize::MAX).min(OUTPUT_BYTES_MAX);
+        record.output.truncate(record.output.floor_char_boundary(output_bytes));
+        self.replace(Kind::Check, id, old, &record);
+        match record.ttl_s.filter(|_| record.status != Status::Critical) {
+            Some(ttl_s) => self.keep_alive(id, ttl_s),
+            None => self.delete(Kind::Heartbeat, id),
+        }
+    }
+
     /// Restarts the TTL of a check. That is no write if it has a heartbeat with this TTL.
-    pub(crate) fn keep_alive(&mut self, id: &Id, ttl_s: u64) {
+    fn keep_alive(&mut self, id: &Id, ttl_s: u64) {
         let has_same_ttl =
             self.registry.checks.get(id).is_some_and(|check| check.record.ttl_s == Some(ttl_s));
         match self.registry.heartbeats.get(id).filter(|beat| has_same_ttl && beat.lease != LeaseId::NONE) {
@@ -135,6 +153,12 @@ impl<'a> Plan<'a> {
             self.txn.success.push(Op::Delete { span: records_of(kind, node), include_previous: false });
         }
         self.obsolete_leases.extend(self.registry.heartbeats.of_node(node).map(|(_, beat)| beat.lease));
+    }
+
+    /// Removes a node, unless its agent returns meanwhile.
+    pub(crate) fn remove_host(&mut self, node: &str) {
+        self.depend_on(Kind::Check, &Id::new(node, HOST_CHECK));
+        self.remove_node(node);
     }
 
     /// Conflicts with any check that is added on this node meanwhile.

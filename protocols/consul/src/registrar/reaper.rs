@@ -1,14 +1,14 @@
-//! Deregisters instances whose check has been critical for longer than they asked for.
+//! Deregisters instances whose check has been critical for longer than they asked for, and hosts that stay dead.
 //!
 //! Invariant: it is never early. The time starts again when the check moves to another runner, and after an outage.
 //! It does not run while a recovery could not be seen or written.
 
 use crate::registrar::assignment::Assignment;
-use crate::registrar::dialer::local_to;
 use crate::registrar::plan::{Plan, collection};
 use formats::discovery::records::{Id, Status};
 use formats::discovery::registry::Registry;
 use futures_util::future::join_all;
+use probe::dialer::local_to;
 use service::collections::Collections;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -19,8 +19,8 @@ const BATCH_MAX: usize = 128;
 
 struct CriticalSince {
     at: Instant,
-    /// The revision that created the check.
-    create_revision: u64,
+    /// The revision that created the check, or that of its last recovery.
+    revision: u64,
     deregister_after_s: u64,
 }
 
@@ -33,19 +33,22 @@ impl Reaper {
         let before = core::mem::take(&mut self.0);
         for (id, check) in registry.checks.iter() {
             if let Some(deregister_after_s) = check.record.deregister_after_s
-                && !check.record.service_id.is_empty()
+                && (check.record.is_host_health()
+                    || !check.record.service_id.is_empty()
+                        && registry.host_health(&id.node).is_none_or(|health| !health.is_expired))
                 && registry.check(id).is_some_and(|check| check.status() == Status::Critical)
                 && assignment.owns(id)
                 && !registry.probes.get(id).is_some_and(|probe| {
                     assignment.is_stranded(&probe.record, local_to(&probe.record.definition))
                 })
             {
-                let create_revision = check.create_revision;
+                let revision =
+                    check.record.critical_at.map_or(check.create_revision, |at| at.saturating_add(1));
                 let at = before
                     .get(id)
-                    .filter(|old| old.create_revision == create_revision)
+                    .filter(|old| old.revision == revision)
                     .map_or_else(Instant::now, |old| old.at);
-                self.0.insert(id.clone(), CriticalSince { at, create_revision, deregister_after_s });
+                self.0.insert(id.clone(), CriticalSince { at, revision, deregister_after_s });
             }
         }
     }
@@ -61,12 +64,16 @@ impl Reaper {
         }
         let deregister = |id: Id| async move {
             let mut plan = Plan::new(registry);
-            plan.remove_service(&id);
+            if id.local.is_empty() {
+                plan.remove_host(&id.node);
+            } else {
+                plan.remove_service(&id);
+            }
             if plan.commit(collections).await == Ok(true) {
                 info!(
                     node = id.node,
                     instance = id.local,
-                    "deregistered an instance whose check stayed critical"
+                    "deregistered an instance or a host whose check stayed critical"
                 );
             }
         };

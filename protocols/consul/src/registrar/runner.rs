@@ -5,11 +5,15 @@
 //! 2. Until something is registered, a node writes nothing and keeps no copy of the registry.
 //! 3. Following changes takes at most a tenth of one thread for the checks, and as much for the mirror.
 
+use crate::keyspace::Keyspace;
+use crate::keyspace::range_indexes::RangeIndexes;
 use crate::registrar::assignment::Assignment;
 use crate::registrar::checker::Checker;
 use crate::registrar::mirror::Corrections;
 use crate::registrar::plan::{collection, put_op, release};
 use crate::registrar::reaper::Reaper;
+use crate::session::ties;
+use auth::Caller;
 use core::convert::Infallible;
 use core::time::Duration;
 use formats::discovery::records::{Id, Kind, Marker, encode};
@@ -37,6 +41,7 @@ pub(crate) async fn run(api: Api) {
             never = runner.stay_registered() => never,
             never = runner.run_checks() => never,
             never = runner.mirror() => never,
+            never = runner.end_sessions() => never,
         }
     };
     runner.api.info().shutdown.run_until_cancelled(work).await;
@@ -49,7 +54,7 @@ struct Runner {
 
 fn has_work(view: &View) -> bool {
     !view.registry.services.is_empty()
-        || !view.registry.probes.is_empty()
+        || !view.registry.checks.is_empty()
         || view.snapshot.copies().next().is_some()
 }
 
@@ -108,17 +113,39 @@ impl Runner {
         }
     }
 
+    /// One runner ends the sessions whose checks have failed. With the last check the runners go too, so then every node does.
+    async fn end_sessions(&self) -> Infallible {
+        let (caller, indexes) = (Caller::default(), RangeIndexes::default());
+        let keyspace = Keyspace::new(&self.api, &caller, &indexes);
+        let (mut seen, mut done) = (1, None);
+        loop {
+            let registry =
+                self.api.catalog().wait_for(|view| view.registry.revision() != seen).await.registry;
+            let is_own = registry.runners.is_empty()
+                || Assignment::new(&registry, &self.own.node).owns(&Id::new("", "sessions"));
+            let nodes = done.and_then(|revision| registry.recent_failures.after(revision));
+            if is_own && let Err(error) = ties::end_failed(&keyspace, nodes).await {
+                debug!(?error, "cannot end the sessions whose checks have failed");
+                sleep(TICK).await;
+                continue;
+            }
+            seen = registry.revision();
+            done = is_own.then_some(seen);
+        }
+    }
+
     async fn mirror(&self) -> Infallible {
-        let mut done = 0;
+        let mut done = None;
         loop {
             // An incomplete registry does not show which copies are obsolete.
-            let is_due =
-                |view: &View| view.index() != done && !view.is_stale() && view.registry.is_complete();
+            let is_due = |view: &View| {
+                Some(view.revisions()) != done && !view.is_stale() && view.registry.is_complete()
+            };
             let view = self.api.catalog().wait_for(is_due).await;
             let began = Instant::now();
             let corrections = Corrections::of(&view, &Assignment::new(&view.registry, &self.own.node));
             match tokio::join!(rest(began), corrections.write(self.api.collections())).1 {
-                Ok(()) => done = view.index(),
+                Ok(()) => done = Some(view.revisions()),
                 Err(error) => {
                     debug!(?error, "cannot publish instances in the collection of services");
                     sleep(TICK).await;

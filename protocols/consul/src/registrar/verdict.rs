@@ -9,8 +9,7 @@ use crate::registrar::assignment::Duty;
 use core::time::Duration;
 use formats::discovery::records::{CheckRecord, ProbeRecord, Status};
 use probe::check::Outcome;
-
-const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
+use probe::streak::{OUTPUT_INTERVAL, Streak};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -25,10 +24,7 @@ pub(crate) enum Verdict {
 
 /// Counts a runner's consecutive results for one check.
 #[derive(Debug, Default)]
-pub(crate) struct Judge {
-    successes: u64,
-    failures: u64,
-}
+pub(crate) struct Judge(Streak);
 
 impl Judge {
     /// `since_write` is the time since this runner took the check or last wrote it.
@@ -41,20 +37,16 @@ impl Judge {
     ) -> Verdict {
         let thresholds = probe.definition.thresholds.unwrap_or_default();
         let has_failed = outcome.status == Status::Critical;
-        (self.successes, self.failures) =
-            if has_failed { (0, self.failures + 1) } else { (self.successes + 1, 0) };
-        let status = match (has_failed, probe.suspected) {
-            (true, _) if duty == Duty::Standby => return Verdict::Nothing,
-            (true, Some(suspected)) => {
-                self.failures =
+        let status = match (self.0.record(outcome.status, check.status, thresholds), probe.suspected) {
+            _ if has_failed && duty == Duty::Standby => return Verdict::Nothing,
+            (_, Some(suspected)) if has_failed => {
+                self.0.failures =
                     if suspected == Status::Critical { thresholds.critical } else { thresholds.warning };
                 return Verdict::Write(suspected);
             }
-            (true, None) if self.failures >= thresholds.critical => Status::Critical,
-            (true, None) if self.failures >= thresholds.warning => check.status.max(Status::Warning),
-            (false, _) if self.successes >= thresholds.passing => outcome.status,
-            (false, Some(_)) => return Verdict::Refute,
-            (_, None) => return Verdict::Nothing,
+            (Some(status), _) => status,
+            (None, Some(_)) => return Verdict::Refute,
+            (None, None) => return Verdict::Nothing,
         };
         if status != check.status || check.output.is_empty() {
             if outcome.has_response { Verdict::Write(status) } else { Verdict::HandOver(status) }
@@ -84,7 +76,7 @@ mod tests {
             (CheckRecord { status, output: "old".into(), ..CheckRecord::default() }, Judge::default());
         let verdict = |(result, n): (char, u64)| {
             let status = if result == '+' { Passing } else { Critical };
-            let outcome = Outcome { status, output: "new".into(), has_response: result != '?' };
+            let outcome = Outcome { has_response: result != '?', ..Outcome::response(status, "new") };
             judge.judge(duty, (&check, probe), &outcome, Duration::from_secs(40 * n))
         };
         results.chars().zip(1..).map(verdict).collect()

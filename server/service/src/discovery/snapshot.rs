@@ -9,6 +9,7 @@
 //! A clone takes constant time.
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
+use formats::discovery::changes::LastChanges;
 use formats::discovery::instance::Instance;
 use formats::discovery::representatives::Representatives;
 use formats::discovery::table::Stored;
@@ -92,8 +93,10 @@ pub struct Snapshot {
     revision: u64,
     services: RedBlackTreeMapSync<String, Service>,
     by_ip: RedBlackTreeMapSync<(IpAddr, String), Arc<Entry>>,
-    /// The last revision at which a service may have lost its last instance.
-    removed_at: u64,
+    /// When each service has lost its last instance.
+    removals: LastChanges,
+    /// By the IP addresses of instances.
+    pub(super) node_changes: LastChanges,
     changed_at: u64,
     copies: RedBlackTreeMapSync<String, Entry>,
     copies_bytes: usize,
@@ -112,7 +115,8 @@ impl Snapshot {
             revision,
             services: RedBlackTreeMapSync::new_sync(),
             by_ip: RedBlackTreeMapSync::new_sync(),
-            removed_at: revision,
+            removals: LastChanges::new(revision),
+            node_changes: LastChanges::new(revision),
             changed_at: revision,
             copies: RedBlackTreeMapSync::new_sync(),
             copies_bytes: 0,
@@ -162,7 +166,8 @@ impl Snapshot {
 
     /// A revision since which this service has not changed. The service need not exist.
     pub fn index_of(&self, name: &str) -> u64 {
-        self.service(name).map_or(self.removed_at, |service| service.index)
+        self.service(name)
+            .map_or_else(|| self.removals.of(&name.to_ascii_lowercase()), |service| service.index)
     }
 
     /// A revision since which no service has changed.
@@ -221,6 +226,7 @@ impl Snapshot {
             return;
         }
         (service.index, self.changed_at) = (self.revision, self.revision);
+        self.node_changes.note(&address.ip().to_string(), self.revision);
         if let Some(entry) = new.map(Arc::new) {
             let [own, total] = [service.size_bytes, self.size_bytes].map(|sum| sum + entry.stored.size_bytes);
             if total <= self.bytes_max || total + own <= self.bytes_max + self.bytes_max / 2 {
@@ -235,7 +241,7 @@ impl Snapshot {
         }
         if service.instances.is_empty() {
             self.services.remove_mut(name);
-            self.removed_at = self.revision;
+            self.removals.note(&name.to_ascii_lowercase(), self.revision);
         } else {
             self.services.insert_mut(name.to_owned(), service);
         }

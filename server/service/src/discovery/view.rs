@@ -1,7 +1,4 @@
-//! One state of the catalog, and its index.
-//!
-//! The two collections have separate revisions. Clients need one number that never goes backwards, so the *index* is their sum. Nodes can
-//! see the changes of the two in different orders, so equal indexes do not mean equal states: use [`View::has_seen`].
+//! One state of the catalog.
 
 use super::snapshot::{Entry, Service, Snapshot};
 use crate::follower::STALE_AFTER;
@@ -13,20 +10,11 @@ use std::sync::Arc;
 
 /// A revision of the collection `services`, and one of the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Revisions(u64, u64);
-
-impl Revisions {
-    /// Revisions start at 1, so with an unused registry this is the revision of `services`.
-    pub fn index(self) -> u64 {
-        self.0.saturating_add(self.1.saturating_sub(1))
-    }
-
-    /// Whether every state up to this one that has `index` includes the `changes`.
-    fn includes(self, index: u64, changes: Revisions) -> bool {
-        let Some(behind) = self.index().checked_sub(index).filter(|_| index > 0) else { return index > 0 };
-        let least = |revision: u64| revision.saturating_sub(behind).max(1);
-        least(self.0) >= changes.0 && least(self.1) >= changes.1
-    }
+pub struct Revisions {
+    /// That of `services`.
+    pub entries: u64,
+    /// That of the registry.
+    pub registry: u64,
 }
 
 /// The services as this node knows them.
@@ -54,30 +42,34 @@ impl View {
         name.map_or(self.snapshot.is_complete(), has_all) && self.registry.is_complete()
     }
 
-    fn revisions(&self) -> Revisions {
-        Revisions(self.snapshot.revision(), self.registry.revision())
-    }
-
-    /// It rises with every change, and is never 0.
-    pub fn index(&self) -> u64 {
-        self.revisions().index()
+    /// The revisions of this state.
+    pub fn revisions(&self) -> Revisions {
+        Revisions { entries: self.snapshot.revision(), registry: self.registry.revision() }
     }
 
     /// Revisions since which a service has not changed, or without a name, no service. They are later at a node that has loaded its copy later.
     pub fn changed_at(&self, name: Option<&str>) -> Revisions {
         let Some(name) = name else {
-            return Revisions(self.snapshot.changed_at(), self.registry.changed_at());
+            return Revisions { entries: self.snapshot.changed_at(), registry: self.registry.changed_at() };
         };
         let lowercase = name.to_ascii_lowercase();
-        Revisions(
-            self.snapshot.index_of(self.stored_name(name, &lowercase)),
-            self.registry.index_of(&lowercase),
-        )
+        Revisions {
+            entries: self.snapshot.index_of(self.stored_name(name, &lowercase)),
+            registry: self.registry.index_of(&lowercase),
+        }
     }
 
-    /// Whether a client that got `index` from any node has certainly seen the `changes`. This view must not be older than that response.
-    pub fn has_seen(&self, index: u64, changes: Revisions) -> bool {
-        self.revisions().includes(index, changes)
+    /// Likewise for a node, with its instances and checks.
+    pub fn node_changed_at(&self, node: &str) -> Revisions {
+        Revisions {
+            entries: self.snapshot.node_changes.of(node),
+            registry: self.registry.node_changes.of(node),
+        }
+    }
+
+    /// Likewise for all nodes and instances, without their checks.
+    pub fn listed_at(&self) -> Revisions {
+        Revisions { entries: self.snapshot.changed_at(), registry: self.registry.listed_at() }
     }
 
     /// The approximate size of a service's instances, or without a name, of all.
@@ -130,26 +122,5 @@ impl View {
     /// `kvnode register` writes lowercase names, but another writer may not.
     fn stored_name<'a>(&self, name: &'a str, lowercase: &'a str) -> &'a str {
         if self.snapshot.service(name).is_some() { name } else { lowercase }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_index_includes_a_change_exactly_if_every_state_with_that_index_does() {
-        let up_to =
-            |last: Revisions| (1..=last.0).flat_map(move |a| (1..=last.1).map(move |b| Revisions(a, b)));
-        for now in up_to(Revisions(5, 5)) {
-            for change in up_to(now) {
-                assert!(!now.includes(0, change));
-                for index in 1..=now.index() + 1 {
-                    let is_certain =
-                        up_to(now).filter(|s| s.index() == index).all(|s| s.0 >= change.0 && s.1 >= change.1);
-                    assert_eq!(now.includes(index, change), is_certain, "{now:?} {index} {change:?}");
-                }
-            }
-        }
     }
 }

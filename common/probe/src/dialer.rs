@@ -7,9 +7,9 @@
 //! 3. The node's certificate is never presented, because it would let the check act as a node.
 //! 4. The wait for other checks' name lookups does not count towards a check's timeout.
 
+use crate::check::{HealthCheck, Outcome};
 use core::time::Duration;
-use formats::discovery::records::ProbeDefinition;
-use probe::check::{HealthCheck, Outcome};
+use formats::discovery::records::{ProbeDefinition, Status};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,6 +21,8 @@ use tokio::time::Instant;
 
 /// A longer timeout of a check is cut to this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// The most requests of one run, as in Consul.
+const REQUESTS_MAX: usize = 10;
 /// How long the trusted CAs are used before their files are read again.
 const TRUST_AGE_MAX: Duration = Duration::from_secs(60);
 /// The metadata services of AWS over IPv6 and of Alibaba Cloud, which are not link-local.
@@ -28,7 +30,7 @@ const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)
 const METADATA_V4: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);
 
 /// The check that a definition describes, or why it cannot be run.
-pub(crate) fn validate(definition: &ProbeDefinition) -> Result<HealthCheck, String> {
+pub fn validate(definition: &ProbeDefinition) -> Result<HealthCheck, String> {
     let check = HealthCheck::parse(&definition.url)?;
     check.host().parse().map_or(Ok(()), refuse_link_local)?;
     check.with_request(&definition.method, &definition.headers, &definition.body)
@@ -59,7 +61,7 @@ fn is_loopback(ip: IpAddr) -> bool {
 }
 
 /// The machine whose loopback address a check names.
-pub(crate) fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
+pub fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
     let agent = definition.agent_address.filter(|ip| !ip.is_loopback())?;
     let check = HealthCheck::parse(&definition.url).ok()?;
     (check.host().eq_ignore_ascii_case("localhost") || check.host().parse().is_ok_and(is_loopback))
@@ -73,35 +75,50 @@ fn destination(resolved: IpAddr, agent: Option<IpAddr>, own: IpAddr) -> Result<I
         Some(agent) if agent == own || is_loopback(agent) && own.is_loopback() => resolved,
         Some(agent) if !is_loopback(agent) => agent,
         Some(_) | None => {
-            return Err("it names a loopback address, but the address of its agent is unknown".to_owned());
+            return Err(
+                "it names a loopback address, but is not known to have been registered from that machine"
+                    .to_owned(),
+            );
         }
     };
     refuse_link_local(ip).map(|()| ip)
 }
 
-pub(crate) struct Dialer {
+/// Runs registered checks.
+#[derive(Debug)]
+pub struct Dialer {
     own_ip: IpAddr,
     ca_file: Option<PathBuf>,
     trust: Mutex<Option<(Instant, Credentials)>>,
 }
 
 impl Dialer {
-    pub(crate) fn new(own_ip: IpAddr, ca_file: Option<PathBuf>) -> Dialer {
+    /// For the machine at `own_ip`. It trusts the system's CAs and those in `ca_file`.
+    pub fn new(own_ip: IpAddr, ca_file: Option<PathBuf>) -> Dialer {
         Dialer { own_ip, ca_file, trust: Mutex::default() }
     }
 
-    /// Runs a check once. If its host is a name, it first waits for one of the `lookups`.
-    pub(crate) async fn run(&self, definition: &ProbeDefinition, lookups: &Arc<Semaphore>) -> Outcome {
-        let check = match validate(definition) {
+    /// Runs a check once, and follows its redirects. If a host is a name, it first waits for one of the `lookups`.
+    pub async fn run(&self, definition: &ProbeDefinition, lookups: &Arc<Semaphore>) -> Outcome {
+        let mut check = match validate(definition) {
             Ok(check) => check,
             Err(cause) => return Outcome::no_response(&cause),
         };
-        let lookup = match check.host().parse::<IpAddr>() {
-            Ok(_) => None,
-            Err(_) => Arc::clone(lookups).acquire_owned().await.ok(),
-        };
-        let timeout = Duration::from_millis(definition.timeout_ms).min(TIMEOUT_MAX);
-        check.run(self.connect(&check, definition, lookup), timeout).await
+        let mut timeout = Duration::from_millis(definition.timeout_ms).min(TIMEOUT_MAX);
+        for _ in 0..REQUESTS_MAX {
+            let lookup = match check.host().parse::<IpAddr>() {
+                Ok(_) => None,
+                Err(_) => Arc::clone(lookups).acquire_owned().await.ok(),
+            };
+            let began = Instant::now();
+            let outcome = check.run(self.connect(&check, definition, lookup), timeout).await;
+            match outcome.redirect {
+                Some(next) if !definition.refuses_redirects => check = *next,
+                Some(_) | None => return outcome,
+            }
+            timeout = timeout.saturating_sub(began.elapsed());
+        }
+        Outcome::response(Status::Critical, &format!("it still redirects after {REQUESTS_MAX} requests"))
     }
 
     async fn connect(

@@ -1,0 +1,201 @@
+//! Runs the checks of an agent's host, each in a task of its own.
+//!
+//! Invariants:
+//! 1. A result is part of every heartbeat until a reply shows that the ring has it, so a lost heartbeat loses nothing.
+//! 2. Only a check that was registered from this host calls its loopback addresses.
+
+use crate::dialer::Dialer;
+use crate::streak::{OUTPUT_INTERVAL, Streak};
+use formats::discovery::host::{CheckResult, Heartbeat, HeartbeatReply, HostCheck, RESULTS_MAX};
+use formats::discovery::records::{ProbeDefinition, Status};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+const THIS_HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// The most concurrent runs of critical checks, and of the others. Targets that never answer then delay no healthy ones.
+const RUNS_MAX: usize = 256;
+/// The most concurrent name lookups. Each occupies a thread.
+const LOOKUPS_MAX: usize = 16;
+
+/// The checks of a host. Dropping it stops them.
+#[derive(Debug)]
+pub struct HostChecks {
+    shared: Arc<Shared>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    dialer: Dialer,
+    critical_runs: Semaphore,
+    other_runs: Semaphore,
+    lookups: Arc<Semaphore>,
+    due: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    version: u64,
+    /// It is separate from the version, which the reply to an earlier heartbeat may still set.
+    needs_refresh: bool,
+    running: BTreeMap<String, Running>,
+}
+
+#[derive(Debug)]
+struct Running {
+    /// As the ring has it.
+    check: HostCheck,
+    changed_at: Instant,
+    result: watch::Receiver<Option<(Status, String)>>,
+    task: JoinHandle<()>,
+}
+
+impl Running {
+    fn start(shared: &Arc<Shared>, check: HostCheck) -> Running {
+        let (sender, result) = watch::channel(None);
+        let agent_address = check.is_local.then_some(THIS_HOST);
+        let definition = ProbeDefinition { agent_address, ..check.definition.clone() };
+        let task = tokio::spawn(Arc::clone(shared).repeat(definition, check.status, sender));
+        Running { check, changed_at: Instant::now(), result, task }
+    }
+
+    fn continues_as(&self, new: &HostCheck) -> bool {
+        let old = &self.check;
+        old.create_revision == new.create_revision
+            && old.definition == new.definition
+            && old.is_local == new.is_local
+    }
+
+    fn unreported(&self) -> Option<CheckResult> {
+        let ((status, output), known) = (self.result.borrow().clone()?, &self.check);
+        // The ring may keep only the start of an output.
+        let has_new_cause = status != Status::Passing
+            && !output.starts_with(&known.output)
+            && self.changed_at.elapsed() >= OUTPUT_INTERVAL;
+        (status != known.status || known.output.is_empty() || has_new_cause).then(|| CheckResult {
+            id: known.id.clone(),
+            revision: known.revision,
+            status,
+            output,
+        })
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl HostChecks {
+    /// No checks yet. They will trust the system's CAs and those in `ca_file`.
+    pub fn new(ca_file: Option<PathBuf>) -> HostChecks {
+        let shared = Shared {
+            dialer: Dialer::new(THIS_HOST, ca_file),
+            critical_runs: Semaphore::new(RUNS_MAX),
+            other_runs: Semaphore::new(RUNS_MAX),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            due: Notify::new(),
+        };
+        HostChecks { shared: Arc::new(shared), state: Mutex::default() }
+    }
+
+    /// The next heartbeat to send.
+    pub fn heartbeat(&self, address: IpAddr, meta: BTreeMap<String, String>) -> Heartbeat {
+        let mut state = self.state.lock();
+        if core::mem::take(&mut state.needs_refresh) {
+            state.version = 0;
+        }
+        let results = state.running.values().filter_map(Running::unreported).take(RESULTS_MAX).collect();
+        Heartbeat { address, meta, version: state.version, results }
+    }
+
+    /// Starts and stops checks, so that they match the reply to the last heartbeat.
+    pub fn accept(&self, reply: HeartbeatReply) {
+        let Some(checks) = reply.checks else { return };
+        let mut state = self.state.lock();
+        let mut before = core::mem::take(&mut state.running);
+        for check in checks {
+            let running = match before.remove(&check.id).filter(|old| old.continues_as(&check)) {
+                Some(old) if old.check.revision == check.revision => old,
+                Some(mut old) => {
+                    (old.check, old.changed_at) = (check, Instant::now());
+                    old
+                }
+                None => Running::start(&self.shared, check),
+            };
+            state.running.insert(running.check.id.clone(), running);
+        }
+        state.version = reply.version;
+        if state.running.values().any(|running| running.unreported().is_some()) {
+            self.shared.due.notify_one();
+        }
+    }
+
+    /// Makes a heartbeat due that fetches the latest checks.
+    pub fn refresh(&self) {
+        self.state.lock().needs_refresh = true;
+        self.shared.due.notify_one();
+    }
+
+    /// Returns when a heartbeat should be sent before its time. Cancel safe.
+    pub async fn due(&self) {
+        self.shared.due.notified().await;
+    }
+}
+
+impl Shared {
+    async fn repeat(
+        self: Arc<Self>,
+        definition: ProbeDefinition,
+        mut status: Status,
+        result: watch::Sender<Option<(Status, String)>>,
+    ) {
+        let (mut streak, mut ticks) = (Streak::default(), interval(definition.interval()));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let runs = if status == Status::Critical { &self.critical_runs } else { &self.other_runs };
+            let _permit = runs.acquire().await;
+            // Boxed, because a waiting task is then small.
+            let outcome = Box::pin(self.dialer.run(&definition, &self.lookups)).await;
+            if let Some(new) =
+                streak.record(outcome.status, status, definition.thresholds.unwrap_or_default())
+            {
+                status = new;
+                if result.send_replace(Some((new, outcome.output))).is_none_or(|(old, _)| old != new) {
+                    self.due.notify_one();
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_result_is_sent_until_the_ring_has_it_and_only_a_local_check_calls_loopback() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("tcp://{}", listener.local_addr().unwrap());
+        let definition = ProbeDefinition { url, timeout_ms: 30_000, ..ProbeDefinition::default() };
+        let checks = HostChecks::new(None);
+        let results = || checks.heartbeat(THIS_HOST, BTreeMap::new()).results;
+        for (is_local, status) in [(true, Status::Passing), (false, Status::Critical)] {
+            let check = HostCheck { definition: definition.clone(), is_local, ..HostCheck::default() };
+            checks.accept(HeartbeatReply { version: 1, checks: Some(vec![check.clone()]) });
+            checks.due().await;
+            assert_eq!(results()[0].status, status);
+            let written = HostCheck { revision: 2, status, output: results().remove(0).output, ..check };
+            checks.accept(HeartbeatReply { version: 2, checks: Some(vec![written]) });
+            assert_eq!(results(), []);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The health of hosts, and sessions that end with a check. The tests send the heartbeats of the agent.
+
+use super::registration::{put, read, wait_states, write};
+use crate::common::launch::{self, Requests, wait};
+use harness::http::Response;
+use harness::process::Node;
+use serde_json::{Value as Json, json};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+fn from_host(node: &Node, route: &str, body: Json) -> Response {
+    put(node, route, &[("x-kvnode-agent", "host")], &body)
+}
+
+fn accepted(response: Response) -> Json {
+    assert_eq!(response.status, 200, "{}", response.body);
+    serde_json::from_str(&response.body).unwrap_or_default()
+}
+
+fn heartbeat(node: &Node, mut body: Json) -> Response {
+    body["address"] = json!("10.2.1.7");
+    from_host(node, "kvnode/heartbeat", body)
+}
+
+fn session(node: &Node, body: Json) -> String {
+    accepted(from_host(node, "session/create", body))["ID"].as_str().unwrap().to_owned()
+}
+
+fn has_ended(node: &Node, session: &str) -> bool {
+    read(node, &format!("session/info/{session}")) == json!([])
+}
+
+#[test]
+fn an_agent_gets_the_checks_of_its_host_and_decides_their_states() {
+    let node = launch::node_with(&["--trusted-proxies", "127.0.0.0/8"]);
+    accepted(heartbeat(&node, json!({})));
+    assert_eq!(from_host(&node, "kvnode/heartbeat", json!({ "address": "10.2.1.8" })).status, 409);
+    let service = |name| json!({ "Name": name, "Check": { "TCP": node.endpoint(), "Interval": "1s" } });
+    accepted(from_host(&node, "agent/service/register", service("near")));
+    let elsewhere = [("x-kvnode-agent", "host"), ("x-forwarded-for", "127.0.0.9")];
+    accepted(put(&node, "agent/service/register", &elsewhere, &service("remote")));
+
+    let checks = &accepted(heartbeat(&node, json!({})))["checks"];
+    assert_eq!([&checks[0]["is_local"], &checks[1]["is_local"]], [true, false]);
+    let report = |status| {
+        let revision = &checks[0]["revision"];
+        let result = json!({ "id": "service:near", "revision": revision, "status": status, "output": "x" });
+        accepted(heartbeat(&node, json!({ "results": [result] })))
+    };
+    let reply = report("warning");
+    assert_eq!(report("critical"), reply, "a late result is ignored");
+    wait_states(&node, "near", &["warning"]);
+    wait("it has the host's address", || node.run_cli(&["services"]).1.contains("near 10.2.1.7:0"));
+    let idle = accepted(heartbeat(&node, json!({ "version": reply["version"] })));
+    assert_eq!(idle["checks"], Json::Null, "the node has run no check");
+
+    accepted(from_host(&node, "agent/force-leave/host", Json::Null));
+    assert_eq!(from_host(&node, "agent/check/fail/serfHealth", Json::Null).status, 500);
+    assert_eq!(read(&node, "health/node/host?filter=CheckID==serfHealth")[0]["Status"], "passing");
+}
+
+#[test]
+fn a_session_ends_when_its_check_is_critical_for_a_moment_or_is_removed() {
+    let node = launch::node();
+    let call = |route| accepted(from_host(&node, &format!("agent/{route}"), Json::Null));
+    accepted(from_host(&node, "agent/service/register", json!({ "Name": "db", "Check": { "TTL": "1h" } })));
+    for check in ["service:db", "unknown"] {
+        assert_eq!(from_host(&node, "session/create", json!({ "Checks": [check] })).status, 500);
+    }
+    call("check/pass/service:db");
+    let (plain, first) = (session(&node, json!({})), session(&node, json!({ "Checks": ["service:db"] })));
+    call("check/fail/service:db");
+    call("check/pass/service:db");
+    let second = session(&node, json!({ "ServiceChecks": [{ "ID": "service:db" }] }));
+    call("check/warn/service:db");
+    wait("the first has ended", || has_ended(&node, &first));
+    assert!(!has_ended(&node, &second));
+    call("service/deregister/db");
+    wait("the second has ended", || has_ended(&node, &second));
+    assert!(!has_ended(&node, &plain));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_host_outlives_the_loss_of_the_quorum_and_of_a_node_but_not_its_own_silence() {
+    let [first, second, node] = launch::ring();
+    let beat = || wait("the heartbeat arrives", || heartbeat(&node, json!({})).status == 200);
+    let is_published = || node.run_cli(&["services"]).1.contains("web 10.2.1.7:80");
+    beat();
+    accepted(from_host(&node, "agent/service/register", json!({ "Name": "web", "Port": 80 })));
+    let (tied, untied) = (session(&node, json!({})), session(&node, json!({ "Checks": [] })));
+    let before = read(&node, "health/node/host");
+    // The leader is among those that stop in some rounds, and runs on in another.
+    for stopped in [[&first, &second], [&first, &node], [&second, &node]] {
+        stopped.iter().for_each(|node| node.signal("STOP").unwrap());
+        sleep(Duration::from_secs(12));
+        stopped.iter().for_each(|node| node.signal("CONT").unwrap());
+        sleep(Duration::from_secs(2));
+        beat();
+    }
+    first.kill().unwrap();
+    beat();
+    let began = Instant::now();
+    assert_eq!(read(&node, "health/node/host"), before);
+    assert!(is_published() && !has_ended(&node, &tied));
+
+    wait("the host is dead", || has_ended(&node, &tied) && !is_published());
+    assert!((9..15).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    assert_eq!(read(&node, "health/service/web?passing"), json!([]));
+    assert_eq!(from_host(&node, "session/create", json!({})).status, 500);
+    assert!(!has_ended(&node, &untied));
+    beat();
+    wait("its instance is back", is_published);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_dead_host_is_removed_on_request_or_after_its_time() {
+    let node = launch::node();
+    let edit = |args: &[&str]| node.run_cli(&[args, &["--collection", "kvnode/registry"]].concat());
+    for is_requested in [true, false] {
+        accepted(heartbeat(&node, json!({})));
+        accepted(from_host(&node, "agent/service/register", json!({ "Name": "web" })));
+        edit(&["del", "catalog/heartbeat/host/serfHealth"]);
+        assert_eq!(read(&node, "catalog/nodes")[0]["Node"], "host");
+        assert_eq!(read(&node, "agent/members?filter=Name==host")[0]["Status"], 4);
+        if is_requested {
+            write(&node, "agent/force-leave/host", Json::Null);
+        } else {
+            let key = "catalog/check/host/serfHealth";
+            edit(&["put", key, &edit(&["get", key]).1.replace("259200", "1")]);
+        }
+        wait("it is removed", || read(&node, "catalog/nodes") == json!([]));
+    }
+}

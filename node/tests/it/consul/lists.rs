@@ -1,0 +1,67 @@
+//! What the lists of catalog and health select, and when their indexes move.
+
+use super::registration::{put, read, write};
+use super::{edit, get, index};
+use crate::common::launch::{self, Requests};
+use serde_json::{Value as Json, json};
+use std::time::{Duration, Instant};
+
+#[test]
+fn an_index_moves_only_with_its_own_result() {
+    let node = launch::node();
+    let register = |name: &str, port: u16| {
+        let service = json!({ "Name": name, "Port": port, "Check": { "TTL": "1h", "Status": "passing" } });
+        assert_eq!(put(&node, "agent/service/register", &[("x-kvnode-agent", name)], &service).status, 200);
+        write(&node, &format!("kv/{name}/{port}"), json!(port));
+    };
+    let paths = ["kv/app/?recurse", "kv/app/?keys&separator=/", "health/service/app?", "health/node/app?"];
+    let indexes = || paths.map(|path| index(&get(&node, &format!("/v1/{path}"))));
+    register("app", 1);
+    let first = indexes();
+
+    register("other", 1);
+    edit(&node, &["put", "db/10.2.1.8:5432", ""]);
+    edit(&node, &["del", "db/10.2.1.8:5432"]);
+    put(&node, "agent/check/pass/service:app?note=new", &[("x-kvnode-agent", "app")], &Json::Null);
+    assert_eq!(read(&node, "health/checks/app")[0]["Output"], "new");
+    assert_eq!(indexes(), first);
+    for (path, first) in paths.iter().zip(first) {
+        let began = Instant::now();
+        assert_eq!(index(&get(&node, &format!("/v1/{path}&index={first}&wait=150ms"))), first, "{path}");
+        assert!(began.elapsed() >= Duration::from_millis(150), "{path}");
+    }
+
+    register("app", 2);
+    let second = indexes();
+    node.http("DELETE", "/v1/kv/app/2", &[], "");
+    write(&node, "catalog/deregister", json!({ "Node": "app" }));
+    let third = indexes();
+    assert!((0..paths.len()).all(|i| first[i] < second[i] && second[i] < third[i]), "{second:?} {third:?}");
+}
+
+#[test]
+fn a_filter_selects_by_known_fields_and_each_machine_has_its_own_id() {
+    let node = launch::node();
+    for (host, port, status) in [("a", 80, "passing"), ("b", 81, "critical")] {
+        let (check, meta) = (json!({ "TTL": "1h", "Status": status }), json!({ "v": format!("1.{port}") }));
+        let service = json!({ "Name": "web", "Port": port, "Tags": [host], "Meta": meta, "Check": check });
+        put(&node, "agent/service/register", &[("x-kvnode-agent", host)], &service);
+    }
+    for (query, hosts) in [
+        ("filter=b+in+Service.Tags", "b"),
+        ("filter=Service.Port==%2280%22", "a"),
+        ("filter=Service.Meta.v==1.80", "a"),
+        ("filter=Checks.Status!=passing", "b"),
+        ("filter=Service.Kind==%22%22+and+Service.Connect.Native!=true", "ab"),
+        ("near=b", "ba"),
+    ] {
+        let entries = read(&node, &format!("health/service/web?{query}"));
+        let names = entries.as_array().unwrap().iter().map(|entry| entry["Node"]["Node"].as_str().unwrap());
+        assert_eq!(names.collect::<String>(), hosts, "{query}");
+    }
+    assert_eq!(read(&node, "catalog/services?filter=ServicePort==81"), json!({ "web": ["b"] }));
+    let unknown = get(&node, "/v1/health/service/web?filter=Port==80");
+    assert!(unknown.status == 400 && unknown.body.contains("there is no field Port"), "{unknown:?}");
+    let nodes = read(&node, "catalog/nodes");
+    assert_ne!(nodes[0]["ID"], nodes[1]["ID"]);
+}

@@ -1,0 +1,58 @@
+//! The records of a host with an agent: its node, and a TTL check of that node which only the agent's heartbeat passes.
+
+use crate::registrar::plan::Plan;
+use crate::response::Error;
+use auth::{Caller, Permission};
+use errors::{Diagnostic, abbreviate};
+use formats::discovery::host::{HOST_CHECK, HOST_TTL_S};
+use formats::discovery::records::{CheckRecord, Id, Kind, NodeRecord, Status};
+use http::StatusCode;
+use service::discovery::access::authorize_write;
+
+/// A dead host is removed after this time, as in Consul.
+const REMOVE_AFTER_S: u64 = 72 * 3600;
+
+/// An agent decides the health of any service on its host, and reads the definitions of their checks.
+pub(crate) fn authorize(caller: &Caller) -> Result<(), Diagnostic> {
+    authorize_write(caller, None)?;
+    caller.authorize(Permission::Checks)
+}
+
+pub(super) fn keep_alive(plan: &mut Plan<'_>, node: &str, new: &NodeRecord) -> Result<(), Error> {
+    let (id, check) = (Id::new(node, ""), Id::new(node, HOST_CHECK));
+    let old = plan.registry.nodes.get(&id).map(|stored| &stored.record);
+    let is_alive = plan.registry.host_health(node).is_some_and(|health| !health.is_expired);
+    if let Some(other) = old.filter(|old| is_alive && old.address != new.address) {
+        let report = Diagnostic::new(
+            errors::KEY_EXISTS,
+            format!("another host has the name \"{}\"; nothing was applied", abbreviate(node)),
+            format!("its agent has sent a heartbeat for {} within the last {HOST_TTL_S} s", other.address),
+            "give each agent a name of its own; if this host's address has changed, wait",
+        );
+        return Err(Error::from(report).with_status(StatusCode::CONFLICT));
+    }
+    plan.replace(Kind::Node, &id, old, new);
+    plan.delete(Kind::Probe, &check);
+    let health = CheckRecord {
+        name: "Serf Health Status".to_owned(),
+        status: Status::Passing,
+        output: "Agent alive and reachable".to_owned(),
+        ttl_s: Some(HOST_TTL_S),
+        deregister_after_s: Some(REMOVE_AFTER_S),
+        ..CheckRecord::default()
+    };
+    plan.write_check(&check, health);
+    Ok(())
+}
+
+/// A live host stays, as in Consul. Its agent could not register its instances again.
+pub(super) fn remove_if_dead(plan: &mut Plan<'_>, node: &str) -> Result<(), Error> {
+    let unknown = || {
+        let text = format!("agent: No node found with name '{}'", abbreviate(node));
+        Error::invalid_setting(text, "no host with an agent has this name".to_owned())
+    };
+    if plan.registry.host_health(node).ok_or_else(unknown)?.is_expired {
+        plan.remove_host(node);
+    }
+    Ok(())
+}
