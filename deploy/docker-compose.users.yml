@@ -1,9 +1,8 @@
-# What docker-compose.yml needs besides for users; README.md beside this file has the commands.
+# What docker-compose.yml needs besides for a users file; README.md beside this file has the commands.
 x-node: &node
   environment:
-    KVNODE_ROOT_TOKEN_FILE: ${ROOT_TOKEN_FILE-/users/root.token}
-    KVNODE_USERS: ${USERS_FILE-}
-  # The directory, because a mount of a file that is replaced would keep showing the old one.
+    KVNODE_USERS: /users/users.toml
+  # The directory, because `kvnode user` replaces the file: a mount of the file would keep showing the old one.
   volumes:
     - ./users:/users:ro
 

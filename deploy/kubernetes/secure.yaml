@@ -1,4 +1,4 @@
-# A patch for kvnode.yaml that turns on TLS and users. README.md has the commands that create the secret `kvnode`.
+# A patch for kvnode.yaml that turns on TLS and a users file. README.md describes the secret `kvnode`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,12 +16,11 @@ spec:
             - { name: KVNODE_CA_FILE, value: /secrets/ca.pem }
             - { name: KVNODE_CERT_FILE, value: /secrets/node.pem }
             - { name: KVNODE_KEY_FILE, value: /secrets/node-key.pem }
-            # For a users file instead: KVNODE_USERS.
-            - { name: KVNODE_ROOT_TOKEN_FILE, value: /secrets/root.token }
+            - { name: KVNODE_USERS, value: /secrets/users.toml }
             # `mutual` also requires client certificates.
             - { name: KVNODE_TLS, value: required }
-            # For `kubectl exec`: commands run as root.
-            - { name: KVNODE_TOKEN_FILE, value: /secrets/root.token }
+            # For `kubectl exec`: `leave`, `remove` and `upgrade finish` need the permission --administer.
+            - { name: KVNODE_TOKEN_FILE, value: /secrets/token }
           # The whole secret, without subPath, so that the node sees updates.
           volumeMounts:
             - { name: secrets, mountPath: /secrets, readOnly: true }

@@ -144,13 +144,15 @@ pub(crate) fn without_ipv6() -> Res<()> {
 /// The files of `deploy/` for a ring with TLS and users, by the commands of the page beside them. The data
 /// outlasts `down`, and the loss of the first node's volume.
 pub(crate) fn composed_with_tls() -> Res<()> {
-    const FILES: [&str; 3] = ["docker-compose.yml", "docker-compose.tls.yml", "docker-compose.users.yml"];
+    const FILES: [&str; 3] =
+        ["docker-compose.yml", "docker-compose.tls.yml", "docker-compose.root-token.yml"];
+    const USERS_FILE: &str = "docker-compose.users.yml";
     const USER: u32 = 65532;
     let folder = scratch("compose")?.join("deploy");
     let certs = folder.join("certs");
     let fail = |e: std::io::Error| format!("{}: {e}", folder.display());
     std::fs::create_dir_all(&certs).map_err(fail)?;
-    for file in FILES {
+    for file in FILES.into_iter().chain([USERS_FILE]) {
         std::fs::copy(workspace().join("deploy").join(file), folder.join(file)).map_err(fail)?;
     }
     let dir = certs.to_string_lossy();
@@ -160,7 +162,7 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     }
     std::os::unix::fs::chown(certs.join("node-key.pem"), Some(USER), Some(USER)).map_err(fail)?;
     let token_file = scratch("compose/deploy/users")?.join("root.token");
-    let token = crate::users_file::root_token(&token_file)?;
+    let token = crate::users_file::create_login(&token_file)?;
     std::os::unix::fs::chown(&token_file, Some(USER), Some(USER)).map_err(fail)?;
 
     let image = Image::build()?;
@@ -187,5 +189,15 @@ pub(crate) fn composed_with_tls() -> Res<()> {
     until("the containers see the changed root token", SETTLES_WITHIN, || {
         let out = nodes[1].run(&["get", "greeting"])?;
         ensure(out.code == Some(7), || format!("{out:?}"))
-    })
+    })?;
+
+    drop(ring);
+    std::fs::remove_file(&token_file).map_err(fail)?;
+    let users = token_file.with_file_name("users.toml");
+    let token = crate::users_file::create_login(&users)?;
+    std::os::unix::fs::chown(&users, Some(USER), Some(USER)).map_err(fail)?;
+    let _ring = Composed::start(&image, &folder, &[FILES[0], USERS_FILE])?;
+    Target::with(COMPOSED[0], &["--token", &token]).wait_fully_replicated()?;
+    let out = Target::at(COMPOSED[0]).run(&["get", "greeting"])?;
+    ensure(out.code == Some(7), || format!("with a users file, and no token: {out:?}"))
 }

@@ -3,7 +3,7 @@
 pub(crate) mod update;
 
 use crate::deployment::Target;
-use crate::users_file::root_token;
+use crate::users_file::create_login;
 use harness::address::loopback;
 use harness::poll::{ensure, until};
 use harness::process::{CLIENT_PORT, Node, READY_WITHIN};
@@ -74,20 +74,26 @@ pub(crate) fn manifest() -> Res<()> {
 }
 
 /// Makes the files of the secret as the README does. The certificate names the service, and no pod's address.
-fn make_secret() -> Res<String> {
-    let directory = binary::scratch("kubernetes-secret")?;
+fn make_secret(login_file: &str, token_file: &str) -> Res<String> {
+    let directory = binary::empty_scratch("kubernetes-secret")?;
     let dir = directory.to_string_lossy().into_owned();
     cli::json(&["certs", "authority", "--dir", &dir, "--force"])?;
     cli::json(&["certs", "node", "kvnode", "--dir", &dir, "--force"])?;
-    root_token(&directory.join("root.token"))?;
+    let token = create_login(&directory.join(login_file))?;
+    std::fs::write(directory.join(token_file), token).map_err(|e| format!("{dir}: {e}"))?;
     Ok(dir)
 }
 
 /// The probes and `leave` run with nothing but the pod's environment, against mutual TLS and users.
 pub(crate) fn secured() -> Res<()> {
-    let (spec, secret) = (pod()?, make_secret()?);
-    let variables = spec["secure_variables"].as_object().ok_or("the patch has no variables")?;
-    let mounted = |value: &Value| value.as_str().unwrap_or_default().replace("/secrets", &secret);
+    let spec = pod()?;
+    secured_by(&spec, "root_token_variables", &make_secret("root.token", "root.token")?)?;
+    secured_by(&spec, "secure_variables", &make_secret("users.toml", "token")?)
+}
+
+fn secured_by(spec: &Value, patch: &str, secret: &str) -> Res<()> {
+    let variables = spec[patch].as_object().ok_or("the patch has no variables")?;
+    let mounted = |value: &Value| value.as_str().unwrap_or_default().replace("/secrets", secret);
     let variables: Vec<(&str, String)> =
         variables.iter().map(|(name, v)| (name.as_str(), mounted(v))).collect();
     let addresses = [2, 3].map(|last| loopback(last).to_string());
@@ -114,9 +120,9 @@ pub(crate) fn secured() -> Res<()> {
     })?;
     succeeds(&liveness, &goes)?;
     // The probe no longer trusts the node. A restart would not help.
-    cli::json(&["certs", "authority", "--dir", &secret, "--force"])?;
+    cli::json(&["certs", "authority", "--dir", secret, "--force"])?;
     succeeds(&liveness, &goes)?;
-    cli::json(&["certs", "node", "kvnode", "--dir", &secret, "--force"])?;
+    cli::json(&["certs", "node", "kvnode", "--dir", secret, "--force"])?;
     second.signal("STOP")?;
     let probe = [&liveness[..], &["--timeout", "500ms"]].concat();
     ensure(succeeds(&probe, &goes).is_err(), || "a node that hangs passes the liveness probe".to_owned())

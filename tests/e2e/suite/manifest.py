@@ -50,10 +50,15 @@ assert container["resources"]["requests"]["memory"] == container["resources"]["l
 with open(os.path.join(os.path.dirname(path), "secure.yaml"), encoding="utf-8") as file:
     (secured,) = yaml.safe_load(file)["spec"]["template"]["spec"]["containers"]
 assert secured["name"] == container["name"]
+with open(os.path.dirname(path) + "-root-token/root-token.yaml", encoding="utf-8") as file:
+    (rooted,) = yaml.safe_load(file)["spec"]["template"]["spec"]["containers"]
+assert rooted["name"] == container["name"]
+merged = {variable["name"]: variable for variable in secured["env"] + rooted["env"]}
 
 print(json.dumps({
     "variables": variables,
     "probes": [container[probe]["httpGet"]["path"] for probe in ("readinessProbe", "livenessProbe")],
     "secure_variables": {variable["name"]: variable["value"] for variable in secured["env"]},
+    "root_token_variables": {name: v["value"] for name, v in merged.items() if v.get("$patch") != "delete"},
     "secure_probes": [secured[probe]["exec"]["command"] for probe in ("readinessProbe", "livenessProbe")],
 }))

@@ -319,13 +319,18 @@ pub(crate) fn as_stack() -> Res<()> {
 
 /// Both ways with TLS and users, on one machine: the container becomes healthy and serves only known users.
 pub(crate) fn secured() -> Res<()> {
-    let site = Site::of(&[11], &docker::arguments_to_build("kvnode")?)?;
+    secured_by(11, "root.token", "stack.root-token.yml")?;
+    secured_by(12, "users.toml", "stack.secure.yml")
+}
+
+fn secured_by(number: u8, login_file: &str, stack: &str) -> Res<()> {
+    let site = Site::of(&[number], &docker::arguments_to_build("kvnode")?)?;
     let (machine, secrets) = (&site.machines[0], site.folder.join("secrets"));
     let dir = secrets.to_string_lossy();
     cli::json(&["certs", "authority", "--dir", &dir])?;
     cli::json(&["certs", "node", &machine.address(), "--dir", &dir])?;
-    let token = crate::users_file::root_token(&secrets.join("root.token"))?;
-    machine.run(&["chown", "65532", &format!("{dir}/node-key.pem"), &format!("{dir}/root.token")])?;
+    let token = crate::users_file::create_login(&secrets.join(login_file))?;
+    machine.run(&["chown", "65532", &format!("{dir}/node-key.pem"), &format!("{dir}/{login_file}")])?;
     let (variable, ca) = (format!("SECRETS={dir}"), format!("{dir}/ca.pem"));
     let serves = || {
         until("a healthy container serves its user", SETTLES_WITHIN, || {
@@ -341,6 +346,6 @@ pub(crate) fn secured() -> Res<()> {
     site.host_with(machine, &[&variable], &[])?;
     serves()?;
     machine.run(&["docker", "rm", "--force", "kvnode"])?;
-    site.deploy(&[&file("stack.yml"), &file("stack.secure.yml")], &[&variable])?;
+    site.deploy(&[&file("stack.yml"), &file(stack)], &[&variable])?;
     serves()
 }

@@ -9,11 +9,15 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-/// Writes a new root token to a file, and returns it.
-pub(crate) fn root_token(file: &Path) -> Res<String> {
+/// Creates a `root.token` or a `users.toml`, and returns a token that has every permission.
+pub(crate) fn create_login(file: &Path) -> Res<String> {
+    let write = |text| std::fs::write(file, text).map_err(|e| format!("{}: {e}", file.display()));
+    if file.ends_with("users.toml") {
+        write("")?;
+        return user(file, &["add", "admin", "--write", "", "--administer"]);
+    }
     let token = "the-root-token-of-the-tests";
-    std::fs::write(file, token).map_err(|e| format!("{}: {e}", file.display()))?;
-    Ok(token.to_owned())
+    write(token).map(|()| token.to_owned())
 }
 
 /// Runs `kvnode user` and returns what it prints.

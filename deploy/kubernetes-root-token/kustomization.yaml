@@ -1,0 +1,6 @@
+# The ring of ../kubernetes with TLS and a root token: kubectl apply -k deploy/kubernetes-root-token
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources: [../kubernetes]
+patches:
+  - path: root-token.yaml
