@@ -55,6 +55,17 @@ impl ClaimHistory {
         }
     }
 
+    /// The members in a partition's last claim, if one of them is down. The target placement leaves that one out at once, even
+    /// if the partition has no quorum to replace it.
+    pub(super) fn members_in_outage(&self, ctx: &Context, id: PartitionId) -> Option<Vec<NodeRef>> {
+        let claimed = self.last.get(id.index()).filter(|_| self.ring == ctx.ring)?.0.as_ref()?;
+        if claimed.iter().all(|id| ctx.is_live(*id)) {
+            return None;
+        }
+        let node = |id: &NodeId| ctx.members.get(*id).map(|m| m.info.node);
+        Some(claimed.iter().filter_map(node).collect()).filter(|known: &Vec<_>| !known.is_empty())
+    }
+
     /// Whether this node has joined so recently that reports of a failure may not have reached it.
     pub(super) fn is_recent(&self, ctx: &Context) -> bool {
         self.ring != ctx.ring || ctx.running_time.since(self.joined_at) < failover_time(ctx)

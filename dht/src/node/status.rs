@@ -252,7 +252,7 @@ impl DhtNode {
         let targets = self.ctx.table_placement(id);
         let members = match self.replicas.get(id) {
             Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
-            None => targets.clone(),
+            None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),
         };
         let is_member = |n: &NodeRef| members.contains(n);
         let mut others = members.iter().filter(|n| !targets.contains(n));
