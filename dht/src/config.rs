@@ -156,7 +156,7 @@ impl Config {
         bytes >= self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
     }
 
-    /// The work that finds do in one loop iteration. It takes about as long as a request does, so it delays others little.
+    /// The most work that finds do in one loop iteration.
     pub(crate) fn find_slice_bytes(&self) -> usize {
         (self.slice_work_bytes / 8).max(1)
     }

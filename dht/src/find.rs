@@ -1,6 +1,7 @@
 //! The time slices in which a node runs finds and builds indexes.
 //!
-//! One slice runs in each loop iteration, so other requests wait for one at most. Finds take turns, and share the slices with indexes.
+//! At most one slice runs in each loop iteration. Finds take turns, and share the slices with indexes. While the node has other
+//! operations, slices are short and have pauses between them, because each message of an operation can wait for one.
 //!
 //! Invariants:
 //! 1. An index gives way to data: it is dropped before a write is refused, and built again when there is room.
@@ -23,6 +24,12 @@ const COMPILE_WORK_BYTES: usize = 16;
 /// An index that was dropped stays so for this long, at least.
 const DROPPED_FOR: Duration = Duration::from_secs(10);
 
+/// Slices stay short for this long after another operation.
+const SHARED_FOR: Duration = Duration::from_millis(20);
+/// The time from one short slice to the next, and how many of them make a whole one.
+const SHORT_SLICE_INTERVAL: Duration = Duration::from_micros(250);
+const SHORT_SLICES: usize = 10;
+
 /// An index that did not fit.
 #[derive(Debug)]
 struct DroppedIndex {
@@ -42,9 +49,36 @@ pub(crate) struct Finds {
     building: Vec<PartitionId>,
     /// Whether the next slice is for indexes, if finds are waiting too.
     builds_next: bool,
+    last_slice_at: Time,
+    last_operation_at: Time,
 }
 
 impl Finds {
+    /// Notes that this node takes part in an operation that is no find.
+    #[inline]
+    pub(crate) fn on_other_operation(&mut self, now: Time) {
+        self.last_operation_at = now;
+    }
+
+    fn is_shared(&self, now: Time) -> bool {
+        now < self.last_operation_at + SHARED_FOR
+    }
+
+    fn next_slice_at(&self, ctx: &Context) -> Option<Time> {
+        (!ctx.find_turns.is_empty() || !self.building.is_empty()).then(|| match self.is_shared(ctx.now) {
+            true => ctx.now.max(self.last_slice_at + SHORT_SLICE_INTERVAL),
+            false => ctx.now,
+        })
+    }
+
+    /// A late slice makes up for half of those that were missed, so finds keep a share of a busy node.
+    fn slice_bytes(&self, ctx: &Context) -> usize {
+        let intervals = ctx.now.since(self.last_slice_at).as_micros() / SHORT_SLICE_INTERVAL.as_micros();
+        let parts =
+            usize::try_from(intervals / 2).ok().filter(|_| self.is_shared(ctx.now)).unwrap_or(SHORT_SLICES);
+        ctx.config.find_slice_bytes().div_ceil(SHORT_SLICES) * parts.clamp(1, SHORT_SLICES)
+    }
+
     /// Whether there is an index that this node has no room for.
     pub(crate) fn has_dropped_index(&self) -> bool {
         !self.dropped.is_empty()
@@ -92,15 +126,18 @@ impl Finds {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        (!ctx.find_turns.is_empty() || !self.building.is_empty() || is_short_of_memory(ctx, replicas))
-            .then_some(ctx.now)
+        if is_short_of_memory(ctx, replicas) { Some(ctx.now) } else { self.next_slice_at(ctx) }
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if is_short_of_memory(ctx, replicas) {
             self.drop_largest_index(ctx, replicas);
         }
-        let mut work_left = ctx.config.find_slice_bytes();
+        if self.next_slice_at(ctx) != Some(ctx.now) {
+            return;
+        }
+        let mut work_left = self.slice_bytes(ctx);
+        self.last_slice_at = ctx.now;
         self.builds_next = !self.builds_next;
         while (self.builds_next || ctx.find_turns.is_empty())
             && work_left > 0

@@ -619,6 +619,9 @@ impl DhtNode {
         match failure {
             Some(f) => ctx.reply(id, Reply::Failed(f)),
             None => {
+                if !matches!(operation, GatewayOp::Find(_)) {
+                    self.finds.on_other_operation(ctx.now);
+                }
                 self.gateway.begin(ctx, Waiter::Client(id), partition, operation);
             }
         }

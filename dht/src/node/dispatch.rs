@@ -18,7 +18,7 @@ use crate::stale::{self, Components, freshness};
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::greeting::Greeting;
-use messages::message::{AttemptResult, JoinGrant, Message, Rejection};
+use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use ring::members::{Member, MemberEvent, MembersOutput};
 use ring::{Load, NodeId, NodeRef, Profile};
 use store::CommandResult;
@@ -88,6 +88,7 @@ impl DhtNode {
             }
             Message::Log { partition, message } => {
                 if ctx.phase != Phase::Left {
+                    self.finds.on_other_operation(ctx.now);
                     self.replicas.on_log(ctx, from, partition, message);
                 }
             }
@@ -99,6 +100,9 @@ impl DhtNode {
                 self.replicas.on_leadership_check_reply(ctx, from.id, check_id, promise_count)
             }
             Message::Attempt { partition, operation, attempt, waits_for_locks, promise_count, op } => {
+                if !matches!(op, PartitionOp::Find(_)) {
+                    self.finds.on_other_operation(ctx.now);
+                }
                 let is_traced = ctx.trace.is_some();
                 let caller =
                     Caller { node: from, operation, attempt, waits_for_locks, promise_count, is_traced };

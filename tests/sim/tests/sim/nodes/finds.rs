@@ -171,3 +171,28 @@ proptest! {
         prop_assert!(indexed > 10, "{indexed}");
     }
 }
+
+#[test]
+fn a_scan_pauses_only_beside_other_operations() {
+    let mut h =
+        Hosts::with(1, Config { partitions: PARTITIONS, slice_work_bytes: 8 << 10, ..Config::default() })
+            .formed(1);
+    (0..100).for_each(|number| h.write(1, &format!("d/{number}")));
+    let scan = |h: &mut Hosts| {
+        let query = FindQuery {
+            scope: FindScope::Plain(PartitionId(0)),
+            span: KeyRange::prefix(b"d/"),
+            filter: Some(FilterSource::new("a == 1").into()),
+            include_values: true,
+            budget: PageBudget { keys_max: 2, bytes_max: 1 << 20 },
+        };
+        let id = h.submit(1, Request::Find(Box::new(query)));
+        h.advance_ms(2);
+        let is_done = h.take(id).is_some();
+        h.advance_ms(100);
+        assert!(is_done || matches!(h.take(id), Some(Some(Reply::Found(_)))));
+        is_done
+    };
+    assert!(!scan(&mut h), "it follows a write");
+    assert!(scan(&mut h));
+}
