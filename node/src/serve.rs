@@ -86,6 +86,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     if let Some(partitions) = test_hooks::partitions() {
         setup.settings.core.partitions = partitions;
     }
+    let audit_log = setup.access.audit_log().cloned();
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime.max_blocking_threads(BLOCKING_THREADS_MAX);
@@ -94,6 +95,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
         let ended = runtime.block_on(run::run(setup));
+        audit_log.iter().for_each(|log| log.flush(LOG_TIMEOUT));
         match ended {
             // Release all of the old node's ports, connections and memory.
             Ok(RunOutcome::Restart(restart)) => {

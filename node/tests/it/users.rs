@@ -1,6 +1,7 @@
 //! Authentication and authorization with a users file, for each kind of client.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod audit;
 mod bounds;
 mod collections;
 mod documents;

@@ -2861,6 +2861,9 @@ pub struct HistoryResponse {
     /// When its certificates expire. Unset without TLS.
     #[prost(message, optional, tag = "6")]
     pub certificates: ::core::option::Option<CertificateExpiry>,
+    /// Why its audit log is incomplete; empty if it is not.
+    #[prost(string, tag = "7")]
+    pub audit_problem: ::prost::alloc::string::String,
 }
 /// A transaction that a node coordinated.
 #[derive(Clone, PartialEq, ::prost::Message)]

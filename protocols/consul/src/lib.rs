@@ -110,13 +110,12 @@ async fn answer(
     }
     let mut params = Params::parse(head.uri.query().unwrap_or_default())?.with_headers(&head.headers);
     params.account = api.account().clone();
-    let caller = authenticate(api, head, &params)?;
+    let caller = api.account().log_in(authenticate(api, head, &params))?;
     let is_keys = matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_) | Endpoint::Txn);
     let collection = if is_keys { &api.info().settings.consul_collection } else { REGISTRY };
     if params.index > 0 {
         api.account().set_deadline(params.wait);
     }
-    api.account().charge_to_user(&caller);
     api.account().charge_to_collection(&Key::new(collection.as_bytes()));
     let (keyspace, datacenter) =
         (Keyspace::new(api, &caller, indexes), api.info().settings.discovery.datacenter.as_str());

@@ -196,9 +196,13 @@ impl Auth for Etcd {
         let headers = HeaderMap::from_iter(HeaderValue::from_str(&basic).map(|basic| (AUTHORIZATION, basic)));
         let token = match access.authenticate(&headers, &Extensions::new()) {
             Ok(_) => password,
-            Err(report) => self.api.log_in(name, password).await.map_err(|error| match error {
-                LoginError::Wrong => unless_not_loaded(&report, Status::invalid_argument(FAILED)),
-                LoginError::TooMany => Status::resource_exhausted(BUSY),
+            Err(report) => self.api.log_in(name.clone(), password).await.map_err(|error| {
+                let is_user = access.is_local(&name) || access.password_of(&name).is_some();
+                self.api.account().record_failed_login(is_user.then_some(&*name), report.code);
+                match error {
+                    LoginError::Wrong => unless_not_loaded(&report, Status::invalid_argument(FAILED)),
+                    LoginError::TooMany => Status::resource_exhausted(BUSY),
+                }
             })?,
         };
         Ok(Response::new(AuthenticateResponse { header: self.header(0).await?, token }))

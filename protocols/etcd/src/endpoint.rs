@@ -19,6 +19,7 @@ use proto::etcd::etcdserverpb::lease_server::LeaseServer;
 use proto::etcd::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::etcd::v3electionpb::election_server::ElectionServer;
 use proto::etcd::v3lockpb::lock_server::LockServer;
+use runtime::budget::Account;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
@@ -71,9 +72,15 @@ impl EtcdEndpoint {
         let path = request.uri().path();
         let is_public = PUBLIC_PATHS.iter().any(|p| path.ends_with(p)) || Check::at(path).is_some();
         let is_service = is_service(path);
-        let caller = match self.caller(request.headers(), request.extensions()) {
+        let account = request.body().account();
+        let caller = if is_public {
+            let known = self.caller(request.headers(), request.extensions());
+            Ok(account.assign_to(known.unwrap_or(Caller::UNAUTHENTICATED)))
+        } else {
+            self.log_in(account, &request)
+        };
+        let caller = match caller {
             Ok(caller) => caller,
-            Err(_) if is_public => Caller::UNAUTHENTICATED,
             Err(status) if is_service => return status.into_http(),
             Err(status) => return drain_request(gateway::error_response(&status), request.into_body()),
         };
@@ -95,6 +102,18 @@ impl EtcdEndpoint {
         }
         request.extensions_mut().insert(request_check(etcd.api.account().clone()));
         etcd.call(request.map(|body| Body::new(GrpcRequestBody::new(body)))).await
+    }
+
+    /// Authenticates a call, and assigns its account to the caller.
+    pub(crate) fn log_in<B>(&self, account: &Account, request: &Request<B>) -> Result<Caller, Status> {
+        let caller = self.caller(request.headers(), request.extensions()).inspect_err(|status| {
+            let is_loading = status.code() == Code::Unavailable;
+            account.record_failed_login(
+                None,
+                if is_loading { errors::NODE_NOT_READY } else { errors::UNAUTHENTICATED },
+            );
+        })?;
+        Ok(account.assign_to(caller))
     }
 
     /// Authenticates a request. etcd clients send their token in a `token` header, or in `Authorization`

@@ -62,7 +62,7 @@ impl EtcdEndpoint {
         let Some(method) = EtcdKvMethod::from_path(request.uri().path()) else {
             return responder.send_status(Status::unimplemented(request.uri().path()));
         };
-        let context = match self.caller(request.headers(), request.extensions()) {
+        let context = match self.log_in(responder.account(), request) {
             Ok(caller) => RequestContext { caller, parent, timeout },
             Err(status) => return responder.send_status(status),
         };
@@ -70,7 +70,6 @@ impl EtcdEndpoint {
             return responder.send_status(to_status(CollectionError::UnexpectedReply));
         };
         let key_space = self.node.key_space(&context.caller, request.extensions());
-        responder.account().charge_to_user(&context.caller);
         if message.len() > Class::Requests.free_bytes() {
             responder.account().charge_to_collection(&key_space.collection);
             if let Err(status) = responder.hold_request(message.len()) {

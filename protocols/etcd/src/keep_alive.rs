@@ -96,7 +96,7 @@ impl Etcd {
     async fn renew_one(&self, core: &CoreHandle, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let (collection, query) = (self.collection.clone(), Query::Renew(vec![LeaseId(id)]));
         let query_request = Request::Query { collection, query };
-        if self.api.handle().caller().authorize_request(&query_request).is_err() {
+        if !self.api.handle().caller().may_submit(&query_request) {
             // The caller may still have permission for all keys of this lease.
             return self.renew_lease(id).await;
         }

@@ -61,7 +61,7 @@ impl Protocol for EtcdProtocol {
     }
 
     fn serve_stream(&self, call: StreamCall<'_>) {
-        let caller = match self.0.caller(call.request.headers(), call.request.extensions()) {
+        let caller = match self.0.log_in(&call.account, call.request) {
             Ok(caller) => caller,
             Err(status) => return call.into_responder().send_status(status),
         };

@@ -72,11 +72,11 @@ impl GrpcApi {
         let Some(method) = KvMethod::from_path(request.uri().path()) else {
             return responder.send_status(Status::unimplemented(request.uri().path()));
         };
-        let context = match self.info().access.authenticate(request.headers(), request.extensions()) {
+        let caller = self.info().access.authenticate(request.headers(), request.extensions());
+        let context = match responder.account().log_in(caller) {
             Ok(caller) => RequestContext { caller, parent, timeout },
             Err(report) => return responder.refuse(report),
         };
-        responder.account().charge_to_user(&context.caller);
         if message.len() > Class::Requests.free_bytes() {
             responder.account().charge_to_plain_keys();
             if let Err(status) = responder.hold_request(message.len()) {

@@ -302,6 +302,7 @@ impl JsonRpcConnection<'_> {
             (*known.insert(head), self.caller(request.headers)?)
         };
         let account = self.begin_call(&caller);
+        let caller = account.assign_to(caller);
         if head.body_bytes > Class::Requests.free_bytes() {
             account.hold(Class::Requests, head.body_bytes).ok()?;
         }

@@ -90,7 +90,7 @@ impl Server {
             | Call::ReqList(..)
             | Call::Delete { .. } => Ok(()),
             Call::ReqListCommitEach(operations) => Ok(self.executor().authorize_all(operations)?),
-            Call::RangeRead { .. } => may(Permission::Read(&[])),
+            Call::RangeRead { .. } => Ok(self.api.handle().caller().authorize_listing(&[])?),
             Call::Vm(call) => may(call.permission()),
             Call::GetReplicationFactor
             | Call::Monitor(_)

@@ -6,6 +6,7 @@
 //! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and its comparisons are reads.
 //! 4. Only the node itself has any permission in the ring's own collection.
 
+use super::audit::{AuditSource, Entry, Outcome};
 use super::denial;
 use super::effective::EffectivePermissions;
 use super::permission::Permission;
@@ -27,7 +28,10 @@ use store::{CollectionEdit, Key, LeaseId};
 
 /// The identity on whose behalf a request runs.
 #[derive(Clone, Debug, Default)]
-pub struct Caller(Principal);
+pub struct Caller {
+    principal: Principal,
+    audit: Option<AuditSource>,
+}
 
 #[derive(Clone, Debug, Default)]
 enum Principal {
@@ -44,7 +48,7 @@ enum Principal {
 
 impl Caller {
     /// Any client of a node with authentication off.
-    pub const UNAUTHENTICATED: Caller = Caller(Principal::Unauthenticated);
+    pub const UNAUTHENTICATED: Caller = Caller { principal: Principal::Unauthenticated, audit: None };
 
     /// A caller without any permission, for a request that is answered without authentication and must run nothing.
     pub fn nobody() -> Caller {
@@ -52,18 +56,39 @@ impl Caller {
     }
 
     pub(super) fn user(user: &Arc<User>, token: Option<&str>) -> Caller {
-        Caller(Principal::User { user: Arc::clone(user), token: token.map(Arc::from) })
+        Caller {
+            principal: Principal::User { user: Arc::clone(user), token: token.map(Arc::from) },
+            audit: None,
+        }
+    }
+
+    /// The same caller, whose refusals and administrative actions go to the audit log.
+    #[inline]
+    pub fn with_audit(self, audit: Option<AuditSource>) -> Caller {
+        Caller { audit, ..self }
+    }
+
+    fn record(&self, entry: Entry<'_>, outcome: Outcome) {
+        if let Some(audit) = &self.audit {
+            audit.record(self.is_user().then(|| self.name()), &entry, outcome);
+        }
+    }
+
+    /// Records that the caller is refused for lack of a permission, and returns the error.
+    pub fn refuse(&self, permission: Permission<'_>, report: Diagnostic) -> Diagnostic {
+        self.record(Entry::of_permission(permission), Outcome::Denied(report.code.code));
+        report
     }
 
     /// Whether the caller is a user, and neither the node nor a client of a node without users.
     #[inline]
     pub fn is_user(&self) -> bool {
-        matches!(self.0, Principal::User { .. })
+        matches!(self.principal, Principal::User { .. })
     }
 
     /// The caller's name, for logs and messages.
     pub fn name(&self) -> &str {
-        match &self.0 {
+        match &self.principal {
             Principal::Node => "this node",
             Principal::Unauthenticated => "unauthenticated client",
             Principal::User { user, .. } => &user.name,
@@ -72,32 +97,51 @@ impl Caller {
 
     /// Whether it is the node itself, and no client.
     pub fn is_node(&self) -> bool {
-        matches!(self.0, Principal::Node)
+        matches!(self.principal, Principal::Node)
     }
 
     /// The token that the caller presented, for requests to other nodes on its behalf.
     pub fn token(&self) -> Option<&str> {
-        if let Principal::User { token, .. } = &self.0 { token.as_deref() } else { None }
+        if let Principal::User { token, .. } = &self.principal { token.as_deref() } else { None }
     }
 
     /// The collection to which the caller's etcd requests are bound now.
     pub fn etcd_key_space(&self) -> Option<Key> {
-        let Principal::User { user, .. } = &self.0 else { return None };
+        let Principal::User { user, .. } = &self.principal else { return None };
         user.entry().as_deref()?.etcd_key_space().map(|name| Key::new(name.as_bytes()))
     }
 
     /// Checks the caller's current permissions; long-lived streams must check again. The error names the missing
-    /// permission.
+    /// permission. A refusal goes to the audit log, so a check that only chooses a path uses [`Caller::may`].
     pub fn authorize(&self, permission: Permission<'_>) -> Result<(), Diagnostic> {
+        self.authorize_in_request(permission)?;
+        if let Permission::Administer(what) = permission {
+            self.record(Entry::new(what), Outcome::Allowed);
+        }
+        Ok(())
+    }
+
+    /// Authorizes and records a listing of plain keys that reads a node's own replicas.
+    pub fn authorize_listing(&self, prefix: &[u8]) -> Result<(), Diagnostic> {
+        self.authorize(Permission::Read(prefix))?;
+        self.record(Entry::of_prefix("list", prefix), Outcome::Allowed);
+        Ok(())
+    }
+
+    /// Records only a refusal, because a request is recorded with its outcome.
+    fn authorize_in_request(&self, permission: Permission<'_>) -> Result<(), Diagnostic> {
         if permission.is_in_ring_collection() && !self.is_node() {
             let (right, cause) = ("use the ring's own collection", "it is internal");
-            return Err(denial::may_not(self.name(), right, cause, "manage users with 'kvnode user'"));
+            return Err(self.refuse(
+                permission,
+                denial::may_not(self.name(), right, cause, "manage users with 'kvnode user'"),
+            ));
         }
-        if let Principal::User { user, .. } = &self.0 {
-            check(user, permission)?;
+        if let Principal::User { user, .. } = &self.principal {
+            check(user, permission).map_err(|report| self.refuse(permission, report))?;
         }
         if let (Permission::Administer(what), Principal::Unauthenticated | Principal::User { .. }) =
-            (permission, &self.0)
+            (permission, &self.principal)
         {
             tracing::info!(by = self.name(), what, "administrative request from a client");
         }
@@ -109,13 +153,13 @@ impl Caller {
         if permission.is_in_ring_collection() {
             return self.is_node();
         }
-        let Principal::User { user, .. } = &self.0 else { return true };
+        let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|entry| is_granted(entry, permission))
     }
 
     /// Whether the caller may read any key at all. It may then see where keys are, to route its requests and to list its keys.
     pub fn may_read_some_keys(&self) -> bool {
-        let Principal::User { user, .. } = &self.0 else { return true };
+        let Principal::User { user, .. } = &self.principal else { return true };
         user.entry()
             .as_deref()
             .is_some_and(|entry| entry.readable().chain(entry.readable_inside()).next().is_some())
@@ -123,7 +167,7 @@ impl Caller {
 
     /// Whether any of the caller's permissions can cover a whole collection.
     pub fn may_read_whole_collections(&self) -> bool {
-        let Principal::User { user, .. } = &self.0 else { return true };
+        let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|entry| {
             entry.readable().next().is_some() || entry.readable_inside().any(String::is_empty)
         })
@@ -132,7 +176,7 @@ impl Caller {
     /// Whether statistics may show the caller the name of this key. Nodes collect each other's statistics, and filter them when they
     /// show them.
     pub fn may_see_key(&self, key: &[u8]) -> bool {
-        let Principal::User { user, .. } = &self.0 else { return true };
+        let Principal::User { user, .. } = &self.principal else { return true };
         user.entry()
             .as_deref()
             .is_some_and(|entry| user.name == NODES || is_listed(entry, Permission::Read(key)))
@@ -140,7 +184,7 @@ impl Caller {
 
     /// The prefixes of the keys under `prefix` that the caller may read. They are disjoint and in order.
     pub fn readable_prefixes(&self, prefix: &str) -> Vec<String> {
-        let Principal::User { user, .. } = &self.0 else { return vec![prefix.to_owned()] };
+        let Principal::User { user, .. } = &self.principal else { return vec![prefix.to_owned()] };
         let entry = user.entry();
         let granted = entry.as_deref().into_iter().flat_map(EffectivePermissions::readable);
         let within =
@@ -223,7 +267,12 @@ impl Caller {
                 Permission::Administer("join")
             }
         };
-        self.authorize(permission)
+        self.authorize_in_request(permission)
+    }
+
+    /// Whether [`Caller::authorize_request`] would pass. It records no refusal.
+    pub fn may_submit(&self, request: &Request) -> bool {
+        self.clone().with_audit(None).authorize_request(request).is_ok()
     }
 
     /// Checks the keys that an edit names. Returns the leases that it uses, unless the caller may write the whole collection:
@@ -286,7 +335,7 @@ impl Caller {
 
     /// The prefixes of the keys that the caller may write in a collection, in order.
     pub fn writable_prefixes(&self, collection: &Key) -> Vec<Key> {
-        let Principal::User { user, .. } = &self.0 else { return vec![Key::new(b"")] };
+        let Principal::User { user, .. } = &self.principal else { return vec![Key::new(b"")] };
         let Some(entry) = user.entry().clone() else { return Vec::new() };
         let listed = |name: &Key| {
             let inside = entry.entries().filter_map(|entry| entry.prefixes_in(name));
@@ -332,11 +381,8 @@ impl Caller {
             }
         };
         self.authorize(keys)?;
-        match &self.0 {
-            _ if is_first => self.authorize(Permission::Administer(what)),
-            Principal::User { user, .. } => check(user, Permission::Administer(what)),
-            Principal::Node | Principal::Unauthenticated => Ok(()),
-        }
+        let permission = Permission::Administer(what);
+        if !is_first && self.may(permission) { Ok(()) } else { self.authorize_in_request(permission) }
     }
 }
 

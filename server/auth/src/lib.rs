@@ -11,6 +11,7 @@
 //! Whether a node requires a login follows from its own settings, never from the ring's state. Otherwise a memory-only ring would
 //! restart open to everyone.
 
+pub mod audit;
 mod caller;
 mod credentials;
 mod csrf;
@@ -35,6 +36,7 @@ pub use local::nodes_token_of;
 pub use permission::Permission;
 pub use scope::Scope;
 
+use audit::{AuditLog, AuditSource};
 use config::Settings;
 use core::time::Duration;
 use errors::Diagnostic;
@@ -47,6 +49,7 @@ use password::Password;
 use proto::v1;
 use ring_users::{Record, RingUser, Role};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::watch;
@@ -65,6 +68,7 @@ pub struct AccessControl {
     /// `None` if authentication is off.
     logins: Option<Logins>,
     reloads: watch::Sender<()>,
+    audit_log: Option<Arc<AuditLog>>,
 }
 
 /// Who may log in. Requests take only the lock of `users`, which is never held for long.
@@ -91,7 +95,7 @@ fn apply_record<R: Record>(all: &mut BTreeMap<String, Arc<R>>, key: &[u8], bytes
 }
 
 impl AccessControl {
-    /// Reads the users file and the root token that the settings name.
+    /// Reads the users file and the root token that the settings name, and opens the audit log.
     pub fn new(settings: &Settings) -> Result<AccessControl, Diagnostic> {
         let logins = LocalSources::load(settings)?.map(|files| Logins {
             sources: Mutex::new((files.users().clone(), None)),
@@ -106,7 +110,22 @@ impl AccessControl {
             trusted_hosts: TrustedHosts::new(&settings.http_names),
             logins,
             reloads: watch::Sender::default(),
+            audit_log: settings
+                .audit_log
+                .as_ref()
+                .map(|path| AuditLog::open(path, settings.core.memory_bytes_max))
+                .transpose()?,
         })
+    }
+
+    /// The audit log, if the node has one.
+    pub fn audit_log(&self) -> Option<&Arc<AuditLog>> {
+        self.audit_log.as_ref()
+    }
+
+    /// What records the calls from an address, if the node has an audit log.
+    pub fn audit_source(&self, address: SocketAddr) -> Option<AuditSource> {
+        self.audit_log.as_ref().map(|log| AuditSource::new(log, address))
     }
 
     /// Changes whenever other users or permissions are in force, so that idle streams need not poll theirs.

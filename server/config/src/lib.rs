@@ -186,6 +186,13 @@ pub const SETTINGS: &[Setting] = &[
         "Users file written by 'kvnode user', identical on every node; without it or a root token, authentication is off and any client has full access",
     ),
     setting(
+        "audit-log",
+        &["KVNODE_AUDIT_LOG"],
+        "FILE",
+        "",
+        "Append a JSON line for each change, listing, backup, administrative action and refusal to this file, or with - to standard output",
+    ),
+    setting(
         "etcd-listen",
         &["KVNODE_ETCD_LISTEN"],
         "ADDR[:PORT][=COLLECTION]",

@@ -43,6 +43,8 @@ pub struct Settings {
     pub http_names: Vec<String>,
     /// The path of the users file.
     pub users: Option<PathBuf>,
+    /// The path of the audit log; `-` is standard output.
+    pub audit_log: Option<PathBuf>,
     /// The token of the user `root`.
     pub root_token: Option<RootTokenSource>,
     /// Additional client addresses, for etcd clients.
@@ -150,6 +152,7 @@ impl Settings {
             discovery: DiscoverySettings::from_layers(layers)?,
             http_names: checked(layers, "http-names", names)?,
             users: path("users"),
+            audit_log: path("audit-log"),
             root_token: RootTokenSource::from_layers(layers)?,
             etcd_listen: checked(layers, "etcd-listen", etcd::listeners)?,
             etcd_limits: EtcdLimits::from_layers(layers)?,

@@ -238,8 +238,8 @@ impl ClientServer {
         served: Arc<DropGuard>,
     ) {
         let opened_at = Instant::now();
-        let client_address =
-            stream.peer_addr().ok().map(|address| ClientAddress(address.ip().to_canonical()));
+        // A call without an address would be missing in the audit log. Its client has already reset the connection.
+        let Ok(from) = stream.peer_addr() else { return };
         // Its first call may be in flight. Wait and reject it, so that its outcome is not unknown.
         let too_late = async {
             self.shutdown.cancelled().await;
@@ -253,15 +253,20 @@ impl ClientServer {
         };
         let Some((detected_stream, identity)) = detected_stream else { return };
         // Only a connection that has sent something takes a slot.
-        let (accounts, closing) =
-            (Arc::new(Connection::new(&self.api.info().budget)), self.shutdown.child_token());
+        let (accounts, closing) = (
+            Arc::new(Connection::with_audit(
+                &self.api.info().budget,
+                self.api.info().access.audit_source(from),
+            )),
+            self.shutdown.child_token(),
+        );
         let Some(admitted) = self.admission.admit(&accounts, &closing).await else {
             let limit = self.admission.limit();
             return tracing::debug!(limit, "closed a client connection: connection limit reached");
         };
         let mut router = self.router.clone();
         router.identity = identity;
-        router.client_address = client_address;
+        router.client_address = Some(ClientAddress(from.ip().to_canonical()));
         router.accounts = accounts;
         router.opened_at = opened_at;
         router.exceeded_connection_limit = (!admitted.is_served).then(|| self.admission.limit());

@@ -145,7 +145,7 @@ impl Router {
     ) -> ResponseFuture {
         let account = request.body().account.clone();
         let held = account.hold(Class::Requests, uncounted_head_bytes(&request));
-        let caller = match held.and_then(|()| self.authenticate(route, &request)) {
+        let caller = match held.and_then(|()| account.log_in(self.authenticate(route, &request))) {
             Ok(caller) => caller,
             Err(report) => return Box::pin(ready(Ok(refuse(protocol, request, report)))),
         };

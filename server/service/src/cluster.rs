@@ -5,7 +5,7 @@ use super::error::{closed, failure, unexpected};
 use crate::availability::{self, can_take_data};
 use crate::convert::{kind, node, to_u32};
 use crate::discovery::View;
-use crate::member_reports::own_certificates;
+use crate::member_reports::{own_audit_problem, own_certificates};
 use crate::slot_ranges::{self, SlotRange};
 use crate::{durability, findings};
 use auth::{Caller, Permission, Scope};
@@ -335,7 +335,16 @@ impl Api {
         let may_see = |key: &[u8]| self.handle.caller().may_see_key(key);
         let (transactions, hot_keys) = (recent.after(after_ms, &may_see), recent.hot_keys(&may_see));
         let (logins, certificates) = (Some(self.info.access.local_logins()), own_certificates(&self.info));
-        Ok(HistoryResponse { node: Some(me), samples, transactions, hot_keys, logins, certificates })
+        let audit_problem = own_audit_problem(&self.info);
+        Ok(HistoryResponse {
+            node: Some(me),
+            samples,
+            transactions,
+            hot_keys,
+            logins,
+            certificates,
+            audit_problem,
+        })
     }
 
     /// Forces the recovery of partitions without a quorum, or only reports what that would do.

@@ -107,7 +107,7 @@ impl Api {
             last: position(&request.last_position)?,
             keys_max: usize::try_from(request.keys_max).unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX),
         };
-        caller.authorize(Permission::Read(filter.prefix.as_bytes()))?;
+        caller.authorize_listing(filter.prefix.as_bytes())?;
         let mut handles = vec![self.handle.on_behalf_of(Caller::default())];
         if let Some(nodes) = &self.info.virtual_nodes {
             handles.extend(nodes.handles());

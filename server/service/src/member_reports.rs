@@ -1,4 +1,4 @@
-//! The findings about the users files, root tokens and certificates of this node and of the others, which the sampler polls.
+//! The findings about the users files, root tokens, audit logs and certificates of this node and of the others, which the sampler polls.
 
 use crate::availability::named;
 use crate::info::ServerInfo;
@@ -19,6 +19,8 @@ pub(crate) struct MemberReport {
     /// `None` if it is too old to say, or has refused the call.
     pub(crate) logins: Option<v1::LocalLogins>,
     pub(crate) certificates: Option<v1::CertificateExpiry>,
+    /// Empty if there is none.
+    pub(crate) audit_problem: String,
     /// Whether it has refused this node's credentials.
     pub(crate) has_refused: bool,
 }
@@ -39,6 +41,10 @@ pub(crate) struct MemberReports(Mutex<BTreeMap<String, Seen>>);
 pub(crate) fn own_certificates(info: &ServerInfo) -> Option<v1::CertificateExpiry> {
     let expiry = info.tls()?.expiry();
     Some(v1::CertificateExpiry { node_seconds: expiry.own_s, authority_seconds: expiry.authority_s })
+}
+
+pub(crate) fn own_audit_problem(info: &ServerInfo) -> String {
+    info.access.audit_log().and_then(|log| log.problem()).unwrap_or_default()
 }
 
 impl MemberReports {
@@ -82,19 +88,19 @@ impl MemberReports {
         });
         let mut problems = BTreeMap::<String, Vec<&String>>::new();
         for (address, seen) in all.iter() {
-            if let Some(logins) = seen.report.logins.as_ref().filter(|logins| !logins.problem.is_empty()) {
-                problems
-                    .entry(logins.problem.chars().take(PROBLEM_CHARS_MAX).collect())
-                    .or_default()
-                    .push(address);
+            let of_logins = seen.report.logins.iter().map(|logins| &logins.problem);
+            for problem in of_logins.chain([&seen.report.audit_problem]).filter(|problem| !problem.is_empty())
+            {
+                problems.entry(problem.chars().take(PROBLEM_CHARS_MAX).collect()).or_default().push(address);
             }
         }
         let elsewhere = problems
             .iter()
             .filter_map(|(problem, at)| Some(format!("at {}, {problem}", named(at, |a| (*a).clone())?)));
-        let own_problem = Some(own.problem).filter(|problem| !problem.is_empty());
+        let own_problems =
+            [own.problem, own_audit_problem(info)].into_iter().filter(|problem| !problem.is_empty());
         let mut lines: Vec<Line> =
-            own_problem.into_iter().chain(elsewhere).chain(open).chain(other).map(Line::warning).collect();
+            own_problems.chain(elsewhere).chain(open).chain(other).map(Line::warning).collect();
 
         let certificates =
             all.iter().filter_map(|(address, seen)| Some((address.clone(), seen.report.certificates?)));

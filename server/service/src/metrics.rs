@@ -25,6 +25,11 @@ impl Api {
             authority_expiry_s: expiry.authority_s,
         };
         let mut page = scrape(&process, core_state.as_ref(), &self.info.traffic, self.info.disk.as_deref());
+        page.count(
+            "kvnode_audit_lines_lost_total",
+            &[],
+            self.info.access.audit_log().map_or(0, |log| log.lines_lost()),
+        );
         let memory = crate::memory::to_proto(&self.info.budget);
         page.count("kvnode_memory_data_limit_bytes", &[], memory.data_bytes_max);
         page.count("kvnode_memory_data_free_bytes", &[], memory.data_bytes_free);

@@ -136,7 +136,6 @@ pub struct RecordWrite {
 /// A node's access to the ring's own collection. It keeps a copy from its first use on.
 #[derive(Debug)]
 pub struct RingCollection {
-    collections: Collections,
     follower: Follower<RingRecords>,
     started: Once,
     /// Where the copy is kept up to date. The first request may run on the event loop's thread.
@@ -145,8 +144,8 @@ pub struct RingCollection {
 
 impl RingCollection {
     pub(crate) fn new(collections: Collections, peers: Option<Arc<Peers>>) -> RingCollection {
-        let follower = Follower::new(collections.clone(), peers);
-        RingCollection { collections, follower, started: Once::new(), runtime: Handle::try_current().ok() }
+        let follower = Follower::new(collections, peers);
+        RingCollection { follower, started: Once::new(), runtime: Handle::try_current().ok() }
     }
 
     fn start(self: &Arc<RingCollection>) {
@@ -180,16 +179,20 @@ impl RingCollection {
         Subscription { _source: Arc::clone(self), copies, prefix: prefix.to_vec(), seen: None }
     }
 
-    /// Applies writes to distinct keys atomically, and returns the revision after them.
-    pub async fn write(self: &Arc<RingCollection>, writes: Vec<RecordWrite>) -> Result<u64, ApiError> {
+    /// Applies writes to distinct keys atomically, on the account of `call`, and returns the revision after them.
+    pub async fn write(
+        self: &Arc<RingCollection>,
+        call: &Collections,
+        writes: Vec<RecordWrite>,
+    ) -> Result<u64, ApiError> {
         let read = self.sync().await?;
-        Ok(self.write_if_unchanged(&read, &[], writes).await?.unwrap_or_default())
+        Ok(RingCollection::write_if_unchanged(call, &read, &[], writes).await?.unwrap_or_default())
     }
 
     /// Like [`RingCollection::write`], if the records with these keys are still as in `read`, present or absent. Otherwise it changes
     /// nothing and returns `None`.
     pub async fn write_if_unchanged(
-        &self,
+        call: &Collections,
         read: &RingRecords,
         unchanged: &[Key],
         writes: Vec<RecordWrite>,
@@ -218,7 +221,7 @@ impl RingCollection {
         let (compares, success) =
             (unchanged.iter().map(compare).collect(), writes.into_iter().map(op).collect());
         let txn = Txn { compares, success, failure: Vec::new() };
-        let done = self.collections.transact(&Key::new(RING_COLLECTION), txn).await;
+        let done = call.on_behalf_of(auth::Caller::default()).transact(&Key::new(RING_COLLECTION), txn).await;
         let (revision, result) = done.map_err(|error| collection_error(&Key::new(b""), error))?;
         Ok(result.succeeded.then_some(revision))
     }

@@ -110,6 +110,7 @@ impl SamplePoller {
                     let report = MemberReport {
                         logins: answer.logins,
                         certificates: answer.certificates,
+                        audit_problem: answer.audit_problem,
                         has_refused: false,
                     };
                     reports.record(info, &m.client_address, report);

@@ -195,7 +195,7 @@ async fn a_rotation_fails_no_call_and_an_expiry_ends_a_stream() {
 }
 
 /// One write on each protocol that takes tokens, and whether the node accepted it.
-async fn write_by(protocol: usize, address: std::net::SocketAddr, token: &str) -> bool {
+pub(super) async fn write_by(protocol: usize, address: std::net::SocketAddr, token: &str) -> bool {
     let bearer = format!("Bearer {token}");
     let http = async |method, path, body| {
         let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
@@ -224,7 +224,7 @@ async fn write_by(protocol: usize, address: std::net::SocketAddr, token: &str) -
     }
 }
 
-const PROTOCOLS: usize = 7;
+pub(super) const PROTOCOLS: usize = 7;
 
 /// Opens a watch of plain keys, an etcd watch, a dashboard's events and a blocking query. Each task ends when its stream is refused.
 async fn open_streams(node: &Node, token: &str) -> JoinSet<()> {

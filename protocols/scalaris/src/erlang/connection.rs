@@ -64,7 +64,9 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let (socket, sending) = stream.into_split();
     let info = server.api.info_shared();
-    let outbox = Outbox::new(sending, budget::Connection::new(&info.budget), slot, info.drain.guard());
+    let accounts =
+        budget::Connection::with_audit(&info.budget, info.access.audit_source(socket.peer_addr()?));
+    let outbox = Outbox::new(sending, accounts, slot, info.drain.guard());
     let connection = Rc::new(Connection { server, core, node, outbox });
     let mut frames = Frames { socket, buffer: BytesMut::with_capacity(READ_BYTES) };
     let ending = info.shutdown.run_until_cancelled(info.drain.expired(Instant::now()));

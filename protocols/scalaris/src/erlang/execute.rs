@@ -36,7 +36,8 @@ pub(crate) async fn respond(
     let non_finite = responder.non_finite();
     let mut result = Writer::default();
     let executed = async {
-        let (call, api) = (call?, server.api.for_call(account, server.caller()?));
+        let (call, caller) = (call?, account.log_in(server.caller())?);
+        let api = server.api.for_call(account, caller);
         let execution = Execution { api, server: &server, node_name: &node_name, non_finite };
         match call {
             Call::Keys(call) => execution.keys(call, &mut result).await?,

@@ -179,6 +179,9 @@ impl ServerState {
         let node = accepted?.inspect_err(|error| {
             if error.kind() == io::ErrorKind::PermissionDenied {
                 warn!(%from, cause = %error, "an Erlang client failed to connect");
+                if let Some(audit) = self.api.info().access.audit_source(from) {
+                    audit.record_failed_login(None, errors::UNAUTHENTICATED);
+                }
             }
         })?;
         connection::serve(stream, node, self, core, slot).await

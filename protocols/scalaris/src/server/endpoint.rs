@@ -48,7 +48,7 @@ impl Server {
     ) -> JsonRpcDispatch {
         let bytes = body.len();
         let quick_calls = match (bytes <= INLINE_PARSE_BYTES_MAX).then(|| parse_body(page, kind, body)) {
-            Some(ParsedRpcBody::FastPath(call, request)) if caller.authorize_request(&request).is_ok() => {
+            Some(ParsedRpcBody::FastPath(call, request)) if caller.may_submit(&request) => {
                 return JsonRpcDispatch::FastPath(call, request);
             }
             Some(ParsedRpcBody::Other(calls)) if are_quick(&calls) => Some(calls),

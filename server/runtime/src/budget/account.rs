@@ -4,6 +4,7 @@ use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
 use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
+use auth::audit::{AuditSource, AuditedRequest};
 use bytes::Bytes;
 use core::pin::pin;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,7 @@ const TEXT_COPIES: usize = 3;
 struct Origin {
     budget: Arc<Budget>,
     is_client: bool,
+    audit: Option<AuditSource>,
     /// The tenant of the latest call.
     tenant: Mutex<Tenant>,
 }
@@ -50,7 +52,19 @@ pub struct Connection {
 impl Connection {
     /// A connection without calls.
     pub fn new(budget: &Arc<Budget>) -> Connection {
-        let origin = || Arc::new(Origin { budget: Arc::clone(budget), is_client: true, ..Origin::default() });
+        Connection::with_audit(budget, None)
+    }
+
+    /// A connection whose calls go to the audit log, whichever permissions they run with.
+    pub fn with_audit(budget: &Arc<Budget>, audit: Option<AuditSource>) -> Connection {
+        let origin = || {
+            Arc::new(Origin {
+                budget: Arc::clone(budget),
+                is_client: true,
+                audit: audit.clone(),
+                ..Origin::default()
+            })
+        };
         budget.connections.fetch_add(1, Ordering::Relaxed);
         let calls = Mutex::new(Account::new(origin()).grant(Class::Waiters));
         Connection { origin: origin(), calls, is_used: AtomicBool::new(false) }
@@ -121,6 +135,8 @@ struct CallState {
     /// What is left of the client's own deadline for such waits.
     patience: Duration,
     builds_value_trees: bool,
+    /// The name of its user, if there is an audit log.
+    user: Option<Arc<str>>,
 }
 
 impl Call {
@@ -238,6 +254,36 @@ impl Account {
             }
         }
         Some(state.tenant)
+    }
+
+    /// Makes an authenticated client the owner of the call, who pays for it and is named in the audit log.
+    #[inline]
+    pub fn assign_to(&self, caller: Caller) -> Caller {
+        self.charge_to_user(&caller);
+        if self.0.origin.audit.is_some() && caller.is_user() {
+            self.0.state.lock().user = Some(caller.name().into());
+        }
+        caller.with_audit(self.0.origin.audit.clone())
+    }
+
+    /// Like [`Account::assign_to`], for the result of an authentication. A failure is recorded.
+    #[inline]
+    pub fn log_in(&self, result: Result<Caller, Diagnostic>) -> Result<Caller, Diagnostic> {
+        result
+            .map(|caller| self.assign_to(caller))
+            .inspect_err(|report| self.record_failed_login(None, report.code))
+    }
+
+    /// See [`AuditSource::record_failed_login`].
+    pub fn record_failed_login(&self, user: Option<&str>, code: &errors::Code) {
+        self.0.origin.audit.iter().for_each(|audit| audit.record_failed_login(user, code));
+    }
+
+    #[inline]
+    pub(crate) fn audit(&self, request: &Request) -> Option<AuditedRequest> {
+        let source = self.0.origin.audit.as_ref()?;
+        let user = self.0.state.lock().user.clone();
+        AuditedRequest::begin(source, user, request)
     }
 
     /// Charges the call to a user. Any other caller changes nothing, so work with the node's permissions stays the user's.

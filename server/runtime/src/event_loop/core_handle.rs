@@ -82,8 +82,14 @@ impl CoreHandle {
         request: Request,
         parent: Option<TraceParent>,
         timeout: Option<Duration>,
-        callback: ReplyCallback,
+        mut callback: ReplyCallback,
     ) {
+        if let Some(mut audited) = account.audit(&request) {
+            callback = Box::new(move |reply| {
+                audited.finish(reply.as_ref().ok());
+                callback(reply);
+            });
+        }
         let (tenant, waited) = account.begin_operation(&request);
         let submission = Submission { request, tenant, waited, parent, began: self.now(), timeout };
         match &self.0 {

@@ -91,7 +91,9 @@ impl Api {
         let definitions = definitions.collect::<Result<BTreeMap<_, _>, _>>()?;
         if !definitions.is_empty() {
             let write = |(key, value): (Key, Bytes)| RecordWrite { key, bytes: Some(value.into()) };
-            self.ring_collection.write(definitions.into_iter().map(write).collect()).await?;
+            self.ring_collection
+                .write(&self.collections, definitions.into_iter().map(write).collect())
+                .await?;
         }
         Ok(v1::LoadRingRecordsResponse::default())
     }
@@ -119,7 +121,7 @@ impl Api {
         if self.ring_collection.sync().await?.bytes() > 0 || self.members().await?.iter().any(|m| m.keys > 0)
         {
             let write = RecordWrite { key: Key::new(LAST_BACKUP_KEY), bytes: Some(now_s.to_string().into()) };
-            self.ring_collection.write(vec![write]).await?;
+            self.ring_collection.write(&self.collections, vec![write]).await?;
         }
         Ok(())
     }

@@ -163,7 +163,10 @@ impl Collections {
             let result = self.query_as_node(collection, Query::LeaseOutside(lease, prefixes.clone())).await?;
             let QueryData::Lease(view) = result.data else { return Err(CollectionError::UnexpectedReply) };
             if view.is_some_and(|view| !view.keys.iter().all(is_covered)) {
-                return Err(refused(foreign_lease(self.handle.caller().name(), collection, lease)).into());
+                let (caller, needed) = (self.handle.caller(), Permission::WriteIn(collection, Scope::All));
+                return Err(
+                    refused(caller.refuse(needed, foreign_lease(caller.name(), collection, lease))).into()
+                );
             }
         }
         Ok(())

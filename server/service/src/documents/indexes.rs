@@ -80,7 +80,9 @@ impl Api {
             )
             .into());
         }
-        self.ring_collection().write(vec![RecordWrite { key, bytes: is_defined.then(Vec::new) }]).await?;
+        self.ring_collection()
+            .write(self.collections(), vec![RecordWrite { key, bytes: is_defined.then(Vec::new) }])
+            .await?;
         Ok(existed)
     }
 

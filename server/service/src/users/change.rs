@@ -8,7 +8,7 @@
 
 use super::not_found;
 use crate::Api;
-use crate::ring_collection::{RecordWrite, RingRecord, RingRecords};
+use crate::ring_collection::{RecordWrite, RingCollection, RingRecord, RingRecords};
 use auth::ring_users::{ROOT, Record, RingUser, Role};
 use auth::users_file::is_hash;
 use errors::{Diagnostic, key_text};
@@ -188,9 +188,7 @@ impl Api {
             (records.clone(), records.0.bytes() + size_of::<RingUser>() * changes.users.len());
         let writes =
             offload::convert_if_large(self.account(), bytes, move || changes.into_writes(&read)).await?;
-        Ok(self
-            .ring_collection
-            .write_if_unchanged(&records.0, &[Key::new(GUARD_KEY)], writes)
+        Ok(RingCollection::write_if_unchanged(&self.collections, &records.0, &[Key::new(GUARD_KEY)], writes)
             .await?
             .is_some())
     }

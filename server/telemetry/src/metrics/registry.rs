@@ -135,6 +135,12 @@ pub const METRICS: &[Metric] = &[
     gauge("kvnode_memory_data_limit_bytes", "The part of the memory limit that data may use"),
     gauge("kvnode_memory_data_free_bytes", "What is left of that; larger writes are refused"),
     metric(Gauge, "kvnode_memory_class_bytes", &["class"], "The memory in use, by class"),
+    metric(
+        Counter,
+        "kvnode_audit_lines_lost_total",
+        &[],
+        "Lines of the audit log that did not fit into its buffer",
+    ),
     gauge(
         "kvnode_process_resident_bytes",
         "Resident memory of the process; 0 if the operating system does not report it",

@@ -42,7 +42,7 @@ impl Connection {
         let call = Call::parse(&pending.account, &frame[offset..], limits);
         if let Ok(Call::Keys(KeyCall::Single { key, operation, encoding, shape })) = &call
             && let Some(request) = direct_request(key, operation)
-            && self.server.caller().is_ok_and(|caller| caller.authorize_request(&request).is_ok())
+            && self.server.caller().is_ok_and(|caller| pending.account.assign_to(caller).may_submit(&request))
         {
             let is_read = *operation == Operation::Read;
             let call =
