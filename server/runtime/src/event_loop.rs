@@ -234,7 +234,7 @@ impl EventLoop {
 
     /// Takes a request. The caller has just read the clock.
     fn submit(&self, submission: Submission, handler: ReplyHandler) {
-        let (Submission { request, tenant, parent, began, waited, timeout }, now) =
+        let (Submission { request, tenant, parent, began, waited, unread, timeout }, now) =
             (submission, self.cached_now());
         self.0.admission.borrow_mut().record_requests(now, 1);
         let operation = operation_kind(&request);
@@ -253,9 +253,10 @@ impl EventLoop {
         }
         let began = Time(began.0.saturating_sub((Time(0) + waited).0));
         state.operations += usize::from(operation.is_some());
-        state
-            .waiters
-            .insert(id, ReplyWaiter { handler, began, operation, deadline, span: span.map(Box::new) });
+        state.waiters.insert(
+            id,
+            ReplyWaiter { handler, began, unread, operation, deadline, span: span.map(Box::new) },
+        );
         let tenant = tenant.filter(|_| takes_turns(&request, operation));
         match tenant {
             Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
@@ -432,7 +433,7 @@ impl EventLoop {
         self.0.state.borrow_mut().fair_queue.record_reply(now, id);
         let Some(waiter) = self.0.state.borrow_mut().remove(id) else { return };
         if let Some(kind) = waiter.operation {
-            self.0.traffic.record_operation(kind, &reply, now.since(waiter.began));
+            self.0.traffic.record_operation(kind, &reply, now.since(waiter.began) + waiter.unread);
             if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, waiter.span) {
                 tracer.end_operation(*span, outcome(&reply), now);
             }

@@ -25,6 +25,9 @@ pub(super) fn is_within_budget(admitted: usize, elapsed: Duration) -> bool {
 pub struct AdmissionTicket {
     /// Its number in the queue, while it waits.
     number: Option<u64>,
+    queued_at: Time,
+    /// How long it waited for the iteration in which it was last admitted.
+    waited: Duration,
     /// The iteration in which it was last admitted.
     iteration: Option<u64>,
     has_priority: bool,
@@ -47,6 +50,8 @@ pub(super) struct RequestAdmission {
     number_last: u64,
     /// If set, this iteration is reserved for queue numbers up to this one.
     woken_up_to: Option<u64>,
+    /// How long the connection that is now being read has waited.
+    pub(super) waited: Duration,
 }
 
 impl RequestAdmission {
@@ -56,10 +61,18 @@ impl RequestAdmission {
         let is_woken =
             |last| ticket.iteration == Some(self.iteration) || ticket.number.is_some_and(|n| n <= last);
         if has_budget && (ticket.has_priority || self.woken_up_to.is_none_or(is_woken)) {
+            if ticket.number.is_some() {
+                ticket.waited = now.since(ticket.queued_at);
+            } else if ticket.iteration != Some(self.iteration) {
+                ticket.waited = Duration::ZERO;
+            }
+            // A task with priority measures the wait of each of its requests.
+            self.waited = if ticket.has_priority { Duration::ZERO } else { ticket.waited };
             (ticket.number, ticket.iteration) = (None, Some(self.iteration));
             return Poll::Ready(());
         }
         let number = *ticket.number.get_or_insert_with(|| {
+            ticket.queued_at = now;
             self.number_last += 1;
             self.number_last
         });
@@ -79,6 +92,7 @@ impl RequestAdmission {
     #[must_use]
     pub(super) fn end_iteration(&mut self) -> bool {
         (self.iteration, self.admitted, self.woken_up_to) = (self.iteration + 1, 0, None);
+        self.waited = Duration::ZERO;
         for (number, waker) in
             core::iter::from_fn(|| self.waiting.pop_first()).take(REQUESTS_PER_ITERATION_MAX)
         {
@@ -98,6 +112,20 @@ mod tests {
             .poll_admit(now, ticket, Waker::noop())
             .map(|()| admission.record_requests(now, 1))
             .is_ready()
+    }
+
+    #[test]
+    fn a_connections_wait_counts_for_its_requests_of_one_iteration() {
+        let (admission, ticket) = (&mut RequestAdmission::default(), &mut AdmissionTicket::default());
+        admission.record_requests(Time(0), REQUESTS_PER_ITERATION_MAX);
+        assert!(!try_submit(admission, Time(10), ticket));
+        for waited_us in [70, 0] {
+            let _ = admission.end_iteration();
+            for _ in 0..2 {
+                assert!(try_submit(admission, Time(80), ticket));
+                assert_eq!(admission.waited.as_micros(), waited_us);
+            }
+        }
     }
 
     #[test]

@@ -3,11 +3,13 @@
 //! A connection is served either on the event loop's thread or on an IO thread. A [`CoreHandle`] hides which, so each protocol is
 //! written once.
 
+use super::admission::RequestAdmission;
 use super::clock::CachedClock;
 use super::io_loop::IoLoop;
 use super::waiter::{ReplyHandler, Submission};
 use super::{AdmissionTicket, EventLoop, ReplyCallback};
 use crate::budget::Account;
+use core::cell::RefCell;
 use core::future::poll_fn;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -43,12 +45,16 @@ impl CoreHandle {
         }
     }
 
-    fn poll_admit(&self, now: Time, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
-        let admission = match &self.0 {
+    #[inline]
+    fn admission(&self) -> &RefCell<RequestAdmission> {
+        match &self.0 {
             Link::Direct(event_loop) => &event_loop.0.admission,
             Link::Batched(io_loop) => &io_loop.admission,
-        };
-        admission.borrow_mut().poll_admit(now, ticket, context.waker())
+        }
+    }
+
+    fn poll_admit(&self, now: Time, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
+        self.admission().borrow_mut().poll_admit(now, ticket, context.waker())
     }
 
     /// The core's time.
@@ -91,7 +97,8 @@ impl CoreHandle {
             });
         }
         let (tenant, waited) = account.begin_operation(&request);
-        let submission = Submission { request, tenant, waited, parent, began: self.now(), timeout };
+        let unread = self.admission().borrow().waited;
+        let submission = Submission { request, tenant, waited, unread, parent, began: self.now(), timeout };
         match &self.0 {
             Link::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
             Link::Batched(io_loop) => io_loop.submit(submission, callback),

@@ -31,6 +31,8 @@ pub(super) struct Submission {
     pub(super) began: Time,
     /// How long it had waited in queues by then.
     pub(super) waited: Duration,
+    /// How long its connection had waited for admission. That counts towards its latency, but not its deadline.
+    pub(super) unread: Duration,
     pub(super) timeout: Option<Duration>,
 }
 
@@ -49,6 +51,7 @@ pub(super) enum ReplyHandler {
 pub(super) struct ReplyWaiter {
     pub(super) handler: ReplyHandler,
     pub(super) began: Time,
+    pub(super) unread: Duration,
     pub(super) operation: Option<OperationKind>,
     pub(super) deadline: Option<Time>,
     pub(super) span: Option<Box<OpenSpan>>,
