@@ -87,6 +87,8 @@ pub(super) enum Command {
     Lease(lease::Lease),
     /// Register a service for as long as it is healthy
     Register(services::Register),
+    /// Run a host's agent: Consul's API, DNS, checks and containers
+    Agent(services::agent::Agent),
     /// List healthy services
     Services(services::list::Services),
     #[command(hide = true)]
@@ -202,6 +204,7 @@ impl Command {
             Command::Locks(c) => block_on(false, c.run(target))??,
             Command::Lease(c) => block_on(false, c.run(target))??,
             Command::Register(c) => return block_on(false, c.run(target))?,
+            Command::Agent(c) => return block_on(false, c.run(target))?,
             Command::RunUnder(c) => return Err(c.run()),
             Command::Guard(c) => return block_on(false, c.run())?,
             Command::Txn(c) => block_on(false, c.run(target))??,

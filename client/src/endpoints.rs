@@ -148,7 +148,7 @@ impl Endpoint {
 }
 
 /// The error of several failed connections. A refused certificate says more than an unreachable node.
-fn merge(errors: Vec<Error>) -> Error {
+pub(crate) fn merge(errors: Vec<Error>) -> Error {
     let mut tried = Vec::new();
     for error in errors {
         let Error::CannotConnect { tried: more } = error else { return error };

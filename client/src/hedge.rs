@@ -131,7 +131,7 @@ impl Client {
     }
 
     /// Every known node once: the key's owner first, and those that failed recently last.
-    fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
+    pub(crate) fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
         let (configured, learned) = (self.0.endpoints.nodes(), self.0.discovered.read());
         let mut all: Vec<&Arc<Node>> = configured.iter().chain(learned.values()).collect();
         let start_index = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
@@ -159,7 +159,10 @@ impl Client {
 
     /// Whether there is more than one node to choose from, or lookups or routing may discover more.
     pub(crate) fn can_fail_over(&self) -> bool {
-        self.0.endpoints.nodes().len() > 1 || self.0.endpoints.has_names() || self.0.config.is_routing
+        self.0.endpoints.nodes().len() > 1
+            || self.0.endpoints.has_names()
+            || self.0.config.is_routing
+            || !self.0.discovered.read().is_empty()
     }
 }
 

@@ -32,6 +32,8 @@ mod connector;
 mod endpoints;
 mod error;
 mod find;
+#[doc(hidden)]
+pub mod forward;
 mod hedge;
 mod key_watch;
 mod link;
@@ -236,11 +238,22 @@ impl Builder {
 
     /// Connects to one of the endpoints.
     pub async fn connect(self) -> Result<Client, Error> {
+        let unconnected = self.build()?;
+        Ok(Client(Arc::new(Inner { first: unconnected.endpoints.connect().await?, ..unconnected })))
+    }
+
+    /// A client that connects at its first call. For `kvnode agent`, and not a stable interface.
+    #[doc(hidden)]
+    pub fn connect_lazily(self) -> Result<Client, Error> {
+        Ok(Client(Arc::new(self.build()?)))
+    }
+
+    fn build(self) -> Result<Inner, Error> {
         let token = self.token.as_ref().map(|token| token.0.as_str());
         let authorization = Authorization::new(token, self.token_file.as_deref())?;
         let endpoints = Arc::new(Endpoints::new(&self, authorization.as_ref()));
-        Ok(Client(Arc::new(Inner {
-            first: endpoints.connect().await?,
+        Ok(Inner {
+            first: endpoints.nodes().first().cloned().ok_or(Error::CannotConnect { tried: Vec::new() })?,
             endpoints,
             discovered: RwLock::new(BTreeMap::new()),
             routes: RwLock::new(None),
@@ -248,7 +261,7 @@ impl Builder {
             cursor: AtomicUsize::new(0),
             config: self,
             authorization,
-        })))
+        })
     }
 }
 

@@ -13,5 +13,11 @@ mod welcome;
 use http_server::protocol::Constructor;
 
 /// The protocols of the client port. The first that claims a path serves it.
-pub const PROTOCOLS: &[Constructor] =
-    &[grpc::protocol, etcd::protocol, scalaris::protocol, consul::protocol, dashboard::protocol];
+pub const PROTOCOLS: &[Constructor] = &[
+    grpc::protocol,
+    etcd::protocol,
+    scalaris::protocol,
+    consul::protocol,
+    dns::protocol,
+    dashboard::protocol,
+];

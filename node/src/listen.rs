@@ -35,7 +35,7 @@ pub(crate) struct Sockets {
     /// Additional client ports for etcd clients, each with the key space that it is bound to.
     pub(crate) etcd: Vec<(TcpListener, Option<String>)>,
     /// The DNS server for service discovery, if enabled.
-    pub(crate) dns: Option<dns::Server>,
+    pub(crate) dns: Option<dns_server::Server>,
     /// The Erlang interface, if enabled.
     pub(crate) erlang: Option<scalaris::erlang::Server>,
 }
@@ -217,8 +217,8 @@ async fn bind_erlang(
     server.await.map_err(|e| cannot_bind(addr, port, setting, &e))
 }
 
-async fn bind_dns(addr: SocketAddr) -> Result<dns::Server, RunError> {
+async fn bind_dns(addr: SocketAddr) -> Result<dns_server::Server, RunError> {
     let (port, setting) = ("DNS", "--dns-listen (KVNODE_DNS_LISTEN)");
     let tcp = bind(addr, port, setting).await?;
-    dns::Server::new(tcp).await.map_err(|e| cannot_bind(addr, port, setting, &e))
+    dns_server::Server::new(tcp).await.map_err(|e| cannot_bind(addr, port, setting, &e))
 }

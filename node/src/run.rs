@@ -200,8 +200,7 @@ impl NodeProcess {
         let mut tasks = JoinSet::new();
         tasks.spawn(service::users::follow(api.clone()));
         if let Some(dns) = dns {
-            let discovery = settings.discovery.clone();
-            tasks.spawn(opened.cancelled_owned().then(|()| dns.run(api, discovery)));
+            tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));
         }
         let superseded = JoinSet::from_iter([copies::superseded(peers.watch_duplicates(), handle.clone())]);
         tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));

@@ -1,7 +1,9 @@
-//! `register` and `services`: service discovery by name.
+//! `agent`, `register` and `services`: service discovery by name.
 
+pub(super) mod agent;
 mod docker;
 mod health;
+mod host_address;
 pub(super) mod list;
 mod registration;
 mod thresholds;
@@ -12,7 +14,7 @@ use crate::input::usage;
 use crate::options::ClientOptions;
 use clap::{Args, value_parser};
 use client::Error;
-use docker::Engine;
+use docker::{Engine, Host};
 use errors::{Diagnostic, Exit, key_text};
 use formats::discovery::records::{Kind, REGISTRY, ReportedCheck};
 use formats::discovery::{COLLECTION, DETAILS_BYTES_MAX, Details, check_name, key_of, parse_meta, parse_tag};
@@ -20,7 +22,7 @@ use health::Monitor;
 use probe::check::HealthCheck;
 use registration::Registration;
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use thresholds::Thresholds;
 use tls::Files;
@@ -55,6 +57,9 @@ pub(crate) struct Register {
     /// The network whose address is registered, for containers without the label kvnode.network [default: the overlay network]
     #[arg(long, value_name = "NAME", requires = "docker", conflicts_with = "name")]
     network: Option<String>,
+    /// The address at which other hosts reach the published ports of containers [default: the one that routes to a node on another host]
+    #[arg(long, value_name = "ADDR", requires = "docker", conflicts_with = "name")]
+    advertise: Option<IpAddr>,
     /// A tag, by which clients select instances as TAG.NAME.service.kvnode; may be repeated
     #[arg(long = "tag", value_name = "TAG", value_parser = parse_tag)]
     tags: Vec<String>,
@@ -116,12 +121,14 @@ impl Register {
     }
 
     async fn run_for_containers(self, target: &ClientOptions) -> Result<Exit, Diagnostic> {
-        let from_env = || Engine::parse(&std::env::var("DOCKER_HOST").unwrap_or_default());
-        let engine = self.docker_host.map_or_else(from_env, Ok).map_err(|cause| {
-            let fix = "name the engine with --docker-host";
-            Diagnostic::new(errors::SETTING_INVALID, "the variable DOCKER_HOST is not valid", cause, fix)
-        })?;
-        docker::run(engine, self.network, &target.connect().await?, self.ttl, self.keep_failing).await
+        let (engine, client) = (docker::engine(self.docker_host)?, target.connect().await?);
+        let host = match self.advertise {
+            Some(ip) => Host::Advertised(ip),
+            None => {
+                docker::guess_host(&engine, host_address::of_nodes(&target.endpoints(), &client).await).await
+            }
+        };
+        docker::run(engine, (host, self.network), &client, self.ttl, self.keep_failing).await
     }
 
     fn details(&self) -> Details {

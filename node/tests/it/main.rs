@@ -4,6 +4,7 @@
 //! `cargo xtask test` runs those too.
 #![allow(clippy::disallowed_methods, reason = "tests may use the system's resolver")]
 
+mod agent;
 mod allocation;
 mod availability;
 mod background;

@@ -83,12 +83,16 @@ fn answer(mut stream: TcpStream, state: &Mutex<State>) {
     let body = match path {
         "/events" => return state.subscribers.push(stream),
         "/containers/json" if head[0].contains("unhealthy") => json!(state.unhealthy),
-        "/containers/json" => json!(state.containers),
+        // As in Podman, no filter selects the containers without a health check.
+        "/containers/json" if head[0].contains("health") => json!([]),
+        "/containers/json" => json!([&state.containers[..], &state.unhealthy].concat()),
         "/networks" if state.fails_to_list_networks => return,
         "/networks" => {
             json!([{ "Name": "bridge", "Driver": "bridge" }, { "Name": "ring", "Driver": "overlay" }])
         }
-        _ => json!({ "Config": { "StopSignal": "SIGQUIT", "Labels": { "kvnode.service": "web" } } }),
+        _ => {
+            json!({ "Config": { "StopSignal": "SIGQUIT", "ExposedPorts": { "80/tcp": {} }, "Labels": { "kvnode.service": "web" } } })
+        }
     };
     let _ = write!(stream, "{body}");
 }
@@ -221,6 +225,19 @@ fn with_the_flag_an_unhealthy_container_is_listed_as_critical() {
     wait("it passes", || all() == "web 10.9.8.1:80 passing\n");
     engine.run(&[]);
     wait("it is gone", || all().is_empty());
+}
+
+#[test]
+fn a_port_that_the_list_lacks_is_found_and_a_published_one_is_advertised() {
+    let (node, engine) = (launch::node(), Engine::start());
+    let (mut unlisted, mut published) = (container(1, "web"), container(2, "web"));
+    unlisted["Ports"] = Value::Null;
+    published["Ports"] = json!([{ "PrivatePort": 8080, "PublicPort": 80 }]);
+    published["NetworkSettings"]["Networks"]["ring"] = json!({});
+    engine.state.lock().unwrap().containers = vec![unlisted, published];
+    let command = ["kvnode", "register", "--docker", "--docker-host", &engine.url, "--advertise", "10.9.8.7"];
+    let _register = Background::start(&node.endpoint(), &command);
+    await_registered(&node, &[1, 7]);
 }
 
 #[test]

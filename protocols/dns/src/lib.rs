@@ -1,66 +1,45 @@
-//! An authoritative DNS server that publishes the registered services (`docs/reference/dns.md`).
+//! The DNS zone that publishes the registered services (`docs/reference/dns.md`).
 //!
-//! Invariants:
-//! 1. An answer about a service comes from the node's catalog, and is no older than `--dns-stale-max`. Otherwise the response is
-//!    SERVFAIL. A stale catalog never yields NXDOMAIN, so that resolvers ask another node about a name that this one does not know.
-//! 2. A response is never answered, so two servers cannot form a loop.
+//! Invariant: an answer about a service comes from the node's catalog, and is no older than `--dns-stale-max`. Otherwise the response is
+//! SERVFAIL. A stale catalog never yields NXDOMAIN, so that resolvers ask another node about a name that this one does not know.
 //!
-//! `query`, `zone` and `response` are functions without IO. `registry` reads the catalog. `udp` and `tcp` are the transports.
+//! `zone` has the names and records, without IO, and `registry` reads the catalog. `dns_server` and `over_http` serve them.
 
-mod query;
+mod over_http;
 mod registry;
-mod response;
-mod tcp;
 #[cfg(test)]
 mod tests;
-mod udp;
 mod zone;
 
 use config::discovery::DiscoverySettings;
-use query::Query;
+use dns_server::Server;
+use dns_server::query::Query;
+use dns_server::response::{self, Transport};
+use http_server::protocol::{Protocol, ProtocolSetup};
 use registry::Registry;
-use response::Transport;
 use service::Api;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
-use tokio::net::TcpListener;
-use zone::{Instances, Zone};
+use zone::{Instances, Targets, Zone};
 
-/// The DNS port, over UDP and TCP.
-#[derive(Debug)]
-pub struct Server {
-    udp: udp::Socket,
-    tcp: TcpListener,
+/// Serves the zone on the DNS port for as long as the node runs.
+pub async fn serve(server: Server, api: Api) {
+    let (settings, budget) = (&api.info().settings.discovery, Arc::clone(&api.info().budget));
+    server.run(Box::new(Registry::new(&api, settings)), settings.recursion.clone(), budget).await;
 }
 
-impl Server {
-    /// Binds the UDP socket at the address of `tcp`.
-    pub async fn new(tcp: TcpListener) -> io::Result<Server> {
-        Ok(Server { udp: udp::Socket::bind(tcp.local_addr()?).await?, tcp })
-    }
-
-    /// Serves for as long as the node runs.
-    pub async fn run(self, api: Api, settings: DiscoverySettings) {
-        api.catalog().start();
-        let registry = Arc::new(Registry {
-            zone: Zone::new(&settings),
-            catalog: Arc::clone(api.catalog()),
-            budget: Arc::clone(&api.info().budget),
-            age_max: settings.dns_stale_max,
-            traffic: Arc::clone(&api.info().traffic),
-        });
-        tokio::join!(udp::serve(self.udp, &registry), tcp::serve(&self.tcp, &registry));
-    }
+/// The zone on a node's client port.
+pub fn protocol(_: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    Ok(Box::new(over_http::DnsProtocol))
 }
 
 /// The fuzz target: parses any bytes and answers them from a fixed registry. Panics if the response is malformed.
 pub fn fuzz(message: &[u8]) {
     let Some(query) = Query::parse(message) else { return };
-    let instances = vec![(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];
-    let answer = Zone::new(&DiscoverySettings::default()).answer(&query, Ipv4Addr::LOCALHOST.into(), |_| {
-        Instances::Known(zone::Targets { addresses: instances, hosts: Vec::new() })
-    });
+    let instances = [(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];
+    let answer = Zone::new(&DiscoverySettings::default())
+        .answer(&query, Ipv4Addr::LOCALHOST.into(), |_| Instances::Known(Targets::at(&instances)));
     let bytes = response::encode(&query, answer, Transport::Udp).expect("every answer can be encoded");
     let response = hickory_proto::op::Message::from_vec(&bytes).expect("the response is well formed");
     assert_eq!(response.id, query.header.id);

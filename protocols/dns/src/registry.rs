@@ -1,12 +1,17 @@
 //! Answers a query from the node's catalog of services.
 
-use super::query::Query;
-use super::response::{self, Transport};
 use super::zone::{Instances, RECORDS_MAX, Selector, Targets, Zone};
+use config::discovery::DiscoverySettings;
 use core::time::Duration;
+use dns_server::Authority;
+use dns_server::query::Query;
+use dns_server::response::Answer;
 use formats::discovery::instance::{Instance, Origin};
 use formats::discovery::records::Status;
-use runtime::budget::Budget;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hickory_proto::rr::Name;
+use service::Api;
 use service::discovery::{Catalog, Entry, Service, View};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -17,47 +22,51 @@ use tracing::debug;
 /// After this the response is SERVFAIL. Stub resolvers wait for 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A query, and how it arrived.
-#[derive(Debug)]
-pub(super) struct Request {
-    pub(super) query: Query,
-    pub(super) local_ip: IpAddr,
-    pub(super) transport: Transport,
-}
-
-/// What the transports answer from.
+/// The zone with the node's catalog behind it.
 #[derive(Debug)]
 pub(super) struct Registry {
-    pub(super) zone: Zone,
-    pub(super) catalog: Arc<Catalog>,
+    zone: Zone,
+    catalog: Arc<Catalog>,
     /// The age up to which the catalog is used without a quorum read.
-    pub(super) age_max: Duration,
-    pub(super) traffic: Arc<Traffic>,
-    pub(super) budget: Arc<Budget>,
+    age_max: Duration,
+    traffic: Arc<Traffic>,
+}
+
+impl Authority for Registry {
+    fn apex(&self) -> &Name {
+        &self.zone.apex
+    }
+
+    /// It waits for a quorum if the query needs the catalog and that is too old.
+    fn answer<'a>(&'a self, query: &'a Query, local_ip: IpAddr) -> BoxFuture<'a, Answer> {
+        Box::pin(async move {
+            let mut view = self.catalog.last_known().filter(|view| view.age < self.age_max);
+            if view.is_none() && self.zone.is_about_service(query) {
+                match timeout(LOOKUP_TIMEOUT, self.catalog.sync().boxed()).await {
+                    Ok(Ok(current)) => view = Some(current),
+                    error => debug!(?error, "cannot read the services; the DNS response is SERVFAIL"),
+                }
+            }
+            self.answer_from(view.as_ref(), query, local_ip)
+        })
+    }
 }
 
 impl Registry {
-    /// The catalog, unless it is too old.
-    pub(super) fn usable_view(&self) -> Option<View> {
-        self.catalog.last_known().filter(|view| view.age < self.age_max)
-    }
-
-    /// The encoded response. It waits for a quorum if the query needs the catalog and that is too old.
-    pub(super) async fn respond(&self, request: &Request) -> Option<Vec<u8>> {
-        let mut view = self.usable_view();
-        if view.is_none() && self.zone.is_about_service(&request.query) {
-            match timeout(LOOKUP_TIMEOUT, self.catalog.sync()).await {
-                Ok(Ok(current)) => view = Some(current),
-                error => debug!(?error, "cannot read the services; the DNS response is SERVFAIL"),
-            }
+    /// Starts the catalog, if nothing else has.
+    pub(super) fn new(api: &Api, settings: &DiscoverySettings) -> Registry {
+        api.catalog().start();
+        Registry {
+            zone: Zone::new(settings),
+            catalog: Arc::clone(api.catalog()),
+            age_max: settings.dns_stale_max,
+            traffic: Arc::clone(&api.info().traffic),
         }
-        self.respond_from(view.as_ref(), request)
     }
 
-    /// The encoded response from this view of the services.
-    pub(super) fn respond_from(&self, view: Option<&View>, request: &Request) -> Option<Vec<u8>> {
+    fn answer_from(&self, view: Option<&View>, query: &Query, local_ip: IpAddr) -> Answer {
         let mut outcome = None;
-        let mut answer = self.zone.answer(&request.query, request.local_ip, |selector| {
+        let mut answer = self.zone.answer(query, local_ip, |selector| {
             let instances = view.map_or(Instances::Unknown, |view| look_up(view, selector));
             outcome = Some(match instances {
                 Instances::Unknown => LookupOutcome::Failed,
@@ -70,8 +79,7 @@ impl Registry {
         });
         outcome.into_iter().for_each(|outcome| self.traffic.record_dns_lookup(outcome));
         answer.is_stale = outcome == Some(LookupOutcome::Stale);
-        let encoded = response::encode(&request.query, answer, request.transport);
-        encoded.inspect_err(|error| debug!(%error, "cannot encode a DNS response")).ok()
+        answer
     }
 }
 
@@ -103,17 +111,20 @@ fn targets(view: &View, selector: &Selector<'_>) -> Targets {
     if let Some(service) = view.snapshot.service(selector.service) {
         let is_selected = |entry: &&Entry| tag.is_none_or(|tag| entry.stored.record.has_tag(tag));
         let family = |is_ipv4| service.entries_of_family(is_ipv4).filter(is_selected).take(RECORDS_MAX);
-        targets.addresses.extend(family(true).chain(family(false)).map(|entry| entry.address));
+        targets.addresses.extend(family(true).chain(family(false)).map(|entry| (entry.address, None)));
     }
     let mut by_family = [0; 2];
     for instance in registered(view, selector.service).filter(|i| tag.is_none_or(|tag| i.has_tag(tag))) {
+        let is_passing = instance.status() == Status::Passing;
+        let weight =
+            instance.service().weights.map(|(passing, warning)| if is_passing { passing } else { warning });
         match instance.host() {
             Ok(ip) if by_family[usize::from(ip.is_ipv4())] < RECORDS_MAX => {
                 by_family[usize::from(ip.is_ipv4())] += 1;
-                targets.addresses.push(SocketAddr::new(ip, instance.service().port));
+                targets.addresses.push((SocketAddr::new(ip, instance.service().port), weight));
             }
             Ok(_) => {}
-            Err(name) => targets.add_host(name, instance.service().port),
+            Err(name) => targets.add_host(name, instance.service().port, weight),
         }
     }
     targets

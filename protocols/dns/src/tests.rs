@@ -1,11 +1,11 @@
 //! Conformance of `query`, `zone` and `response`, from the bytes of a query to the bytes of its response.
 
-use super::query::Query;
 use super::registry::look_up;
-use super::response::{self, Transport};
-use super::zone::{Answer, Instances, RECORDS_MAX, Zone};
+use super::zone::{Instances, RECORDS_MAX, Targets, Zone};
 use config::discovery::{DiscoverySettings, NAME_BYTES_MAX};
 use core::time::Duration;
+use dns_server::query::Query;
+use dns_server::response::{self, Answer, Transport};
 use formats::discovery::Details;
 use formats::discovery::registry::Registry;
 use hickory_proto::op::ResponseCode::{FormErr, NXDomain, NoError, NotImp, Refused, ServFail};
@@ -60,10 +60,9 @@ fn respond_in(
     transport: Transport,
 ) -> Vec<u8> {
     let query = Query::parse(message).expect("a query");
-    let instances = instances.map_or(Instances::Unknown, |known| {
-        Instances::Known(super::zone::Targets { addresses: known.to_vec(), hosts: Vec::new() })
+    let answer = zone.answer(&query, "::ffff:10.2.1.3".parse().unwrap(), |_| {
+        instances.map_or(Instances::Unknown, |known| Instances::Known(Targets::at(known)))
     });
-    let answer = zone.answer(&query, "::ffff:10.2.1.3".parse().unwrap(), |_| instances);
     response::encode(&query, answer, transport).unwrap()
 }
 
@@ -330,6 +329,14 @@ fn registry() -> Registry {
         ("service/n/b", r#"{"name":"db","address":"10.2.1.2","tags":["replica"]}"#),
         ("check/n/b", r#"{"service_id":"b","status":"critical"}"#),
         ("service/n/c", r#"{"name":"mail","address":"mx.example","port":25}"#),
+        ("service/n/d", r#"{"name":"orders","address":"db.service.kvnode"}"#),
+        ("service/n/e", r#"{"name":"ping","address":"pong.service.kvnode"}"#),
+        ("service/n/f", r#"{"name":"pong","address":"PING.service.kvnode."}"#),
+        ("service/n/g", r#"{"name":"lost","address":"gone.service.kvnode"}"#),
+        ("service/n/h", r#"{"name":"api","address":"h.example","weights":[94,2]}"#),
+        ("service/n/i", r#"{"name":"api","address":"10.2.1.1","weights":[94,5]}"#),
+        ("check/n/i", r#"{"service_id":"i","status":"warning"}"#),
+        ("service/n/j", r#"{"name":"api","address":"j.example"}"#),
         ("report/gone/10.2.1.9:80", r#"{"checks":[{"status":"passing"}]}"#),
     ] {
         registry.apply([&item(&format!("catalog/{key}"), Value::string(json))]);
@@ -355,6 +362,26 @@ fn critical_instances_are_left_out_and_a_host_name_is_an_alias() {
         let found = resolve(&zone("kvnode"), &format!("{name}.service.kvnode"), record_type, 0);
         assert!(found.0 == code && found.1 == records, "{name}: {found:?}");
     }
+}
+
+#[test]
+fn an_alias_within_the_zone_is_followed_but_not_in_circles() {
+    for (name, record_type, code, records) in [
+        ("orders", A, NoError, &["db.service.kvnode.", "10.2.1.1"][..]),
+        ("orders", AAAA, NoError, &["db.service.kvnode."]),
+        ("orders", RecordType::CNAME, NoError, &["db.service.kvnode."]),
+        ("ping", A, NoError, &["pong.service.kvnode.", "PING.service.kvnode."]),
+        ("lost", A, NXDomain, &["gone.service.kvnode."]),
+    ] {
+        let found = resolve(&zone("kvnode"), &format!("{name}.service.kvnode"), record_type, 0);
+        assert!(found.0 == code && found.1 == records, "{name}: {found:?}");
+    }
+}
+
+#[test]
+fn an_srv_record_has_the_weight_for_the_state_of_its_instance() {
+    let (_, records) = resolve(&zone("kvnode"), "api.service.kvnode", SRV, 0);
+    assert_eq!(records, ["0 5 0 0a020101.addr.kvnode.", "0 94 0 h.example.", "0 1 0 j.example."]);
 }
 
 /// The code and the answer records for a name, from a catalog of this age.

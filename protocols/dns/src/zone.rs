@@ -6,12 +6,13 @@
 //! 2. NXDOMAIN and NODATA carry the SOA record, which limits negative caching to [`TTL_S`] (RFC 2308).
 //! 3. An RRset has one TTL and no duplicates, and NS and SRV targets have address records (RFC 2181, RFC 2782).
 
-use super::query::Query;
 use config::discovery::DiscoverySettings;
-use hickory_proto::op::ResponseCode;
+use dns_server::query::Query;
+use dns_server::response::Answer;
+use hickory_proto::op::{self, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The most records in an RRset. This many SRV records fit a TCP message, even with the longest service name and IPv6 targets,
@@ -19,6 +20,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 pub(super) const RECORDS_MAX: usize = 500;
 /// The TTL of every record and of negative answers.
 const TTL_S: u32 = 1;
+/// The longest chain of aliases that is followed.
+const ALIASES_MAX: usize = 8;
 
 /// The instances that a name asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,26 +30,35 @@ pub(super) struct Selector<'a> {
     pub(super) tag: Option<Vec<u8>>,
 }
 
-/// Where instances are. A target may repeat.
+/// Where instances are, each with its weight if it was registered with one. A target may repeat.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    pub(super) addresses: Vec<SocketAddr>,
-    /// Those that were registered with a host name, which the client's resolver looks up.
-    pub(super) hosts: Vec<(Name, u16)>,
+    pub(super) addresses: Vec<(SocketAddr, Option<u16>)>,
+    /// Those that were registered with a host name.
+    pub(super) hosts: Vec<((Name, u16), Option<u16>)>,
 }
 
 impl Targets {
+    pub(super) fn at(addresses: &[SocketAddr]) -> Targets {
+        Targets { addresses: addresses.iter().map(|address| (*address, None)).collect(), hosts: Vec::new() }
+    }
+
+    fn has_weights(&self) -> bool {
+        self.addresses.iter().any(|(_, weight)| weight.is_some())
+            || self.hosts.iter().any(|(_, weight)| weight.is_some())
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.addresses.is_empty() && self.hosts.is_empty()
     }
 
     /// Ignores a host that is no domain name.
-    pub(super) fn add_host(&mut self, host: &str, port: u16) {
+    pub(super) fn add_host(&mut self, host: &str, port: u16, weight: Option<u16>) {
         if self.hosts.len() < RECORDS_MAX
             && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
             && let Ok(name) = Name::from_labels(host.trim_end_matches('.').split('.').map(str::as_bytes))
         {
-            self.hosts.push((name, port));
+            self.hosts.push(((name, port), weight));
         }
     }
 }
@@ -78,22 +90,10 @@ enum Owner<'a> {
     Nonexistent,
 }
 
-/// The contents of a response.
-#[derive(Debug, Default)]
-pub(super) struct Answer {
-    pub(super) code: ResponseCode,
-    pub(super) is_authoritative: bool,
-    /// It has the last known instances, which no quorum has confirmed.
-    pub(super) is_stale: bool,
-    pub(super) records: Vec<Record>,
-    pub(super) authorities: Vec<Record>,
-    pub(super) additionals: Vec<Record>,
-}
-
 /// The zone that a node serves.
 #[derive(Debug)]
 pub(super) struct Zone {
-    apex: Name,
+    pub(super) apex: Name,
     datacenter: Vec<u8>,
 }
 
@@ -107,7 +107,7 @@ impl Zone {
 
     /// Whether [`Zone::answer`] will look up instances.
     pub(super) fn is_about_service(&self, query: &Query) -> bool {
-        question(query).is_ok_and(|question| {
+        query.validate().is_ok_and(|question| {
             matches!(
                 self.owner(&question.name.to_lowercase()),
                 Some(Owner::Service(_) | Owner::Rfc2782Service(_))
@@ -115,20 +115,50 @@ impl Zone {
         })
     }
 
-    /// Answers a query that arrived at `local_ip`.
+    /// Answers a query that arrived at `local_ip`, and follows the aliases within the zone (RFC 1034, section 4.3.2).
     pub(super) fn answer(
         &self,
         query: &Query,
         local_ip: IpAddr,
+        mut look_up: impl FnMut(&Selector<'_>) -> Instances,
+    ) -> Answer {
+        let question = match query.validate() {
+            Ok(question) => question,
+            Err(code) => return Answer::failure(code),
+        };
+        let mut answer = self.answer_one(query, question, local_ip, &mut look_up);
+        for _ in 0..ALIASES_MAX {
+            let Some(RData::CNAME(CNAME(alias))) = answer.records.last().map(|record| &record.data) else {
+                break;
+            };
+            let is_loop = answer.records.iter().any(|record| record.name == *alias);
+            if is_loop || question.query_type == RecordType::CNAME || !self.apex.zone_of(alias) {
+                break;
+            }
+            let rest = self.answer_one(
+                query,
+                &op::Query::query(alias.clone(), question.query_type),
+                local_ip,
+                &mut look_up,
+            );
+            let is_last = rest.records.is_empty();
+            answer.append(rest);
+            if is_last {
+                break;
+            }
+        }
+        answer
+    }
+
+    fn answer_one(
+        &self,
+        query: &Query,
+        question: &op::Query,
+        local_ip: IpAddr,
         look_up: impl FnOnce(&Selector<'_>) -> Instances,
     ) -> Answer {
-        let failure = |code| Answer { code, ..Answer::default() };
-        let question = match question(query) {
-            Ok(question) => question,
-            Err(code) => return failure(code),
-        };
         let lowercase = question.name.to_lowercase();
-        let Some(owner) = self.owner(&lowercase) else { return failure(ResponseCode::Refused) };
+        let Some(owner) = self.owner(&lowercase) else { return Answer::failure(ResponseCode::Refused) };
         // A dual-stack socket reports IPv4 addresses as IPv4-mapped.
         let local_ip = local_ip.to_canonical();
         let wants = |record_type| [RecordType::ANY, record_type].contains(&question.query_type);
@@ -141,7 +171,7 @@ impl Zone {
         };
         match &owner {
             Owner::Service(selector) | Owner::Rfc2782Service(selector) => match look_up(selector) {
-                Instances::Unknown => return failure(ResponseCode::ServFail),
+                Instances::Unknown => return Answer::failure(ResponseCode::ServFail),
                 Instances::OnlyBelow => {}
                 Instances::Known(instances) if instances.is_empty() => answer.code = ResponseCode::NXDomain,
                 Instances::Known(instances) => {
@@ -151,20 +181,23 @@ impl Zone {
                             let ips = instances
                                 .addresses
                                 .iter()
-                                .map(SocketAddr::ip)
+                                .map(|(address, _)| address.ip())
                                 .filter(|ip| ip.is_ipv4() == is_ipv4);
                             answer.records.extend(rrset(ips, query).into_iter().map(|ip| address(name, ip)));
                         }
                     }
                     if wants(RecordType::SRV) {
                         // HAProxy, which uses only the form of RFC 2782, sends no traffic to a target of weight 0.
-                        self.add_srv(&mut answer, query, name, &instances, is_rfc_2782.into());
+                        let default_weight = (is_rfc_2782 || instances.has_weights()).into();
+                        self.add_srv(&mut answer, query, name, &instances, default_weight);
                     } else if instances.addresses.is_empty()
                         && !is_rfc_2782
                         && [RecordType::A, RecordType::AAAA, RecordType::CNAME].into_iter().any(wants)
                     {
                         let first = rrset(instances.hosts.into_iter(), query).into_iter().take(1);
-                        answer.records.extend(first.map(|(host, _)| record(name, RData::CNAME(CNAME(host)))));
+                        answer
+                            .records
+                            .extend(first.map(|((host, _), _)| record(name, RData::CNAME(CNAME(host)))));
                         return answer;
                     }
                 }
@@ -222,23 +255,29 @@ impl Zone {
     }
 
     /// Adds an SRV record for each instance, and the targets' addresses as additional records.
-    fn add_srv(&self, answer: &mut Answer, query: &Query, name: &Name, instances: &Targets, weight: u16) {
+    fn add_srv(
+        &self,
+        answer: &mut Answer,
+        query: &Query,
+        name: &Name,
+        instances: &Targets,
+        default_weight: u16,
+    ) {
         let mut targets = BTreeSet::new();
-        for (ip, port) in
-            rrset(instances.addresses.iter().map(|instance| (instance.ip(), instance.port())), query)
-        {
+        for (instance, weight) in rrset(weighted(&instances.addresses, default_weight), query) {
+            let (ip, port) = (instance.ip(), instance.port());
             let target = self.address_name(ip);
             if targets.insert(ip) {
                 answer.additionals.push(address(&target, ip));
             }
             answer.records.push(record(name, RData::SRV(SRV::new(0, weight, port, target))));
         }
-        let hosts = rrset(instances.hosts.iter().cloned(), query)
+        let hosts = rrset(weighted(&instances.hosts, default_weight), query)
             .into_iter()
             .take(RECORDS_MAX.saturating_sub(instances.addresses.len()));
-        answer
-            .records
-            .extend(hosts.map(|(host, port)| record(name, RData::SRV(SRV::new(0, weight, port, host)))));
+        answer.records.extend(
+            hosts.map(|((host, port), weight)| record(name, RData::SRV(SRV::new(0, weight, port, host)))),
+        );
     }
 
     fn address_name(&self, ip: IpAddr) -> Name {
@@ -260,14 +299,10 @@ impl Zone {
     }
 }
 
-/// The question, or the code with which the query is rejected.
-fn question(query: &Query) -> Result<&hickory_proto::op::Query, ResponseCode> {
-    let question = query.validate()?;
-    let is_transfer = matches!(question.query_type, RecordType::AXFR | RecordType::IXFR);
-    if is_transfer || !matches!(question.query_class, DNSClass::IN | DNSClass::ANY) {
-        return Err(ResponseCode::Refused);
-    }
-    Ok(question)
+/// Each target once, with its weight.
+fn weighted<T: Clone + Ord>(targets: &[(T, Option<u16>)], default: u16) -> impl Iterator<Item = (T, u16)> {
+    BTreeMap::from_iter(targets.iter().map(|(target, weight)| (target.clone(), weight.unwrap_or(default))))
+        .into_iter()
 }
 
 /// The first [`RECORDS_MAX`] distinct values, rotated by the query's id because many clients use only the first record.

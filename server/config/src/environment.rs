@@ -27,7 +27,13 @@ const OTHER_VARIABLES: &[&str] = &[
     "KVNODE_TOKEN_FILE",
 ];
 /// Variables that were added after 0.3. A node that started with a similar name in its environment must still start.
-const NEWER_VARIABLES: &[&str] = &["KVNODE_RING_NAME", "KVNODE_ROOT_TOKEN", "KVNODE_ROOT_TOKEN_FILE"];
+const NEWER_VARIABLES: &[&str] = &[
+    "KVNODE_DNS_RECURSOR",
+    "KVNODE_DNS_RECURSOR_CLIENTS",
+    "KVNODE_RING_NAME",
+    "KVNODE_ROOT_TOKEN",
+    "KVNODE_ROOT_TOKEN_FILE",
+];
 /// Defaults set by a container image. They apply only if no flag, variable or file key sets the value.
 const IMAGE_VARIABLES: [(&str, &str); 2] =
     [("listen", "KVNODE_DEFAULT_LISTEN"), ("http-listen", "KVNODE_DEFAULT_HTTP_LISTEN")];

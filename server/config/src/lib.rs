@@ -69,7 +69,7 @@ pub struct Setting {
 pub const SHARED_SETTINGS: [&str; 3] = ["ca-file", "cert-file", "key-file"];
 
 /// Settings whose flag can be repeated. The values are joined with commas, as in a variable.
-pub const REPEATABLE_SETTINGS: [&str; 1] = ["etcd-listen"];
+pub const REPEATABLE_SETTINGS: [&str; 2] = ["etcd-listen", "dns-recursor"];
 
 /// Every setting of the server.
 pub const SETTINGS: &[Setting] = &[
@@ -142,6 +142,20 @@ pub const SETTINGS: &[Setting] = &[
         "TIME",
         "24h",
         "How long DNS answers with the last known instances when there is no quorum; 0 makes every lookup a quorum read",
+    ),
+    setting(
+        "dns-recursor",
+        &["KVNODE_DNS_RECURSOR"],
+        "ADDR[:PORT],...",
+        "",
+        "Up to four resolvers to which DNS forwards the names outside its zone; without any, it refuses them",
+    ),
+    setting(
+        "dns-recursor-clients",
+        &["KVNODE_DNS_RECURSOR_CLIENTS"],
+        "CIDR,...",
+        discovery::PRIVATE,
+        "Clients for which DNS forwards names; 'private' stands for the loopback, link-local and private networks",
     ),
     setting(
         "datacenter",

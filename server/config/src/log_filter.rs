@@ -10,7 +10,7 @@ use crate::suggestion;
 use errors::text::trimmed;
 
 /// The crates of the server. In a filter, `kvnode` stands for all of them.
-const SERVER_CRATES: [&str; 14] = [
+const SERVER_CRATES: [&str; 15] = [
     "auth",
     "telemetry",
     "storage",
@@ -22,6 +22,7 @@ const SERVER_CRATES: [&str; 14] = [
     "etcd",
     "scalaris",
     "dns",
+    "dns_server",
     "consul",
     "erlang",
     "dashboard",

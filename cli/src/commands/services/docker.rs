@@ -5,15 +5,19 @@
 //!    missed event, or a restart of either side, leaves nothing wrong for long.
 //! 2. A container that has invalid labels, or that the user may not register, is reported once, and affects no other.
 
+mod address;
 mod engine;
 mod entries;
 mod labels;
 
+pub(super) use address::Host;
 pub(super) use engine::Engine;
 
 use super::health::report;
+use super::host_address;
 use crate::client_error::diagnose;
 use crate::output::print_stderr;
+use address::Site;
 use client::Client;
 use engine::{Container, Event, Events};
 use entries::{Entries, Instances};
@@ -23,6 +27,7 @@ use formats::discovery::{COLLECTION, Details};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -37,10 +42,36 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A container that still runs this long after its stop signal has ignored it, and is registered again.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(120);
 
+/// The engine that the flag names, or else the variable.
+pub(super) fn engine(flag: Option<Engine>) -> Result<Engine, Diagnostic> {
+    let from_env = || Engine::parse(&std::env::var("DOCKER_HOST").unwrap_or_default());
+    flag.map_or_else(from_env, Ok).map_err(|cause| {
+        let fix = "name the engine with --docker-host";
+        Diagnostic::new(errors::SETTING_INVALID, "the variable DOCKER_HOST is not valid", cause, fix)
+    })
+}
+
+/// Tells from the addresses of the ring's nodes whether any is on another host than the engine.
+pub(super) async fn guess_host(engine: &Engine, mut nodes: Vec<SocketAddr>) -> Host {
+    nodes.retain(|node| !host_address::is_own(node.ip()));
+    if nodes.is_empty() {
+        return Host::Alone;
+    }
+    let Ok([bridges, overlays]) = engine.subnets().await else { return Host::Guessed(None) };
+    nodes.retain(|node| !bridges.contains(node.ip()));
+    if nodes.is_empty() {
+        return Host::Alone;
+    }
+    // This process may run in a container, or on another machine than the engine.
+    let is_of_host =
+        |ip: &_| matches!(engine, Engine::Socket(_)) && !bridges.contains(*ip) && !overlays.contains(*ip);
+    Host::Guessed(host_address::towards(&nodes).filter(is_of_host))
+}
+
 /// Registers the engine's containers until this process is stopped. `network` is for containers without a network label.
 pub(super) async fn run(
     engine: Engine,
-    network: Option<String>,
+    (host, network): (Host, Option<String>),
     client: &Client,
     ttl: Duration,
     keeps_failing: bool,
@@ -48,9 +79,9 @@ pub(super) async fn run(
     let mut signals = crate::process::stop_signals()?;
     let mut follower = Follower {
         engine,
-        network,
+        site: Site { host, network, is_overlay: BTreeMap::new() },
         keeps_failing,
-        is_overlay: BTreeMap::new(),
+        unlisted_ports: BTreeMap::new(),
         stopping: BTreeMap::new(),
         problems: BTreeSet::new(),
     };
@@ -79,10 +110,10 @@ pub(super) async fn run(
 /// Turns the state of an engine into service instances.
 struct Follower {
     engine: Engine,
-    network: Option<String>,
+    site: Site,
     keeps_failing: bool,
-    /// Whether each network spans machines, for those between which the listed containers leave a choice.
-    is_overlay: BTreeMap<String, bool>,
+    /// The ports of the containers for which the list shows none, by id.
+    unlisted_ports: BTreeMap<String, BTreeSet<u16>>,
     /// The containers that have received their stop signal, by id, and when.
     stopping: BTreeMap<String, Instant>,
     /// The problems that the last list had, which are already reported.
@@ -154,15 +185,12 @@ impl Follower {
 
     /// The entries of the healthy containers, and the reports of the failing ones.
     async fn list(&mut self) -> io::Result<[Instances; 2]> {
-        let mut containers: Vec<_> =
-            self.engine.containers(true).await?.into_iter().map(|c| (c, true)).collect();
-        if self.keeps_failing {
-            containers.extend(self.engine.containers(false).await?.into_iter().map(|c| (c, false)));
-        }
+        // They are ordered by id, so of two containers that claim one address, the same one always gets it.
+        let mut containers = self.engine.containers().await?;
+        containers.retain(|(_, is_healthy)| *is_healthy || self.keeps_failing);
         self.stopping.retain(|_, since| since.elapsed() < DRAIN_TIME_MAX);
         containers.retain(|(container, _)| !self.stopping.contains_key(&container.id));
-        // Of two containers that claim one address, the same one always gets it.
-        containers.sort_by(|a, b| a.0.id.cmp(&b.0.id));
+        self.add_unlisted_ports(containers.iter_mut().map(|(container, _)| container)).await?;
         let (mut entries, mut reports, mut problems) = (Instances::new(), Instances::new(), BTreeSet::new());
         if let Err(e) = self.classify_networks(containers.iter().map(|(container, _)| container)).await {
             problems.insert(format!(
@@ -170,15 +198,13 @@ impl Follower {
                 self.engine
             ));
         }
-        let overlays = self
-            .is_overlay
-            .iter()
-            .filter(|(_, is_overlay)| **is_overlay)
-            .map(|(name, _)| name.clone())
-            .collect();
         for (container, is_healthy) in &containers {
             let name = key_text(container.name());
-            match labels::entry(container, self.network.as_deref(), &overlays) {
+            let mut warnings = Vec::new();
+            let entry = labels::entry(container, &self.site, &mut warnings);
+            problems
+                .extend(warnings.iter().map(|cause| format!("warning about the container {name}: {cause}")));
+            match entry {
                 Ok((key, value)) if *is_healthy => drop(entries.entry(key).or_insert(value)),
                 Ok((key, value)) => {
                     let output = format!("the HEALTHCHECK of the container {name} does not pass");
@@ -198,15 +224,30 @@ impl Follower {
         Ok([entries, reports])
     }
 
+    /// Asks the engine only about new containers.
+    async fn add_unlisted_ports(
+        &mut self,
+        containers: impl Iterator<Item = &mut Container>,
+    ) -> io::Result<()> {
+        let mut known = std::mem::take(&mut self.unlisted_ports);
+        for container in containers.filter(|c| c.label(labels::PORT).is_none() && c.ports().is_empty()) {
+            container.unlisted_ports = match known.remove(&container.id) {
+                Some(ports) => ports,
+                None => self.engine.exposed_ports(&container.id).await?,
+            };
+            self.unlisted_ports.insert(container.id.clone(), container.unlisted_ports.clone());
+        }
+        Ok(())
+    }
+
     /// Asks the engine only about new networks. A manager of a swarm answers this call slowly or not at all while the swarm has no quorum.
     async fn classify_networks(&mut self, containers: impl Iterator<Item = &Container>) -> io::Result<()> {
-        let names: BTreeSet<&str> = containers
-            .flat_map(|container| labels::candidate_networks(container, self.network.as_deref()))
-            .collect();
-        self.is_overlay.retain(|name, _| names.contains(name.as_str()));
-        if self.is_overlay.len() < names.len() {
+        let names: BTreeSet<&str> =
+            containers.flat_map(|container| self.site.networks_to_classify(container)).collect();
+        self.site.is_overlay.retain(|name, _| names.contains(name.as_str()));
+        if self.site.is_overlay.len() < names.len() {
             let overlays = self.engine.overlay_networks().await?;
-            self.is_overlay =
+            self.site.is_overlay =
                 names.into_iter().map(|name| (name.to_owned(), overlays.contains(name))).collect();
         }
         Ok(())

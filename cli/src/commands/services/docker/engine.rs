@@ -1,7 +1,8 @@
-//! The four read-only calls of Docker's Engine API that registration needs.
+//! The four read-only calls of Docker's Engine API that registration needs. Podman serves them too.
 //!
 //! Paths have no version, so the engine uses its own. Every field that is read here exists since API 1.25 or is optional.
 
+use config::discovery::Networks;
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use probe::http_client::{self, Response};
@@ -9,6 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
@@ -43,12 +45,31 @@ pub(super) struct Container {
     pub(super) labels: BTreeMap<String, String>,
     ports: Option<Vec<Port>>,
     network_settings: Option<NetworkSettings>,
+    host_config: Option<HostConfig>,
+    /// The ports of its image, if the list shows none.
+    #[serde(skip)]
+    pub(super) unlisted_ports: BTreeSet<u16>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct HostConfig {
+    #[serde(default)]
+    network_mode: String,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Port {
     private_port: u16,
+    /// 0 unless it is published.
+    #[serde(default)]
+    public_port: u16,
+    /// The host's address on which it is published. Podman leaves it empty for all.
+    #[serde(rename = "IP", default)]
+    ip: String,
+    #[serde(default)]
+    r#type: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -72,6 +93,8 @@ struct Network {
     driver: String,
     #[serde(default)]
     ingress: bool,
+    #[serde(rename = "IPAM", default)]
+    ipam: Json,
 }
 
 /// Something that may have changed the list of containers.
@@ -103,11 +126,33 @@ impl Engine {
         }
     }
 
-    /// The running containers with a service label whose health check, if they have one, passes; or else those whose check does not.
-    pub(super) async fn containers(&self, are_healthy: bool) -> io::Result<Vec<Container>> {
-        let health = if are_healthy { ["healthy", "none"] } else { ["unhealthy", "starting"] };
-        let filters = json!({ "label": [SERVICE], "status": ["running"], "health": health });
-        self.get_json(&filtered("/containers/json", &filters)).await
+    /// The running containers with a service label, and whether their health check passes, if they have one.
+    ///
+    /// Podman has no filter for the containers without a check, so the failing ones are subtracted. They are listed before and
+    /// after the others, so that one that starts or ends in between does not pass for healthy.
+    pub(super) async fn containers(&self) -> io::Result<Vec<(Container, bool)>> {
+        let running = json!({ "label": [SERVICE], "status": ["running"] });
+        let mut failing = running.clone();
+        failing["health"] = json!(["unhealthy", "starting"]);
+        let mut all = BTreeMap::new();
+        for (filters, may_be_healthy) in [(&failing, false), (&running, true), (&failing, false)] {
+            for container in self.get_json::<Vec<Container>>(&filtered("/containers/json", filters)).await? {
+                all.entry(container.id.clone()).or_insert((container, true)).1 &= may_be_healthy;
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// The addresses in the engine's bridges, and those in its overlay networks.
+    pub(super) async fn subnets(&self) -> io::Result<[Networks; 2]> {
+        let networks: Vec<Network> = self.get_json("/networks").await?;
+        let of = |driver| {
+            let ranges =
+                networks.iter().filter(|n| n.driver == driver).filter_map(|n| n.ipam["Config"].as_array());
+            let subnets = Vec::from_iter(ranges.flatten().filter_map(|range| range["Subnet"].as_str()));
+            Networks::parse(&subnets.join(",")).map_err(io::Error::other)
+        };
+        Ok([of("bridge")?, of("overlay")?])
     }
 
     /// The networks that span machines. Swarm's ingress network only carries published ports.
@@ -119,22 +164,33 @@ impl Engine {
 
     /// The signal with which the engine asks a container to stop. `None` if the container is gone or has no service label.
     pub(super) async fn stop_signal(&self, id: &str) -> io::Result<Option<u8>> {
+        let config = self.config(id).await?;
+        let signal = signal_number(config["StopSignal"].as_str().unwrap_or_default());
+        Ok(signal.filter(|_| !config["Labels"][SERVICE].is_null()))
+    }
+
+    /// The ports that a container exposes. The list lacks them in the host's network, and in Podman unless they are published.
+    pub(super) async fn exposed_ports(&self, id: &str) -> io::Result<BTreeSet<u16>> {
+        let config = self.config(id).await?;
+        let names = config["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
+        Ok(names.filter_map(|name| name.split('/').next()?.parse().ok()).collect())
+    }
+
+    /// It is null if the container is gone.
+    async fn config(&self, id: &str) -> io::Result<Json> {
         let path = format!("/containers/{}/json", utf8_percent_encode(id, NON_ALPHANUMERIC));
         match self.get_json::<Json>(&path).await {
-            Ok(container) if container["Config"]["Labels"][SERVICE].is_null() => Ok(None),
-            Ok(container) => {
-                Ok(signal_number(container["Config"]["StopSignal"].as_str().unwrap_or_default()))
-            }
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            Ok(container) => Ok(container["Config"].clone()),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Json::Null),
             Err(e) => Err(e),
         }
     }
 
-    /// Subscribes to events. The filter leaves out those of each run of a health check.
+    /// Subscribes to events. The filter leaves out those of each run of a health check. In Podman's filter, `die` is `died`.
     pub(super) async fn events(&self) -> io::Result<Events> {
         let filters = json!({
             "type": ["container", "network"],
-            "event": ["start", "die", "kill", "pause", "unpause", "health_status", "connect", "disconnect"],
+            "event": ["start", "die", "died", "kill", "pause", "unpause", "health_status", "connect", "disconnect"],
         });
         let response = within_timeout(self.get(&filtered("/events", &filters))).await?;
         Ok(Events { response, buffer: Vec::new() })
@@ -198,11 +254,33 @@ impl Container {
 
     /// The ports that it exposes.
     pub(super) fn ports(&self) -> BTreeSet<u16> {
-        self.ports.iter().flatten().map(|port| port.private_port).collect()
+        self.ports.iter().flatten().map(|port| port.private_port).chain(self.unlisted_ports.clone()).collect()
+    }
+
+    pub(super) fn label(&self, name: &str) -> Option<&str> {
+        self.labels.get(name).map(|value| errors::text::trimmed(value))
+    }
+
+    /// Where other machines reach its `port` on the host, whose address is `host_ip`. That address and TCP are preferred.
+    pub(super) fn published(&self, port: u16, host_ip: Option<IpAddr>) -> Option<SocketAddr> {
+        if self.host_config.as_ref().is_some_and(|config| config.network_mode == "host") {
+            return Some(SocketAddr::new(host_ip?, port));
+        }
+        let bindings = self.ports.iter().flatten().filter(|p| p.private_port == port && p.public_port != 0);
+        let ranked = bindings.filter_map(|binding| {
+            let ip = match binding.ip.parse::<IpAddr>() {
+                Ok(ip) if ip.is_unspecified() => host_ip.filter(|host| host.is_ipv4() == ip.is_ipv4())?,
+                Ok(ip) if ip.is_loopback() && Some(ip) != host_ip => return None,
+                Ok(ip) => ip,
+                Err(_) => host_ip?,
+            };
+            Some((binding.r#type != "tcp", Some(ip) != host_ip, SocketAddr::new(ip, binding.public_port)))
+        });
+        ranked.min().map(|(.., address)| address)
     }
 
     /// Its address in each network in which it has one. IPv4 is preferred.
-    pub(super) fn addresses(&self) -> BTreeMap<&str, std::net::IpAddr> {
+    pub(super) fn addresses(&self) -> BTreeMap<&str, IpAddr> {
         let networks = self.network_settings.iter().flat_map(|settings| settings.networks.iter().flatten());
         networks
             .filter_map(|(name, a)| Some((name.as_str(), a.ipv4.parse().or_else(|_| a.ipv6.parse()).ok()?)))

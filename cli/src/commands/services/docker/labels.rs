@@ -1,27 +1,26 @@
 //! The service instance that a container's labels describe.
 
+use super::address::{ADDRESS, NETWORK, Site};
 use super::engine::{Container, SERVICE};
 use client::Value;
 use errors::key_text;
 use formats::discovery::{DETAILS_BYTES_MAX, Details, check_name, key_of, parse_meta, parse_tag};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 
-const PORT: &str = "kvnode.port";
-const NETWORK: &str = "kvnode.network";
-const ADDRESS: &str = "kvnode.address";
-/// Tags, separated by commas.
+pub(super) const PORT: &str = "kvnode.port";
+/// Tags, separated by commas. `\,` is a comma within a tag.
 const TAGS: &str = "kvnode.tags";
 const META_PREFIX: &str = "kvnode.meta.";
 
 /// The key and value of a container's entry, or why it has none.
 pub(super) fn entry(
     container: &Container,
-    default_network: Option<&str>,
-    overlays: &BTreeSet<String>,
+    site: &Site,
+    warnings: &mut Vec<String>,
 ) -> Result<(String, Value), String> {
-    let label = |name| container.labels.get(name).map(|value| errors::text::trimmed(value));
+    let label = |name| container.label(name);
     let name = label(SERVICE).unwrap_or_default();
     check_name(name).map_err(|cause| invalid(SERVICE, name, &cause))?;
     let port = match label(PORT) {
@@ -30,28 +29,21 @@ pub(super) fn entry(
         }
         None => only_port(&container.ports())?,
     };
-    let ip = match label(ADDRESS) {
-        Some(ip) => ip.parse().map_err(|_| invalid(ADDRESS, ip, "it must be an IP address"))?,
-        None => choose_address(container.addresses(), label(NETWORK).or(default_network), overlays)?,
+    let address = match label(ADDRESS) {
+        Some(ip) => {
+            SocketAddr::new(ip.parse().map_err(|_| invalid(ADDRESS, ip, "it must be an IP address"))?, port)
+        }
+        None => site.address(container, port, warnings)?,
     };
-    let value = details(&container.labels)?.to_value();
+    let details = details(&container.labels)?;
+    warnings.extend(cut_list(&details.tags));
+    let value = details.to_value();
     match value.as_bytes().len() {
-        ..=DETAILS_BYTES_MAX => Ok((key_of(name, SocketAddr::new(ip, port)), value)),
+        ..=DETAILS_BYTES_MAX => Ok((key_of(name, address), value)),
         bytes => {
             Err(format!("its tags and metadata take {bytes} bytes, and the limit is {DETAILS_BYTES_MAX}"))
         }
     }
-}
-
-/// The networks of a container, if [`entry`] has to know which of them are overlays.
-pub(super) fn candidate_networks<'a>(
-    container: &'a Container,
-    default_network: Option<&str>,
-) -> Vec<&'a str> {
-    let networks = Vec::from_iter(container.addresses().into_keys());
-    let is_chosen = default_network.is_some()
-        || [NETWORK, ADDRESS].iter().any(|label| container.labels.contains_key(*label));
-    if is_chosen || networks.len() < 2 { Vec::new() } else { networks }
 }
 
 fn invalid(label: &str, value: &str, cause: &str) -> String {
@@ -66,30 +58,26 @@ fn only_port(ports: &BTreeSet<u16>) -> Result<u16, String> {
     }
 }
 
-/// The address in the named network, else in the only overlay network, else in the only network.
-fn choose_address(
-    mut addresses: BTreeMap<&str, IpAddr>,
-    network: Option<&str>,
-    overlays: &BTreeSet<String>,
-) -> Result<IpAddr, String> {
-    match network {
-        Some(network) if addresses.contains_key(network) => addresses.retain(|name, _| *name == network),
-        // Compose and Swarm put the project's name in front.
-        Some(network) => addresses.retain(|name, _| name.ends_with(&format!("_{network}"))),
-        None if addresses.keys().any(|name| overlays.contains(*name)) => {
-            addresses.retain(|name, _| overlays.contains(*name));
-        }
-        None => addresses.retain(|name, _| *name != "ingress"),
-    }
-    match (&Vec::from_iter(addresses.values())[..], network) {
-        ([ip], _) => Ok(**ip),
-        ([], Some(network)) => Err(format!("it has no address in the network \"{}\"", key_text(network))),
-        ([], None) => Err(format!("it has no address of its own; add the label {ADDRESS}")),
-        _ => {
-            let names = key_text(&Vec::from_iter(addresses.into_keys()).join(", "));
-            Err(format!("it is in the networks {names}; choose one with the label {NETWORK}"))
+fn split_tags(list: &str) -> Vec<String> {
+    let mut tags: Vec<String> = Vec::new();
+    for part in list.split(',') {
+        match tags.last_mut().filter(|tag| tag.ends_with('\\')) {
+            Some(tag) => tag.replace_range(tag.len() - 1.., &format!(",{part}")),
+            None => tags.push(part.to_owned()),
         }
     }
+    tags
+}
+
+/// Warns if a comma seems to have cut one of Traefik's lists, which can drop a middleware such as authentication.
+fn cut_list(tags: &[String]) -> Option<String> {
+    let may_be_list = |tag: &str| tag.starts_with("traefik.") && !tag.starts_with("traefik.enable=");
+    let (tag, next) =
+        tags.iter().zip(tags.iter().skip(1)).find(|(tag, next)| may_be_list(tag) && !next.contains('='))?;
+    let (name, next) = (key_text(tag.split('=').next()?), key_text(next));
+    Some(format!(
+        "\"{next}\" is a tag of its own; if it belongs to {name}, write the comma as \\, in the label {TAGS}"
+    ))
 }
 
 fn details(labels: &BTreeMap<String, String>) -> Result<Details, String> {
@@ -97,7 +85,8 @@ fn details(labels: &BTreeMap<String, String>) -> Result<Details, String> {
     for (label, value) in labels {
         let invalid = |cause: String| invalid(label, value, &cause);
         if label == TAGS {
-            let tags = value.split(',').map(errors::text::trimmed).filter(|tag| !tag.is_empty());
+            let tags = split_tags(value);
+            let tags = tags.iter().map(|tag| errors::text::trimmed(tag)).filter(|tag| !tag.is_empty());
             details.tags = tags.map(parse_tag).collect::<Result<_, _>>().map_err(invalid)?;
         } else if let Some(name) = label.strip_prefix(META_PREFIX) {
             details.meta.extend([parse_meta(&format!("{name}={value}")).map_err(invalid)?]);
@@ -113,6 +102,7 @@ fn details(labels: &BTreeMap<String, String>) -> Result<Details, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::services::docker::address::Host;
     use serde_json::json;
 
     /// The entry of the service `web`, which has the address 10.0.0.N in its Nth network.
@@ -125,8 +115,53 @@ mod tests {
             .map(|(name, n)| (name, json!({ "IPAddress": format!("10.0.0.{n}") })))
             .collect();
         let container = json!({ "Id": "1", "Labels": labels, "Ports": ports, "NetworkSettings": { "Networks": networks } });
-        let overlays = ["app_ring".to_owned(), "other".to_owned()].into();
-        entry(&serde_json::from_str(&container.to_string()).unwrap(), None, &overlays)
+        entry(&serde_json::from_str(&container.to_string()).unwrap(), &site(Host::Alone), &mut Vec::new())
+    }
+
+    fn site(host: Host) -> Site {
+        Site {
+            host,
+            network: None,
+            is_overlay: ["app_ring", "other"].map(|name| (name.to_owned(), true)).into(),
+        }
+    }
+
+    #[test]
+    fn a_container_in_a_bridge_gets_the_published_port_if_the_ring_spans_hosts() {
+        let ip = [10, 9, 0, 2].into();
+        for (host, network, bound_to, expected, warnings) in [
+            (Host::Alone, "bridge", "0.0.0.0", Some("172.17.0.2:80"), 0),
+            (Host::Guessed(Some(ip)), "bridge", "0.0.0.0", Some("10.9.0.2:8080"), 0),
+            (Host::Guessed(Some(ip)), "bridge", "127.0.0.1", Some("172.17.0.2:80"), 1),
+            (Host::Guessed(None), "bridge", "0.0.0.0", Some("172.17.0.2:80"), 1),
+            (Host::Advertised(ip), "podman", "", Some("10.9.0.2:8080"), 0),
+            (Host::Advertised(ip), "bridge", "10.8.0.2", Some("10.8.0.2:8080"), 0),
+            (Host::Advertised(ip), "bridge", "127.0.0.1", None, 0),
+            (Host::Advertised(ip), "bridge", "::", None, 0),
+            (Host::Advertised(ip), "host", "", Some("10.9.0.2:80"), 0),
+            (Host::Advertised(ip), "other", "0.0.0.0", Some("172.17.0.2:80"), 0),
+        ] {
+            let container = json!({
+                "Id": "1", "Labels": { SERVICE: "web" }, "HostConfig": { "NetworkMode": network },
+                "Ports": [{ "PrivatePort": 80, "PublicPort": 8080, "IP": bound_to }],
+                "NetworkSettings": { "Networks": { network: { "IPAddress": "172.17.0.2" } } },
+            });
+            let mut warned = Vec::new();
+            let found =
+                entry(&serde_json::from_str(&container.to_string()).unwrap(), &site(host), &mut warned);
+            let address = found.as_ref().ok().and_then(|(key, _)| key.strip_prefix("web/"));
+            assert_eq!((address, warned.len()), (expected, warnings), "{host:?} {network} {bound_to}");
+        }
+    }
+
+    #[test]
+    fn a_tag_keeps_an_escaped_comma_and_a_cut_list_is_reported() {
+        assert_eq!(split_tags(r"a=b\,c\,d,e\.f,g\"), ["a=b,c,d", r"e\.f", r"g\"]);
+        assert!(cut_list(&split_tags("traefik.http.routers.a.middlewares=zip,auth")).is_some());
+        assert!(
+            cut_list(&split_tags(r"traefik.enable=true,v2,traefik.http.routers.a.middlewares=zip\,auth"))
+                .is_none()
+        );
     }
 
     #[test]

@@ -6,28 +6,82 @@
 //! 2. A response has an OPT record if and only if the query has one (RFC 6891), and it repeats the DO bit (RFC 3225).
 
 use super::query::Query;
-use super::zone::Answer;
 use hickory_proto::ProtoError;
-use hickory_proto::op::{Edns, Header, Message, Metadata};
+use hickory_proto::op::{Edns, Header, Message, Metadata, ResponseCode};
+use hickory_proto::rr::Record;
 use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
 
 /// The UDP payload that every client accepts.
 const UDP_BYTES_MIN: u16 = 512;
 /// The largest UDP payload that is not fragmented at IPv6's minimum MTU.
-const UDP_BYTES_MAX: u16 = 1232;
+pub(crate) const UDP_BYTES_MAX: u16 = 1232;
 /// The EDNS option "Extended DNS Error", and its code "Stale Answer" (RFC 8914).
 const EXTENDED_ERROR: u16 = 15;
 const STALE_ANSWER: u16 = 3;
 
+/// How a query has arrived.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Transport {
+pub enum Transport {
+    /// In a datagram.
     Udp,
+    /// Over a connection.
     Tcp,
 }
 
+/// The contents of a response.
+#[derive(Debug, Default)]
+pub struct Answer {
+    /// The response code.
+    pub code: ResponseCode,
+    /// The AA bit.
+    pub is_authoritative: bool,
+    /// The RA bit.
+    pub offers_recursion: bool,
+    /// It has the last known instances, which no quorum has confirmed.
+    pub is_stale: bool,
+    /// The answer section.
+    pub records: Vec<Record>,
+    /// The authority section.
+    pub authorities: Vec<Record>,
+    /// The additional section.
+    pub additionals: Vec<Record>,
+}
+
+impl Answer {
+    /// An answer without records.
+    pub fn failure(code: ResponseCode) -> Answer {
+        Answer { code, ..Answer::default() }
+    }
+
+    /// The contents of another server's response. SERVFAIL if that is malformed.
+    pub fn decode(response: &[u8]) -> Answer {
+        let Ok(message) = Message::from_vec(response) else { return Answer::failure(ResponseCode::ServFail) };
+        let error = message.edns.as_ref().and_then(|edns| edns.option(EXTENDED_ERROR.into()));
+        Answer {
+            code: message.response_code,
+            is_authoritative: message.authoritative,
+            offers_recursion: false,
+            is_stale: error == Some(&stale_option()),
+            records: message.answers,
+            authorities: message.authorities,
+            additionals: message.additionals,
+        }
+    }
+
+    /// Adds the answer for the target of its last alias. The code is that of the last name (RFC 6604).
+    pub fn append(&mut self, rest: Answer) {
+        self.records.extend(rest.records);
+        (self.code, self.authorities) = (rest.code, rest.authorities);
+    }
+}
+
+fn stale_option() -> EdnsOption {
+    EdnsOption::Unknown(EXTENDED_ERROR, STALE_ANSWER.to_be_bytes().into())
+}
+
 /// The size of the largest response that the client accepts.
-pub(super) fn size_limit(query: &Query, transport: Transport) -> u16 {
+pub fn size_limit(query: &Query, transport: Transport) -> u16 {
     match (transport, query.opt) {
         (Transport::Tcp, _) => u16::MAX,
         (Transport::Udp, Some(opt)) => opt.payload_bytes.clamp(UDP_BYTES_MIN, UDP_BYTES_MAX),
@@ -35,11 +89,13 @@ pub(super) fn size_limit(query: &Query, transport: Transport) -> u16 {
     }
 }
 
-pub(super) fn encode(query: &Query, answer: Answer, transport: Transport) -> Result<Vec<u8>, ProtoError> {
+/// The response to `query`.
+pub fn encode(query: &Query, answer: Answer, transport: Transport) -> Result<Vec<u8>, ProtoError> {
     let mut message = Message::response(query.header.id, query.header.op_code);
     message.metadata = Metadata::response_from_request(&query.header);
     message.metadata.response_code = answer.code;
     message.metadata.authoritative = answer.is_authoritative;
+    message.metadata.recursion_available = answer.offers_recursion;
     message.queries.extend(query.question.clone());
     message.answers = answer.records;
     message.authorities = answer.authorities;
@@ -48,7 +104,7 @@ pub(super) fn encode(query: &Query, answer: Answer, transport: Transport) -> Res
         let mut edns = Edns::new();
         edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(opt.dnssec_ok);
         if answer.is_stale {
-            edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, STALE_ANSWER.to_be_bytes().into()));
+            edns.options_mut().insert(stale_option());
         }
         edns
     });

@@ -5,35 +5,36 @@
 //! ignored whatever they contain. And record data is skipped, not decoded, so a query allocates nothing but its names.
 
 use hickory_proto::op::{self, EdnsFlags, Header, HeaderCounts, MessageType, Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// A query that extends beyond this gets FORMERR.
-const QUERY_BYTES_MAX: usize = 4096;
+pub const QUERY_BYTES_MAX: usize = 4096;
 /// A query with more questions and records than this gets FORMERR. Real ones have up to four.
 const ENTRIES_MAX: usize = 16;
 
 /// A message that gets a response.
 #[derive(Debug)]
-pub(super) struct Query {
-    pub(super) header: Metadata,
+pub struct Query {
+    /// Its id and flags.
+    pub header: Metadata,
     /// Set if the message has exactly one question.
-    pub(super) question: Option<op::Query>,
-    pub(super) opt: Option<Opt>,
+    pub question: Option<op::Query>,
+    pub(crate) opt: Option<Opt>,
     is_malformed: bool,
 }
 
 /// The fixed fields of an OPT record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Opt {
-    pub(super) payload_bytes: u16,
-    pub(super) dnssec_ok: bool,
+pub(crate) struct Opt {
+    pub(crate) payload_bytes: u16,
+    pub(crate) dnssec_ok: bool,
     version: u8,
 }
 
 impl Query {
     /// Returns `None` for a response, and for a message that is shorter than a header.
-    pub(super) fn parse(message: &[u8]) -> Option<Query> {
+    pub fn parse(message: &[u8]) -> Option<Query> {
         let mut decoder = BinDecoder::new(message.get(..QUERY_BYTES_MAX).unwrap_or(message));
         let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
         if metadata.message_type == MessageType::Response {
@@ -45,17 +46,22 @@ impl Query {
     }
 
     /// The question to answer, or the code with which the query is rejected.
-    pub(super) fn validate(&self) -> Result<&op::Query, ResponseCode> {
+    pub fn validate(&self) -> Result<&op::Query, ResponseCode> {
         if !self.is_malformed && self.opt.is_some_and(|opt| opt.version > 0) {
             return Err(ResponseCode::BADVERS);
         }
         if self.header.op_code != OpCode::Query {
             return Err(ResponseCode::NotImp);
         }
-        match &self.question {
-            Some(question) if !self.is_malformed && question.query_type != RecordType::OPT => Ok(question),
-            _ => Err(ResponseCode::FormErr),
+        let question = match &self.question {
+            Some(question) if !self.is_malformed && question.query_type != RecordType::OPT => question,
+            _ => return Err(ResponseCode::FormErr),
+        };
+        let is_transfer = matches!(question.query_type, RecordType::AXFR | RecordType::IXFR);
+        if is_transfer || !matches!(question.query_class, DNSClass::IN | DNSClass::ANY) {
+            return Err(ResponseCode::Refused);
         }
+        Ok(question)
     }
 
     /// Returns `None` at the first malformed part, and keeps what was read before it.

@@ -4,9 +4,10 @@
 //! would choose the source by route, and clients discard a response from another address.
 
 use super::query::Query;
-use super::registry::{Registry, Request};
+use super::responder::{Request, Responder};
 use super::response::Transport;
 use core::time::Duration;
+use futures_util::FutureExt;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use runtime::budget::{Connection, Work};
 use runtime::task;
@@ -55,9 +56,11 @@ impl Socket {
     }
 }
 
-pub(super) async fn serve(socket: Socket, registry: &Arc<Registry>) {
+pub(super) async fn serve(socket: Socket, responder: &Arc<Responder>) {
     let socket = Arc::new(socket);
-    let account = Connection::new(&registry.budget).begin_call();
+    // Slow recursors must not take the slots of the queries about the zone, so they count as another tenant.
+    let [of_zone, of_others] = [(); 2].map(|()| Connection::new(&responder.budget).begin_call());
+    of_others.charge_to_plain_keys();
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let meta = match socket.receive(&mut buffer).await {
@@ -73,20 +76,22 @@ pub(super) async fn serve(socket: Socket, registry: &Arc<Registry>) {
             let Some(query) = Query::parse(datagram) else { continue };
             let request = Request {
                 query,
+                client_ip: meta.addr.ip(),
                 local_ip: meta.dst_ip.unwrap_or(socket.bound_ip),
                 transport: Transport::Udp,
             };
-            if let Some(response) =
-                registry.usable_view().map(|view| registry.respond_from(Some(&view), &request))
-            {
+            let account = if responder.is_about_zone(&request.query) { &of_zone } else { &of_others };
+            let responder = Arc::clone(responder);
+            let mut response = async move { responder.respond(&request).await }.boxed();
+            if let Some(response) = response.as_mut().now_or_never() {
                 socket.reply(&meta, response).await;
                 continue;
             }
             // Further queries are dropped, and their clients retry.
-            let Some(slot) = account.try_enter(Work::Lookup, false) else { break };
-            let (socket, registry) = (Arc::clone(&socket), Arc::clone(registry));
+            let Some(slot) = account.try_enter(Work::Lookup, false) else { continue };
+            let socket = Arc::clone(&socket);
             task::spawn(async move {
-                socket.reply(&meta, registry.respond(&request).await).await;
+                socket.reply(&meta, response.await).await;
                 drop(slot);
             });
         }

@@ -4,7 +4,7 @@
 //! delay the others. A client that half-closes still gets every response.
 
 use super::query::Query;
-use super::registry::{Registry, Request};
+use super::responder::{Request, Responder};
 use super::response::Transport;
 use core::pin::pin;
 use core::time::Duration;
@@ -13,8 +13,7 @@ use runtime::budget::{Account, Class, Connection};
 use runtime::{listener, task};
 use std::io;
 use std::sync::Arc;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::OwnedReadHalf;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -27,12 +26,12 @@ const PIPELINE_DEPTH_MAX: usize = 8;
 /// The time in which a client must send its next query, or accept a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn serve(listener: &TcpListener, registry: &Arc<Registry>) {
+pub(super) async fn serve(listener: &TcpListener, responder: &Arc<Responder>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-        let ((stream, client), registry) = (listener::accept(listener).await, Arc::clone(registry));
+        let ((stream, client), responder) = (listener::accept(listener).await, Arc::clone(responder));
         task::spawn(async move {
-            if let Err(error) = serve_connection(stream, &registry).await {
+            if let Err(error) = serve_connection(stream, &responder).await {
                 debug!(%error, %client, "a DNS connection failed");
             }
             drop(permit);
@@ -40,10 +39,10 @@ pub(super) async fn serve(listener: &TcpListener, registry: &Arc<Registry>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, registry: &Registry) -> io::Result<()> {
+async fn serve_connection(stream: TcpStream, responder: &Responder) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let local_ip = stream.local_addr()?.ip();
-    let account = Connection::new(&registry.budget).begin_call();
+    let (client_ip, local_ip) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+    let account = Connection::new(&responder.budget).begin_call();
     let (reader, mut writer) = stream.into_split();
     let queries = stream::unfold((reader, account), |(mut reader, account)| async move {
         let message = timeout(IDLE_TIMEOUT, read_message(&account, &mut reader)).await.ok()?.ok()?;
@@ -51,10 +50,10 @@ async fn serve_connection(stream: TcpStream, registry: &Registry) -> io::Result<
     });
     let responses = queries
         .map(|(query, account)| async move {
-            let response = registry.respond(&Request { query, local_ip, transport: Transport::Tcp }).await?;
-            let length = u16::try_from(response.len()).ok()?;
+            let response =
+                responder.respond(&Request { query, client_ip, local_ip, transport: Transport::Tcp }).await?;
             let grant = account.reserve(Class::Responses, response.len()).ok()?;
-            Some(([length.to_be_bytes().as_slice(), &response].concat(), grant))
+            Some((framed(&response)?, grant))
         })
         .buffer_unordered(PIPELINE_DEPTH_MAX);
     let mut responses = pin!(responses);
@@ -64,7 +63,15 @@ async fn serve_connection(stream: TcpStream, registry: &Registry) -> io::Result<
     Ok(())
 }
 
-async fn read_message(account: &Account, reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
+/// A message behind its length.
+pub(super) fn framed(message: &[u8]) -> Option<Vec<u8>> {
+    Some([&u16::try_from(message.len()).ok()?.to_be_bytes(), message].concat())
+}
+
+pub(super) async fn read_message(
+    account: &Account,
+    reader: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Vec<u8>> {
     let length = reader.read_u16().await?.into();
     let _grant =
         account.reserve(Class::Requests, length).map_err(|report| io::Error::other(report.message))?;

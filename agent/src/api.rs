@@ -1,0 +1,162 @@
+//! The agent's HTTP port.
+//!
+//! Invariants:
+//! 1. Only Consul's routes are forwarded, and always in the name of this host.
+//! 2. `Host` and the headers of browsers reach the node as they are, so its checks against other sites' pages cover the agent.
+
+use crate::forward::Forwarder;
+use crate::host::Host;
+use bytes::Bytes;
+use core::convert::Infallible;
+use core::time::Duration;
+use errors::{Diagnostic, abbreviate};
+use formats::discovery::host::AGENT_HEADER;
+use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::{Method, Request, Response, Version};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use percent_encoding::percent_decode_str;
+use runtime::budget::{Account, Budget, Class, Connection};
+use runtime::{listener, task};
+use std::sync::Arc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+/// Consul's limit for a value and for a transaction.
+pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
+/// A node accepts no larger head.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Further connections wait. A node allows 4096 requests on the agent's one connection, and health checks need some.
+const CONNECTIONS_MAX: usize = 4000;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a caller may take to send a body, or leave a response unread.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The headers that describe the caller's connection, or that would change how the node or the client treat the agent's.
+const DROPPED_HEADERS: [&str; 10] = [
+    "connection",
+    "content-length",
+    "expect",
+    "grpc-timeout",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+    "x-forwarded-for",
+];
+
+pub(crate) struct Api {
+    pub(crate) forwarder: Forwarder,
+    pub(crate) host: Arc<Host>,
+}
+
+pub(crate) async fn serve(listener: &TcpListener, api: Arc<Api>, budget: &Arc<Budget>) -> Infallible {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let (stream, _) = listener::accept(listener).await;
+        let (api, accounts) = (Arc::clone(&api), Connection::new(budget));
+        task::spawn(async move {
+            api.serve_connection(stream, &accounts).await;
+            drop(permit);
+        });
+    }
+}
+
+impl Api {
+    /// A failure concerns only this caller, who sees it too.
+    async fn serve_connection(&self, stream: TcpStream, accounts: &Connection) {
+        let _ = net::configure(&stream).and_then(|()| platform::set_send_timeout(&stream, TRANSFER_TIMEOUT));
+        let service = service_fn(|request| async move {
+            let response = self.answer(request, &accounts.begin_call()).await;
+            Ok::<_, Infallible>(response.unwrap_or_else(|report| error_response(&report)).map(Full::new))
+        });
+        let mut builder = http1::Builder::new();
+        builder.title_case_headers(true).max_buf_size(HEAD_BYTES_MAX);
+        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+        let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        account: &Account,
+    ) -> Result<Response<Bytes>, Diagnostic> {
+        let (mut head, body) = request.into_parts();
+        let body = timeout(TRANSFER_TIMEOUT, read_body(body, account)).await.map_err(unreadable)??;
+        let path = percent_decode_str(head.uri.path()).decode_utf8_lossy();
+        if !head.uri.path().starts_with("/v1/")
+            || path.starts_with("/v1/kvnode/")
+            || head.method == Method::CONNECT
+        {
+            return Err(Diagnostic::new(
+                errors::PATH_UNKNOWN,
+                format!("nothing is served at {}", abbreviate(&path)),
+                "this is an agent, which serves only Consul's API under /v1/",
+                "use the client port of a node for everything else",
+            ));
+        }
+        let changes_checks =
+            head.method == Method::PUT && !path.starts_with("/v1/kv/") && path.contains("register");
+        for name in DROPPED_HEADERS {
+            head.headers.remove(name);
+        }
+        head.headers.insert(AGENT_HEADER, self.host.name.clone());
+        head.extensions.clear();
+        head.version = Version::HTTP_2;
+        let response = self.forwarder.forward(Request::from_parts(head, body), account).await;
+        if changes_checks {
+            self.host.checks.refresh();
+        }
+        response
+    }
+}
+
+/// A body that is too large is read to its end, because many clients look at no response before they have sent all.
+async fn read_body(mut body: Incoming, account: &Account) -> Result<Bytes, Diagnostic> {
+    let (mut bytes, mut grant) = (Vec::new(), account.grant(Class::Requests));
+    while let Some(frame) = body.frame().await {
+        let data = frame.map_err(unreadable)?.into_data().unwrap_or_default();
+        if bytes.len() <= BODY_BYTES_MAX {
+            bytes.extend_from_slice(&data);
+            grant.resize(bytes.capacity())?;
+        }
+    }
+    if bytes.len() > BODY_BYTES_MAX {
+        return Err(Diagnostic::new(
+            errors::VALUE_TOO_LONG,
+            "the request is too large; nothing was applied",
+            format!("the limit is {BODY_BYTES_MAX} bytes"),
+            "split the value over several keys, or the transaction into several",
+        ));
+    }
+    Ok(grant.attach_to(bytes.into()))
+}
+
+fn unreadable(cause: impl ToString) -> Diagnostic {
+    Diagnostic::new(
+        errors::REQUEST_MALFORMED,
+        "cannot read the request's body; nothing was applied",
+        cause.to_string(),
+        "send it again",
+    )
+}
+
+/// As at a node, Consul's own words come first, because clients look for them.
+fn error_response(report: &Diagnostic) -> Response<Bytes> {
+    let (status, consul_text) = match report.code {
+        code if code == errors::CANNOT_CONNECT => (500, "No known Consul servers\n".to_owned()),
+        code if code == errors::VALUE_TOO_LONG => {
+            (code.http, format!("Request body is too large, max size: {BODY_BYTES_MAX} bytes\n"))
+        }
+        code => (code.http, String::new()),
+    };
+    let response = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; charset=utf-8");
+    let response =
+        response.header(X_CONTENT_TYPE_OPTIONS, "nosniff").body(format!("{consul_text}{report}\n").into());
+    response.expect("its status and headers are valid")
+}

@@ -1,0 +1,215 @@
+//! Takes a caller's request to a node, and to another if that one fails.
+//!
+//! Invariants:
+//! 1. A write is sent again only if it never reached a node, or if the node answered that nothing was applied.
+//! 2. A blocking query that moves to another node waits only for the rest of its time.
+//! 3. A response is read whole. Callers share one connection, so one that reads slowly would otherwise hold up all.
+
+use bytes::Bytes;
+use client::Error;
+use client::forward::{Gateway, Gateways, SendError};
+use core::time::Duration;
+use errors::{Code, Diagnostic};
+use http::{Request, Response, Uri};
+use http_body_util::BodyExt;
+use runtime::budget::{Account, Class};
+use std::sync::Arc;
+use tokio::time::{Instant, sleep};
+
+/// The errors after which another node may do better. With each, nothing was applied.
+const NODE_ERRORS: [&Code; 4] =
+    [errors::NO_QUORUM, errors::TOO_STALE, errors::NODE_NOT_READY, errors::NODE_STOPPED];
+/// How long a node that is no longer the choice may take to answer a write. One that is cut off refuses it after 5 s.
+const WRITE_GRACE: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The `wait` of a blocking query that names none.
+const DEFAULT_WAIT: Duration = Duration::from_secs(300);
+/// No query blocks for longer.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+pub(crate) struct Forwarder {
+    pub(crate) gateways: Arc<Gateways>,
+    /// No attempt begins later than this after the first.
+    pub(crate) patience: Duration,
+}
+
+/// Why an attempt has no response.
+enum Failure {
+    NotSent(String),
+    Lost(String),
+    OverBudget(Diagnostic),
+}
+
+impl Forwarder {
+    pub(crate) async fn forward(
+        &self,
+        mut request: Request<Bytes>,
+        account: &Account,
+    ) -> Result<Response<Bytes>, Diagnostic> {
+        let (began, uri) = (Instant::now(), request.uri().clone());
+        // Renewing a session changes no data.
+        let is_repeatable = request.method().is_safe() || uri.path().starts_with("/v1/session/renew/");
+        let mut gateway = self.wait_for_node(self.gateways.choose().await).await.map_err(no_node)?;
+        let mut failing_since = began;
+        loop {
+            let sent = Instant::now();
+            let attempt = self.attempt(&gateway, &request, is_repeatable, account).await;
+            let outcome = match attempt {
+                Ok(response) if !is_node_error(&response) => return Ok(response),
+                Ok(refusal) => Ok(refusal),
+                Err(Failure::OverBudget(report)) => return Err(report),
+                Err(Failure::Lost(cause)) if !is_repeatable => return Err(outcome_unknown(cause)),
+                Err(Failure::Lost(cause) | Failure::NotSent(cause)) => Err(no_node(cause)),
+            };
+            // The time for which a query has blocked is no failure.
+            if with_rest_of_wait(&uri, Duration::ZERO).is_some() && began.elapsed() < WAIT_MAX {
+                failing_since += sent.elapsed();
+            }
+            if failing_since.elapsed() >= self.patience {
+                return outcome;
+            }
+            sleep(RETRY_PAUSE).await;
+            match self.wait_for_node(self.gateways.choose_again().await).await {
+                Ok(next) if next != gateway || outcome.is_err() => gateway = next,
+                Ok(_) | Err(_) => return outcome,
+            }
+            if let Some(uri) = with_rest_of_wait(&uri, began.elapsed()) {
+                *request.uri_mut() = uri;
+            }
+        }
+    }
+
+    /// Outlasts a short stall or a restart of all nodes.
+    async fn wait_for_node(&self, mut choice: Result<Gateway, Error>) -> Result<Gateway, Error> {
+        let began = Instant::now();
+        while choice.is_err() && began.elapsed() < self.patience / 2 {
+            sleep(RETRY_PAUSE).await;
+            choice = self.gateways.choose().await;
+        }
+        choice
+    }
+
+    async fn attempt(
+        &self,
+        gateway: &Gateway,
+        request: &Request<Bytes>,
+        is_repeatable: bool,
+        account: &Account,
+    ) -> Result<Response<Bytes>, Failure> {
+        let abandoned = async {
+            self.gateways.replaced(gateway).await;
+            // While no other node answers, this one may only be slow.
+            if !is_repeatable || self.gateways.choose().await.is_err() {
+                sleep(WRITE_GRACE).await;
+            }
+        };
+        tokio::select! {
+            response = exchange(gateway, request, account) => response,
+            () = abandoned => Err(Failure::Lost(format!("{} has stopped serving", gateway.address()))),
+        }
+    }
+}
+
+async fn exchange(
+    gateway: &Gateway,
+    request: &Request<Bytes>,
+    account: &Account,
+) -> Result<Response<Bytes>, Failure> {
+    let response = gateway.send(request).await.map_err(|e| match e {
+        SendError::NotSent(e) => Failure::NotSent(e.to_string()),
+        SendError::Lost(e) => Failure::Lost(e.to_string()),
+    })?;
+    let (mut head, mut body) = response.into_parts();
+    let (mut bytes, mut grant) = (Vec::new(), account.grant(Class::Responses));
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|e| Failure::Lost(format!("{}: {}", gateway.address(), e.message())))?;
+        let data = frame.into_data().unwrap_or_default();
+        if bytes.len() + data.len() > bytes.capacity() {
+            let more = data.len().max(bytes.len() / 2);
+            grant.resize(bytes.len() + more).map_err(Failure::OverBudget)?;
+            bytes.reserve_exact(more);
+        }
+        bytes.extend_from_slice(&data);
+    }
+    head.version = http::Version::HTTP_11;
+    Ok(Response::from_parts(head, grant.attach_to(bytes.into())))
+}
+
+/// The body of an error ends with a [`Diagnostic`]. What precedes that may quote the request.
+fn is_node_error(response: &Response<Bytes>) -> bool {
+    let code = || {
+        let line = str::from_utf8(response.body())
+            .ok()?
+            .lines()
+            .rev()
+            .find_map(|line| line.strip_prefix("error "))?;
+        errors::lookup(line.split_once(':')?.0)
+    };
+    response.status().is_server_error() && code().is_some_and(|code| NODE_ERRORS.contains(&code))
+}
+
+/// `None` if it is no blocking query. A `wait` that has passed or cannot be read becomes the shortest one, because 0 means the default.
+fn with_rest_of_wait(uri: &Uri, waited: Duration) -> Option<Uri> {
+    let (waits, others): (Vec<_>, Vec<_>) =
+        uri.query()?.split('&').partition(|pair| pair.starts_with("wait="));
+    others.iter().find(|pair| pair.starts_with("index=") || pair.starts_with("hash="))?;
+    let wait = waits
+        .first()
+        .map_or(DEFAULT_WAIT, |pair| config::duration(pair.trim_start_matches("wait=")).unwrap_or_default());
+    format!("{}?{}&wait={}ms", uri.path(), others.join("&"), wait.saturating_sub(waited).as_millis().max(1))
+        .parse()
+        .ok()
+}
+
+fn no_node(cause: impl ToString) -> Diagnostic {
+    let fix = "check the nodes with 'kvnode status', and the agent's --endpoint and --ca-file; a ring with '--tls mutual' needs --callers-cert-file";
+    Diagnostic::new(
+        errors::CANNOT_CONNECT,
+        "the agent reaches no node; nothing was applied",
+        cause.to_string(),
+        fix,
+    )
+}
+
+fn outcome_unknown(cause: String) -> Diagnostic {
+    let message = "the agent has lost its node; the write may have been applied";
+    Diagnostic::new(errors::OUTCOME_UNKNOWN, message, cause, "read the result before you retry")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_that_moves_waits_for_the_rest_of_its_time() {
+        for (query, expected) in [
+            ("wait=30s&index=7", Some("index=7&wait=20000ms")),
+            ("index=7&stale", Some("index=7&stale&wait=290000ms")),
+            ("index=7&wait=500ms", Some("index=7&wait=1ms")),
+            ("recurse", None),
+        ] {
+            let moved =
+                with_rest_of_wait(&format!("/v1/kv/a?{query}").parse().unwrap(), Duration::from_secs(10));
+            assert_eq!(moved.as_ref().and_then(Uri::query), expected);
+        }
+    }
+
+    #[test]
+    fn only_an_error_that_applied_nothing_leads_to_another_node() {
+        assert!(NODE_ERRORS.iter().all(|code| code.outcome == errors::Outcome::NotDone));
+        let [refused, unknown] =
+            [errors::NO_QUORUM, errors::OUTCOME_UNKNOWN].map(|code| Diagnostic::new(code, "", "", ""));
+        for (status, body, expected) in [
+            (500, format!("No cluster leader\n{refused}\n"), true),
+            (200, format!("{refused}\n"), false),
+            (504, format!("{refused}\n{unknown}\n"), false),
+            (503, "a load balancer's page".to_owned(), false),
+        ] {
+            assert_eq!(
+                is_node_error(&Response::builder().status(status).body(body.into()).unwrap()),
+                expected,
+                "{status}"
+            );
+        }
+    }
+}

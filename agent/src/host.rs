@@ -1,0 +1,113 @@
+//! The host's side of its lease: the heartbeats, which also fetch its checks and report their results.
+
+use bytes::Bytes;
+use client::{Client, Error};
+use core::convert::Infallible;
+use core::time::Duration;
+use formats::discovery::host::{AGENT_HEADER, HEARTBEAT_INTERVAL, HEARTBEAT_PATH, HeartbeatReply};
+use http::{HeaderValue, Request};
+use probe::host_checks::HostChecks;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// After this long without an answer, a heartbeat goes to one more node.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest pause between two heartbeats, so that a burst of results or registrations shares one.
+const BATCH_TIME: Duration = Duration::from_millis(50);
+/// The pause between two readings of the members doubles up to this. A ring that has just been set up still grows.
+const MEMBERS_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const REPLY_BYTES_MAX: usize = 32 << 20;
+
+/// A host, and its connections to the ring.
+pub struct Host {
+    pub(crate) name: HeaderValue,
+    pub(crate) own: Client,
+    pub(crate) for_callers: Client,
+    pub(crate) checks: HostChecks,
+    /// Notified when a heartbeat has succeeded or failed.
+    pub(crate) has_tried: Notify,
+}
+
+impl Host {
+    /// `own` has the agent's credentials, and `for_callers` must not. Checks over TLS also trust `ca_file`.
+    pub fn new(name: HeaderValue, own: Client, for_callers: Client, ca_file: Option<PathBuf>) -> Host {
+        Host { name, own, for_callers, checks: HostChecks::new(ca_file), has_tried: Notify::new() }
+    }
+
+    /// Keeps the host alive and runs its checks, until this is dropped. `log` gets a line for each change.
+    pub async fn run(&self, address: IpAddr, meta: BTreeMap<String, String>, log: fn(String)) -> Infallible {
+        tokio::select! {
+            never = self.send_heartbeats(address, meta, log) => never,
+            never = self.follow_members(log) => never,
+        }
+    }
+
+    async fn send_heartbeats(
+        &self,
+        address: IpAddr,
+        meta: BTreeMap<String, String>,
+        log: fn(String),
+    ) -> Infallible {
+        let (name, mut logged) = (String::from_utf8_lossy(self.name.as_bytes()), None);
+        loop {
+            let body = serde_json::to_vec(&self.checks.heartbeat(address, meta.clone()))
+                .expect("it has only strings as keys");
+            let request =
+                Request::put(HEARTBEAT_PATH).header(AGENT_HEADER, &self.name).body(Bytes::from(body));
+            let request = request.expect("its path and header are valid");
+            let decode = |body: &[u8]| serde_json::from_slice::<HeartbeatReply>(body).ok();
+            let reply = self.own.send_hedged(&request, HEDGE_DELAY, REPLY_BYTES_MAX, decode).await;
+            self.has_tried.notify_one();
+            if logged.replace(kind_of_failure(&reply)) != logged {
+                log(match &reply {
+                    Ok(_) => format!("the host {name} is alive at {address}"),
+                    Err(Error::Unknown(_)) => format!(
+                        "cannot report the host {name} as alive, retrying: no node with a quorum answers"
+                    ),
+                    Err(e) => format!("cannot report the host {name} as alive, retrying: {e}"),
+                });
+            }
+            let Ok(reply) = reply else {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            };
+            self.checks.accept(reply);
+            sleep(BATCH_TIME).await;
+            let _ = timeout(HEARTBEAT_INTERVAL - BATCH_TIME, self.checks.due()).await;
+        }
+    }
+
+    async fn follow_members(&self, log: fn(String)) -> Infallible {
+        let (mut pause, mut has_warned, mut known) = (RETRY_INTERVAL, false, 0);
+        loop {
+            match self.own.learn_members(&self.for_callers).await {
+                Ok(count) if count == known => {}
+                Ok(count) => {
+                    log(format!("the agent knows {}", errors::count_text(count, "node")));
+                    known = count;
+                }
+                Err(Error::Rejected(_)) if has_warned => {}
+                Err(e @ Error::Rejected(_)) => {
+                    log(format!(
+                        "warning: the agent can use only the nodes in --endpoint, because it cannot list the others: {e}"
+                    ));
+                    has_warned = true;
+                }
+                Err(_) => pause = RETRY_INTERVAL,
+            }
+            sleep(pause).await;
+            pause = MEMBERS_INTERVAL_MAX.min(2 * pause);
+        }
+    }
+}
+
+/// What tells one failure from another in the log. The cause would differ with each node.
+fn kind_of_failure<T>(result: &Result<T, Error>) -> Option<String> {
+    let error = result.as_ref().err()?;
+    let answer = error.detail().filter(|_| !matches!(error, Error::Unknown(_)));
+    Some(answer.map(|detail| detail.message.clone()).unwrap_or_default())
+}

@@ -1,0 +1,215 @@
+//! `kvnode agent` in front of real nodes. The system tests add Docker, Traefik, Vault and Patroni.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use crate::common::folder::Folder;
+use crate::common::launch::{self, Requests, wait};
+use crate::dns::{NXDOMAIN, SERVFAIL, look_up, resolver};
+use harness::address::address;
+use harness::daemon::Daemon;
+use harness::http::{self, Headers, Response};
+use harness::poll::block_on;
+use harness::process::Node;
+use serde_json::{Value as Json, json};
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{sleep, spawn};
+use std::time::{Duration, Instant};
+
+/// The agent of the host `host`, which advertises 10.2.1.7.
+struct Agent {
+    process: Daemon,
+    ip: Ipv4Addr,
+}
+
+impl Agent {
+    fn spawn(folder: &Folder, endpoint: &str, flags: &str) -> Agent {
+        let ip = address();
+        let line = format!(
+            "agent --name host --advertise 10.2.1.7 --endpoint {endpoint} --http-listen {ip} --dns-listen {ip}:5300 {flags}"
+        );
+        let process = Daemon::with_log(
+            folder.path(&format!("{ip}.log")),
+            folder.kvnode().args(line.split_whitespace()),
+        )
+        .unwrap();
+        Agent { process, ip }.after("serving Consul's API")
+    }
+
+    fn start(folder: &Folder, endpoint: &str, flags: &str) -> Agent {
+        Agent::spawn(folder, endpoint, flags).after("is alive")
+    }
+
+    fn after(self, line: &str) -> Agent {
+        launch::wait_for(line, || {
+            self.process.log().contains(line).then_some(()).ok_or_else(|| self.process.log())
+        });
+        self
+    }
+
+    fn http(&self, method: &str, path: &str, headers: Headers<'_>, body: &str) -> Response {
+        block_on(http::request((self.ip, 8500).into(), method, path, headers, body)).unwrap()
+    }
+
+    fn call(&self, method: &str, path: &str, body: &Json) -> Json {
+        let response = self.http(method, &format!("/v1/{path}"), &[], &body.to_string());
+        assert_eq!(response.status, 200, "{path}: {}", response.body);
+        serde_json::from_str(&response.body).unwrap_or_default()
+    }
+
+    fn look_up(&self, name: &str) -> (u8, u8) {
+        look_up((self.ip, 5300).into(), name)
+    }
+}
+
+#[test]
+fn an_agent_registers_checks_and_resolves_the_services_of_its_host() {
+    let (folder, node, port) =
+        (Folder::new("agent"), launch::node(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let agent = Agent::start(&folder, &node.endpoint(), "--dns-zone consul --meta rack=7");
+    let check = json!({ "TCP": port.local_addr().unwrap(), "Interval": "1s" });
+    agent.call("PUT", "agent/service/register", &json!({ "Name": "web", "Port": 80, "Check": check }));
+    wait("it resolves", || agent.look_up("web.service.consul") == (0, 1));
+    let host = &agent.call("GET", "health/service/web", &Json::Null)[0]["Node"];
+    assert_eq!([&host["Node"], &host["Address"], &host["Meta"]["rack"]], ["host", "10.2.1.7", "7"]);
+    drop(port);
+    wait("it is gone", || agent.look_up("web.service.consul") == (NXDOMAIN, 0));
+
+    let largest = "x".repeat(512 << 10);
+    assert_eq!(agent.http("PUT", "/v1/kv/a", &[], &largest).status, 200);
+    assert!(agent.http("GET", "/v1/kv/a?raw", &[], "").body == largest);
+    assert_eq!(agent.http("PUT", "/v1/kv/a", &[], &largest.repeat(4)).status, 413);
+}
+
+#[test]
+fn pages_of_other_sites_and_other_routes_are_refused() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent = Agent::start(&folder, &node.endpoint(), "");
+    let (origin, host) = (("Origin", "http://other.example:8500"), ("Host", "other.example:8500"));
+    for (method, path, headers, status) in [
+        ("PUT", "/v1/kv/a", &[host][..], 200),
+        ("PUT", "/v1/kv/a", &[origin], 403),
+        ("PUT", "/v1/kv/a", &[origin, host], 403),
+        ("GET", "/v1/kv/a", &[("Accept-Language", "en")], 200),
+        ("GET", "/v1/kv/a", &[("Accept-Language", "en"), host], 403),
+        ("GET", "/metrics", &[], 404),
+        ("PUT", "/v1/kvnode/heartbeat", &[], 404),
+    ] {
+        assert_eq!(agent.http(method, path, headers, "").status, status, "{method} {path} {headers:?}");
+    }
+}
+
+#[test]
+fn callers_get_neither_the_token_nor_the_certificate_of_the_agent() {
+    for (tls, flags) in
+        [("required", ""), ("mutual", "--callers-cert-file nobody.pem --callers-key-file nobody-key.pem")]
+    {
+        let ip = address();
+        let folder = Folder::of_ring("agent", &[ip]);
+        folder.makes(&["client", "nobody"]);
+        folder.user(&["add", "alice", "--write", "", "--certificate", "alice"]);
+        let own = folder.user(&["add", "agent", "--write", "", "--administer"]);
+        let token = folder.user(&["add", "app", "--collection", "consul", "--write", "app/"]);
+        let token = token.lines().next().unwrap();
+        let node = folder.spawn(ip, ip, Some(tls), &["--users", "users.toml"]);
+        let flags =
+            format!("--token {own} --ca-file ca.pem --cert-file alice.pem --key-file alice-key.pem {flags}");
+        let agent = Agent::start(&folder, &node.endpoint(), &flags);
+        assert_eq!(folder.alice(&node.endpoint(), &["put", "a", "1"]).0, Some(0));
+        for (key, token, status) in [("app/a", "", 403), ("app/a", token, 200), ("b", token, 403)] {
+            let response = agent.http("PUT", &format!("/v1/kv/{key}"), &[("X-Consul-Token", token)], "");
+            assert_eq!(response.status, status, "{tls} {key}: {}", response.body);
+        }
+        assert_eq!(agent.look_up("web.service.kvnode"), (NXDOMAIN, 0));
+        let of_app = format!("Bearer {token}");
+        let lookup =
+            folder.https(&node, Some("nobody"), "/dns-query", &[("Authorization", &of_app)], Some(""));
+        assert_eq!(lookup.unwrap().status, 403);
+    }
+}
+
+/// A proxy that closes a connection instead of passing on the next `true`, with which a write is acknowledged.
+fn losing_one_acknowledgement(node: &Node) -> SocketAddr {
+    let (listener, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), node.client_addr());
+    let (address, is_armed) = (listener.local_addr().unwrap(), Arc::new(AtomicBool::new(true)));
+    let pipe = move |from: &TcpStream, to: &TcpStream| {
+        let (mut from, mut to, is_armed) =
+            (from.try_clone().unwrap(), to.try_clone().unwrap(), is_armed.clone());
+        spawn(move || {
+            let mut buffer = [0; 4096];
+            while let Ok(length @ 1..) = from.read(&mut buffer)
+                && !(buffer[..length].windows(4).any(|word| word == b"true")
+                    && is_armed.swap(false, Ordering::Relaxed))
+                && to.write_all(&buffer[..length]).is_ok()
+            {}
+            to.shutdown(Shutdown::Both)
+        });
+    };
+    spawn(move || {
+        for (client, server) in
+            listener.incoming().flatten().zip(std::iter::from_fn(|| TcpStream::connect(node).ok()))
+        {
+            pipe(&client, &server);
+            pipe(&server, &client);
+        }
+    });
+    address
+}
+
+#[test]
+fn a_write_whose_response_is_lost_is_not_repeated() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent =
+        Agent::start(&folder, &format!("{},{}", losing_one_acknowledgement(&node), node.endpoint()), "");
+    let response = agent.http("PUT", "/v1/kv/a", &[], "1");
+    assert!(response.status == 504 && response.body.contains("KV-OP-002"), "{response:?}");
+    let key = &agent.call("GET", "kv/a", &Json::Null)[0];
+    assert_eq!(key["ModifyIndex"], key["CreateIndex"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_agent_that_starts_before_its_ring_resolves_other_names_and_then_joins() {
+    let (folder, ip, (_resolver, recursor)) = (Folder::new("agent"), address(), resolver());
+    let agent = Agent::spawn(&folder, &ip.to_string(), &format!("--dns-recursor {recursor}"));
+    assert_eq!(agent.look_up("mail.service.test"), (0, 1));
+    assert_eq!(agent.look_up("web.service.kvnode"), (SERVFAIL, 0));
+    assert!(agent.http("PUT", "/v1/kv/a", &[], "").body.starts_with("No known Consul servers"));
+    let _node = launch::node_at(ip, ip);
+    let agent = agent.after("is alive");
+    wait("it serves", || agent.http("PUT", "/v1/kv/a", &[], "").status == 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_host_outlives_the_only_endpoint_of_its_agent_but_not_the_agent() {
+    let (folder, [first, second, _third]) = (Folder::new("agent"), launch::ring());
+    let agent = Agent::start(&folder, &first.endpoint(), "");
+    agent.call("PUT", "agent/service/register", &json!({ "Name": "web" }));
+    agent.call("PUT", "session/create", &json!({}));
+    agent.call("PUT", "kv/a", &json!(1));
+    let index = agent.call("GET", "kv/a", &Json::Null)[0]["ModifyIndex"].clone();
+    let counts = || {
+        ["/v1/health/service/web?passing", "/v1/session/list"].map(|path| {
+            serde_json::from_str::<Vec<Json>>(&second.http("GET", path, &[], "").body).unwrap().len()
+        })
+    };
+    std::thread::scope(|scope| {
+        let query =
+            scope.spawn(|| agent.call("GET", &format!("kv/a?raw&index={index}&wait=60s"), &Json::Null));
+        sleep(Duration::from_secs(2));
+        first.signal("STOP").unwrap();
+        // Longer than the host's lease.
+        sleep(Duration::from_secs(16));
+        assert!(!query.is_finished());
+        agent.call("PUT", "kv/a", &json!(2));
+        assert_eq!(query.join().unwrap(), 2);
+    });
+    assert_eq!((counts(), agent.look_up("web.service.kvnode")), ([1, 1], (0, 1)));
+
+    drop(agent);
+    let died = Instant::now();
+    wait("its instance fails and its session ends", || counts() == [0, 0]);
+    assert!(died.elapsed() < Duration::from_secs(15), "{:?}", died.elapsed());
+}
