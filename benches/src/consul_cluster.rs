@@ -43,6 +43,21 @@ impl ConsulCluster {
         Ok(cluster)
     }
 
+    /// Starts a client agent at `ip`, which joins the servers.
+    pub fn start_client(&self, ip: Ipv4Addr) -> Res<Daemon> {
+        let flags = format!(
+            "agent -node=client -bind={ip} -client={ip} -retry-join={} -retry-interval=1s",
+            self.ips()[0]
+        );
+        let mut command = Command::new("consul");
+        command.args(flags.split(' ')).args([
+            "-hcl=disable_update_check=true",
+            "-log-level=warn",
+            "-data-dir",
+        ]);
+        Daemon::start("consul-client", command.arg(self.data.join("client")))
+    }
+
     /// The servers' addresses.
     pub fn ips(&self) -> [Ipv4Addr; 3] {
         SERVERS.map(loopback)

@@ -3,6 +3,7 @@
 //!     cargo run --release -p kvnode-benches -- --help
 
 mod commands {
+    pub(crate) mod agents;
     pub(crate) mod backup;
     pub(crate) mod compare;
     pub(crate) mod consul;
@@ -23,8 +24,8 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    backup, compare, consul, consul_checks, contention, dns, documents, durability, echo, etcd, key_spaces,
-    network, noisy_neighbour, overload, scale, threads,
+    agents, backup, compare, consul, consul_checks, contention, dns, documents, durability, echo, etcd,
+    key_spaces, network, noisy_neighbour, overload, scale, threads,
 };
 use std::process::ExitCode;
 
@@ -51,6 +52,8 @@ enum Command {
     Consul(consul::Settings),
     /// Memory and CPU time of ten thousand instances with HTTP checks, and a thousand blocking queries; needs `ulimit -n 20000`
     ConsulChecks(consul_checks::Settings),
+    /// Idle CPU time with a thousand agents, the time from a failure to DNS, and an agent's memory compared with Consul's; needs `ulimit -n 20000`
+    Agents(agents::Settings),
     /// DNS lookups compared with Consul
     Dns(dns::Settings),
     /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
@@ -78,6 +81,7 @@ fn main() -> ExitCode {
         Command::Backup(settings) => backup::run(settings),
         Command::Consul(settings) => consul::run(&settings),
         Command::ConsulChecks(settings) => consul_checks::run(&settings),
+        Command::Agents(settings) => agents::run(&settings),
         Command::Dns(settings) => dns::run(&settings),
         Command::Documents(settings) => documents::run(&settings),
         Command::Contention(settings) => contention::run(&settings),

@@ -19,7 +19,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const PORT: u16 = 8600;
+pub(super) const PORT: u16 = 8600;
 /// Instances of each service. Consul returns no more than three over UDP.
 const INSTANCES: u8 = 3;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,13 +59,18 @@ fn start_consul(services: u16) -> Res<ConsulCluster> {
     ConsulCluster::start(&scratch("consul")?, [&first, r#"{"dns_config": {"use_cache": true}}"#, "{}"])
 }
 
-async fn connect(server: SocketAddr) -> Res<UdpSocket> {
+pub(super) async fn connect(server: SocketAddr) -> Res<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(|e| e.to_string())?;
     socket.connect(server).await.map(|()| socket).map_err(|e| e.to_string())
 }
 
-/// Looks up a service, and checks that the response has all its instances.
-async fn look_up(socket: &UdpSocket, id: u16, service: u16, record_type: u8) -> Res<()> {
+/// Looks up a service, and returns the response code and the number of records.
+pub(super) async fn count_records(
+    socket: &UdpSocket,
+    id: u16,
+    service: u16,
+    record_type: u8,
+) -> Res<(u8, u8)> {
     let mut query = [&id.to_be_bytes()[..], &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();
     for label in [&format!("s{service}"), "service", "consul", ""] {
         query.push(u8::try_from(label.len()).unwrap_or(0));
@@ -82,7 +87,12 @@ async fn look_up(socket: &UdpSocket, id: u16, service: u16, record_type: u8) -> 
         < 12
         || response[..2] != query[..2]
     {}
-    match (response[3] & 0x0f, response[7]) {
+    Ok((response[3] & 0x0f, response[7]))
+}
+
+/// Looks up a service, and checks that the response has all its instances.
+async fn look_up(socket: &UdpSocket, id: u16, service: u16, record_type: u8) -> Res<()> {
+    match count_records(socket, id, service, record_type).await? {
         (0, INSTANCES) => Ok(()),
         (code, records) => Err(format!("s{service} has the code {code} and {records} records")),
     }
