@@ -151,6 +151,40 @@ fn on_machines(folder: &Path) -> Res<()> {
     ensure(left.is_empty(), || format!("the purge has left {left}"))
 }
 
+/// Both services may bind the port of DNS. An upgrade restarts the agent but no node that was disabled, and a purge leaves nothing.
+pub(crate) fn agent() -> Res<()> {
+    in_folder(|folder| {
+        let (old, new) = (build(folder, "0.0.1")?, build(folder, "0.0.2")?);
+        let machine = &Machine::with_systemd(21, folder)?;
+        machine.wait_booted()?;
+        install(machine, &old)?;
+        let output = shell(machine, "systemd-analyze verify kvnode-agent.service")?;
+        ensure(output.is_empty(), || format!("systemd-analyze reports: {output}"))?;
+        shell(machine, "echo KVNODE_DNS_LISTEN=127.0.0.2 >>/etc/default/kvnode; systemctl restart kvnode")?;
+        shell(
+            machine,
+            "sed -i 's/^#AGENT_FLAGS/AGENT_FLAGS/' /etc/default/kvnode-agent; systemctl enable --now kvnode-agent",
+        )?;
+        until("both resolve a service", SETTLES_WITHIN, || {
+            shell(machine, "kvnode put web/10.2.1.7:80 '' --collection services")?;
+            shell(
+                machine,
+                "for n in 1 2; do dig +short @127.0.0.$n web.service.kvnode | grep -x 10.2.1.7; done",
+            )
+        })?;
+
+        let agent =
+            || shell(machine, "systemctl -q is-active kvnode-agent; systemctl show -P MainPID kvnode-agent");
+        let before = agent()?;
+        shell(machine, "systemctl disable --now kvnode")?;
+        install(machine, &new)?;
+        ensure(agent()? != before, || "the old agent still runs".to_owned())?;
+        ensure(process(machine)? == "0", || "the upgrade has started the node".to_owned())?;
+        let left = shell(machine, "cd /; dpkg --purge kvnode >/dev/null; find /etc -name 'kvnode*'")?;
+        ensure(left.is_empty() && agent().is_err(), || format!("the purge has left the agent, or {left}"))
+    })
+}
+
 /// The units under `deploy/systemd` save a backup that verifies, and the timer is scheduled.
 pub(crate) fn backup_timer() -> Res<()> {
     in_folder(|folder| {

@@ -18,6 +18,7 @@ mod copy_command;
 mod copy_from_etcd;
 mod debian;
 mod deployment;
+mod discovery_recipe;
 mod dns;
 mod dns_outages;
 mod erlang_clients;
@@ -86,6 +87,8 @@ enum Need {
     Compose,
     /// Machines with a container engine each.
     Engines,
+    /// The same, with faults, Traefik and a static BusyBox.
+    EnginesAndTraefik,
     /// Machines with systemd, and the programs that the guides use. The case creates its own private networks.
     Manual,
     /// A private network, `dig`, and the program whose version this command prints, if any.
@@ -134,8 +137,8 @@ enum Need {
     LifeCycle,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
-    /// The same, with `curl` and HAProxy.
-    PatroniAndHaproxy,
+    /// The same, with `curl`.
+    PatroniAndCurl,
     /// The binary of an older version.
     Older,
     /// The program of the last release.
@@ -163,6 +166,7 @@ impl Need {
                 | Need::Erlang
                 | Need::Java
                 | Need::Engines
+                | Need::EnginesAndTraefik
                 | Need::Systemd
                 | Need::SystemdAndPrevious
                 | Need::KubeApiserver
@@ -172,7 +176,7 @@ impl Need {
                 | Need::AllLastingFaults
                 | Need::LifeCycle
                 | Need::Patroni
-                | Need::PatroniAndHaproxy
+                | Need::PatroniAndCurl
         )
     }
 }
@@ -330,9 +334,9 @@ const CASES: &[Case] = &[
     concurrent(
         "consul::vault_never_has_two_active_servers",
         consul::vault::faults,
-        Need::Consul(&["sh", "-c", "haproxy -v && command -v vault"]),
+        Need::Consul(&["sh", "-c", "command -v vault"]),
     ),
-    concurrent("consul::patroni_never_has_two_primaries", consul::patroni::faults, Need::PatroniAndHaproxy),
+    concurrent("consul::patroni_never_has_two_primaries", consul::patroni::faults, Need::PatroniAndCurl),
     concurrent(
         "consul::terraform_locks_and_stores_a_large_state",
         consul::terraform::state,
@@ -491,6 +495,11 @@ const CASES: &[Case] = &[
         container_discovery::on_three_hosts,
         Need::Engines,
     ),
+    case(
+        "container_discovery::the_readmes_recipe_routes_around_a_lost_host",
+        discovery_recipe::on_three_hosts,
+        Need::EnginesAndTraefik,
+    ),
     case("multi_host::a_ring_survives_the_loss_of_any_host", multi_host::by_run, Need::Engines),
     case("multi_host::nine_nodes_lose_any_one_of_three_hosts", multi_host::nine_nodes, Need::Engines),
     case("multi_host::a_stack_is_updated_without_a_failed_call", multi_host::as_stack, Need::Engines),
@@ -511,6 +520,7 @@ const CASES: &[Case] = &[
         Need::SystemdAndPrevious,
     ),
     concurrent("debian::a_secured_node_is_restarted_and_guarded", debian::secured, Need::Systemd),
+    concurrent("debian::a_node_and_an_agent_serve_port_53", debian::agent, Need::Systemd),
     concurrent("debian::the_backup_timer_saves_a_backup", debian::backup_timer, Need::Systemd),
     concurrent("kubernetes::the_cron_job_saves_a_backup", kubernetes::cron_job, Need::Manifests),
     concurrent("kubernetes::the_manifest_fits_its_schemas_and_a_node", kubernetes::manifest, Need::Manifests),
@@ -539,6 +549,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Engine => docker::missing(),
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),
+        Need::EnginesAndTraefik => discovery_recipe::missing(),
         Need::Manual => manual::examples::missing(),
         Need::Dns(program) => dns::missing(program),
         Need::Consul(program) => dns::missing(program).or_else(|| dns::missing(&["curl", "--version"])),
@@ -567,9 +578,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::AllLastingFaults => lasting_faults::missing().or_else(|| unmet(Need::KubeApiserverAndEtcd)),
         Need::LifeCycle => unmet(Need::Consul(&[])).or_else(release::durable_missing),
         Need::Patroni => patroni::instance::missing(),
-        Need::PatroniAndHaproxy => {
-            patroni::instance::missing().or_else(|| unmet(Need::Consul(&["haproxy", "-v"])))
-        }
+        Need::PatroniAndCurl => patroni::instance::missing().or_else(|| unmet(Need::Consul(&[]))),
         Need::Older => binary::older_kvnode().err(),
         Need::Previous => release::previous_program().err(),
         Need::DurablePrevious => release::durable_missing(),

@@ -1,11 +1,10 @@
 //! The faults under which two servers that share a lock must keep working, and must never both be active.
 
-use super::site::{Site, write};
+use super::site::Site;
 use harness::Res;
 use harness::daemon::Daemon;
 use harness::poll::{ensure, until};
 use harness::ring::faults::Fault;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -28,13 +27,6 @@ pub(super) trait Pair: Sync {
     fn wait_standby(&self, site: &Site, server: usize) -> Res<()>;
 }
 
-/// Starts the manual's HAProxy. It also gets an unchecked last resort, so that clients see the answers of a node without a quorum.
-pub(super) fn start_proxy(site: &Site) -> Res<Daemon> {
-    let last_resort = format!("  server d {} backup no-check\n", site.ring.endpoint(site.nodes[0]));
-    write("/run/haproxy.cfg", &(site.snippet("listen kvnode")? + &last_resort))?;
-    Daemon::start("haproxy", Command::new("haproxy").args(["-db", "-n", "500", "-f", "/run/haproxy.cfg"]))
-}
-
 /// Waits until a server is active, has stored a record, and is listed. Returns that server.
 fn wait_serving(site: &Site, pair: &impl Pair, written: &mut Vec<String>, after: &str) -> Res<usize> {
     let began = Instant::now();
@@ -53,6 +45,8 @@ fn inject_faults(site: &mut Site, pair: &impl Pair, mut servers: Vec<Daemon>) ->
     let active = wait_serving(site, pair, &mut written, "the start")?;
     pair.wait_standby(site, 1 - active)?;
     for fault in [Fault::Pause, Fault::Kill] {
+        // An agent stays with the node to which it has failed over, and a new one uses the first again.
+        site.restart_agent()?;
         site.ring.inject(fault, site.nodes[0])?;
         sleep(FAULT_DURATION);
         wait_serving(site, pair, &mut written, &format!("{FAULT_DURATION:?} of {fault:?}"))?;
@@ -77,7 +71,7 @@ fn inject_faults(site: &mut Site, pair: &impl Pair, mut servers: Vec<Daemon>) ->
     })
 }
 
-/// Pauses and kills the node in use, takes the quorum away, and kills the active server.
+/// Restarts the agent, pauses and kills the node in use, takes the quorum away, and kills the active server.
 pub(super) fn run(site: &mut Site, pair: &impl Pair, servers: Vec<Daemon>) -> Res<()> {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -36,7 +36,7 @@ impl Pair for [Instance; 2] {
 
 pub(crate) fn faults() -> Res<()> {
     let mut site = Site::start_for("Patroni")?;
-    let _proxy = failover::start_proxy(&site)?;
+    site.restart_agent()?;
     let store = site.snippet("consul:")?;
     let first = FIRST.start(&store)?;
     FIRST.wait_role("primary").map_err(|e| first.explain(&e))?;

@@ -2,8 +2,9 @@
 
 use crate::dns::TIMEOUT;
 use harness::binary::workspace;
-use harness::daemon::output;
+use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
+use harness::process::bare_command;
 use harness::ring::secured::CA_FILE;
 use harness::{Res, Ring};
 use serde_json::Value as Json;
@@ -17,6 +18,8 @@ pub(super) struct Site {
     pub(super) token: String,
     /// The token with which the test looks at the ring.
     observer: String,
+    agent_token: String,
+    agent: Option<Daemon>,
     /// The nodes in the order of the manual's addresses. The first is the preferred leader of the keys.
     pub(super) nodes: Vec<usize>,
 }
@@ -33,8 +36,10 @@ impl Site {
         let token = ring.add_user("app", &grants.next().ok_or("the client has no permissions")?)?;
         grants.try_for_each(|flags| ring.grant("app", &flags))?;
         let observer = ring.add_user("observer", &["--write", ""])?;
+        let agent_token =
+            ring.add_user("agent", &["--collection", "services", "--write", "", "--checks", "--monitor"])?;
         ring.start_missing()?;
-        Ok(Site { nodes: ring.replicas("consul")?, ring, token, observer })
+        Ok(Site { nodes: ring.replicas("consul")?, ring, token, observer, agent_token, agent: None })
     }
 
     /// Gives the client the permissions that the manual lists for this user.
@@ -44,6 +49,20 @@ impl Site {
         Site::start(
             &rows.flat_map(|row| row.split('`')).filter(|code| code.starts_with("--")).collect::<Vec<_>>(),
         )
+    }
+
+    /// Kills the agent if there is one, and starts one at Consul's default address that is given only the first node.
+    pub(super) fn restart_agent(&mut self) -> Res<()> {
+        self.agent = None;
+        let flags = ["agent", "--endpoint", &self.ring.endpoint(self.nodes[0]), "--ca-file", CA_FILE];
+        let agent = self.agent.insert(Daemon::start(
+            "agent",
+            bare_command()?.args(flags).env("KVNODE_TOKEN", &self.agent_token),
+        )?);
+        until("the agent is ready", TIMEOUT, || {
+            ensure(["is alive", "3 nodes"].iter().all(|line| agent.log().contains(line)), || agent.log())
+        })?;
+        curl("http://127.0.0.1:8500/v1/status/leader", &["--oauth2-bearer", &self.observer]).map(drop)
     }
 
     /// The manual's code block with this beginning, adapted to the ring.

@@ -79,7 +79,7 @@ fn start(site: &Site, port: u16) -> Res<Daemon> {
 
 pub(crate) fn faults() -> Res<()> {
     let mut site = Site::start_for("Vault")?;
-    let _proxy = failover::start_proxy(&site)?;
+    site.restart_agent()?;
     let servers = PORTS.iter().map(|port| start(&site, *port)).collect::<Res<Vec<_>>>()?;
     let mut vault = Vault::default();
     let secrets = vault.call(0, "PUT", "sys/init", &json!({ "secret_shares": 1, "secret_threshold": 1 }))?;
