@@ -351,3 +351,22 @@ fn the_picture_gets_shares_leaders_successors_and_all_members_transfers() {
         survey == json!({ "transfers": [], "members_unknown": 0 })
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn in_an_outage_the_shares_stay_with_the_nodes_that_hold_the_replicas() {
+    let nodes: [Node; 4] = launch::ring();
+    let holders = |node: &Node| event(node, "/events?chord", "chord")["holders"].clone();
+    let before = launch::wait_for("all nodes agree on the shares", || {
+        let all = nodes.each_ref().map(holders);
+        let is_settled = all[0].as_array().unwrap().len() == 4 && all.iter().all(|other| *other == all[0]);
+        if is_settled { Ok(all[0].clone()) } else { Err(format!("{all:?}")) }
+    });
+    nodes[0].wait_fully_replicated().unwrap();
+    nodes[1..].iter().for_each(|node| node.signal("STOP").unwrap());
+    launch::wait("the others are declared dead", || {
+        let state = event(&nodes[0], "/events?chord", "state");
+        state["members"].as_array().unwrap().iter().filter(|m| m["state"] == "dead").count() == 3
+    });
+    assert_eq!(holders(&nodes[0]), before);
+}
