@@ -74,15 +74,18 @@ impl Etcd {
         })
     }
 
+    /// Like [`Etcd::check_manager`], but logs only a refusal.
+    fn refuse_others(&self, what: &'static str) -> Result<(), Status> {
+        if self.api.may_manage_users() { Ok(()) } else { self.check_manager(what) }
+    }
+
     /// etcd's API cannot say that a change has missed some nodes, so the log does.
     async fn change_records(
         &self,
         what: &'static str,
         edit: impl Fn(&UserRecords) -> Result<UserChanges, Status>,
     ) -> Result<Header, Status> {
-        if !self.api.may_manage_users() {
-            self.check_manager(what)?;
-        }
+        self.refuse_others(what)?;
         let applied = self.api.change_users(what, edit).await?;
         let nodes = [applied.unconfirmed, applied.without_login, applied.shadowing].concat().join(", ");
         if !nodes.is_empty() {
@@ -131,7 +134,7 @@ impl Etcd {
 
     /// An empty password is none.
     async fn new_password(&self, password: String, hashed: &str) -> Result<Option<Password>, Status> {
-        self.check_manager("hash a password")?;
+        self.refuse_others("set a password")?;
         if !hashed.is_empty() {
             return Err(Status::invalid_argument("kvnode takes no hashedPassword: send the password"));
         } else if password.len() > CREDENTIAL_BYTES_MAX {
@@ -170,7 +173,7 @@ impl Auth for Etcd {
     }
 
     async fn auth_disable(&self, _: Request<AuthDisableRequest>) -> RpcResult<AuthDisableResponse> {
-        self.check_manager("disable authentication")?;
+        self.refuse_others("disable authentication")?;
         let cause = "each node's own settings turn authentication on; restart the nodes without --root-token-file and --users";
         Err(Status::failed_precondition(format!("{INVALID_MANAGEMENT}: {cause}")))
     }

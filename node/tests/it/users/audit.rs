@@ -151,3 +151,25 @@ fn a_full_disk_fails_no_write_and_the_lost_lines_are_counted_and_reported_at_eve
         node.http_get("/metrics").unwrap().body.contains(&format!("kvnode_audit_lines_lost_total {lost}\n"))
     );
 }
+
+#[test]
+fn a_transaction_whose_lines_exceed_the_buffer_loses_none() {
+    let folder = Folder::new("audit-burst");
+    let [node] = &folder.rooted_ring(&["--audit-log", FILE, "--max-memory", "256MiB"]);
+    // A control character takes six bytes in a line.
+    let puts = Vec::from_iter((0..900).map(|key| format!("put\t{key:\u{1}>1000}\tv")));
+    let found = recorded(&folder, node, || folder.root(node, &format!("txn {}", puts.join(" "))).ok());
+    assert_eq!(found.len(), puts.len());
+}
+
+#[test]
+fn etcds_auth_api_records_no_action_that_did_not_happen() {
+    let folder = Folder::new("audit-etcd-auth");
+    let [node] = &folder.rooted_ring(&["--audit-log", FILE]);
+    let post = |path, body| {
+        recorded(&folder, node, || node.http("POST", path, &[("authorization", ROOT_TOKEN)], body))
+    };
+    assert_eq!(post("/v3/auth/disable", "{}"), [""; 0]);
+    let added = post("/v3/auth/user/add", r#"{"name": "ann", "password": "secret"}"#);
+    assert_eq!(added[..2], ["root add a user allowed", "root put auth/user/ann applied"]);
+}

@@ -28,6 +28,9 @@ const LOSS_REPORTED_FOR: Duration = Duration::from_secs(3600);
 const MEMORY_DIVISOR: usize = 256;
 const BUFFER_BYTES_MIN: usize = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 16 << 20;
+/// A transaction's lines arrive at once. So the buffer may grow to this multiple, unless a write has failed or takes this long.
+const BURST_FACTOR: usize = 8;
+const BEHIND_AFTER: Duration = Duration::from_secs(1);
 
 /// A node's audit log.
 #[derive(Debug)]
@@ -67,6 +70,12 @@ impl State {
         self.buffer.extend_from_slice(b"}\n");
     }
 
+    fn has_room(&self, bytes_max: usize) -> bool {
+        let keeps_up =
+            || self.error.is_none() && self.writing_since.is_none_or(|at| at.elapsed() < BEHIND_AFTER);
+        self.buffer.len() < bytes_max || self.buffer.len() < BURST_FACTOR * bytes_max && keeps_up()
+    }
+
     /// Exchanges the buffer for an empty one.
     fn take(&mut self, empty: &mut Vec<u8>) {
         let lost = self.lines_lost - core::mem::replace(&mut self.lines_lost_logged, self.lines_lost);
@@ -98,7 +107,7 @@ impl AuditLog {
 
     pub(super) fn append(&self, write_members: impl FnOnce(&mut Vec<u8>)) {
         let state = &mut *self.state.lock();
-        if state.buffer.len() >= self.buffer_bytes_max {
+        if !state.has_room(self.buffer_bytes_max) {
             state.lines_lost += 1;
             state.lost_at = Some(Instant::now());
             return;
@@ -144,6 +153,7 @@ impl AuditLog {
 fn write_all(log: &Weak<AuditLog>, mut writer: Writer) {
     while let Some(log) = log.upgrade() {
         if writer.lines.is_empty() {
+            writer.lines.shrink_to(log.buffer_bytes_max);
             log.changed.wait_while_for(&mut log.state.lock(), |state| state.buffer.is_empty(), POLL_INTERVAL);
             thread::sleep(BATCH_TIME);
             log.state.lock().take(&mut writer.lines);
