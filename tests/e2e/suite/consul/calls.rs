@@ -48,7 +48,7 @@ pub(super) fn send(address: &str, Call { method, path, body }: &Call) -> Res<Jso
     let names = head.lines().filter_map(|line| Some(line.split_once(':')?.0.to_lowercase()));
     let headers: BTreeSet<String> = names.filter(|name| name.starts_with("x-consul-")).collect();
     let mut body = match status {
-        "200" | "409" => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
+        "200" | "409" | "429" | "503" => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
         _ => {
             return Ok(
                 json!({ "status": status, "headers": (status == "404").then_some(headers), "body": null }),

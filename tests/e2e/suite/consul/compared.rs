@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 pub(super) const CONSUL: &str = "127.0.0.1:8500";
 /// By default, the new output of a check takes minutes to reach the catalog.
-const CONFIG: &str = "disable_update_check = true disable_anonymous_signature = true connect { enabled = false } \
+pub(super) const CONFIG: &str = "disable_update_check = true disable_anonymous_signature = true connect { enabled = false } \
     check_update_interval = \"0s\"";
 
 const PATHS: &[&str] = &[
@@ -149,7 +149,13 @@ fn register(node: &str, name: &str, address: &str, tags: &[&str], meta: &Json) -
         "CheckID": format!("service:{id}"), "Name": format!("Service '{name}' check"), "Status": "passing",
         "ServiceID": id, "Notes": url, "Type": "tcp",
     });
-    put("catalog/register", &json!({ "Node": ip, "Address": ip, "Service": service, "Check": check }))
+    let listed: Json =
+        serde_json::from_str(&curl(node, &format!("catalog/node/{ip}"), &["-g"])?.body).unwrap_or_default();
+    let uuid = &listed["Node"]["ID"];
+    put(
+        "catalog/register",
+        &json!({ "ID": uuid, "Node": ip, "Address": ip, "Service": service, "Check": check }),
+    )
 }
 
 fn compare(node: &str) -> Res<()> {

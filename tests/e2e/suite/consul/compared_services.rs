@@ -1,13 +1,19 @@
 //! The same random registrations in Consul and in kvnode, with a comparison of the agent and the catalog after each.
+//!
+//! They come from two hosts that run the agents of both, and from a client that calls the servers directly.
 
 use super::calls::{Call, Random, send};
-use super::compared::{CONSUL, start_both};
+use super::compared::{CONFIG, CONSUL, start_both};
+use crate::dns::TIMEOUT;
 use harness::Res;
-use harness::poll::ensure;
+use harness::daemon::Daemon;
+use harness::poll::{ensure, until};
+use harness::process::bare_command;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
+use std::process::Command;
 
-const ROUNDS: u64 = 20;
+const ROUNDS: u64 = 24;
 const CALLS_PER_ROUND: usize = 30;
 /// IDs and names.
 const SERVICES: [(&str, &str); 3] = [("web", "web"), ("web:2", "web"), ("db/pg1", "db")];
@@ -21,6 +27,8 @@ const CHECKS: [(&str, &str); 5] = [
 ];
 /// They have no agent.
 const NODES: [&str; 2] = ["east", "west"];
+/// They have one.
+const HOSTS: [(&str, &str); 2] = [("north", "127.0.0.2"), ("south", "127.0.0.3")];
 const STATES: [&str; 5] = ["", "passing", "passing", "warning", "critical"];
 
 /// These show the whole state.
@@ -46,6 +54,21 @@ const OTHER_READS: &[&str] = &[
     "health/node/east",
     "health/state/warning",
     "health/state/critical",
+    "health/node/north",
+    "catalog/node/south",
+    "agent/health/service/id/web",
+    "agent/health/service/id/db/pg1?format=text",
+    "agent/health/service/name/web",
+    "agent/health/service/name/db?format=text",
+    "agent/services?filter=a+in+Tags+and+Port!=0",
+    "agent/checks?filter=Status!=passing",
+    "catalog/nodes?filter=Meta.rack==1",
+    "catalog/node/north?filter=Service==web",
+    "catalog/service/web?filter=zone+not+in+ServiceMeta+or+ServiceWeights.Passing==%223%22",
+    "health/service/web?filter=Checks.Status!=passing",
+    "health/service/db?filter=Checks.Status==warning+or+Service.Tags+is+empty",
+    "health/service/web?filter=Node.Meta.rack!=2+and+Service.Kind==%22%22",
+    "health/state/any?filter=CheckID+matches+%22%5Eservice%22",
 ];
 
 /// Writes that both refuse.
@@ -66,6 +89,10 @@ const INVALID: &[(&str, &str)] = &[
     ("agent/check/register", r#"{"Name":"disk","TCP":"127.0.0.1:8500"}"#),
     ("catalog/register", "{"),
 ];
+
+fn get(path: &str) -> Call {
+    Call { method: "GET", path: path.to_owned(), body: Vec::new() }
+}
 
 fn put(path: &str, body: &Json) -> Call {
     Call {
@@ -160,8 +187,8 @@ fn flatten(path: &str, json: &Json, lines: &mut BTreeSet<String>) {
         Json::Null => {}
         Json::Array(items) => {
             // Only the proxies of the service mesh wait for a change of the content hash.
-            for item in
-                items.iter().filter(|item| item["CheckID"] != "serfHealth" && *item != "x-consul-contenthash")
+            let is_server_health = |item: &Json| item["CheckID"] == "serfHealth" && item["Node"] == "agent";
+            for item in items.iter().filter(|item| !is_server_health(item) && *item != "x-consul-contenthash")
             {
                 let ids = ["/Node", "/Node/Node", "/Service/ID", "/ServiceID", "/CheckID"]
                     .map(|at| item.pointer(at));
@@ -173,7 +200,9 @@ fn flatten(path: &str, json: &Json, lines: &mut BTreeSet<String>) {
         Json::Object(members) => {
             for (name, value) in members {
                 match name.as_str() {
-                    "consul" | "CreateIndex" | "ModifyIndex" | "ContentHash" => {}
+                    "consul" | "CreateIndex" | "ModifyIndex" | "ContentHash" | "consul-network-segment" => {}
+                    // Consul chooses the IDs of hosts and sessions at random.
+                    "ID" if value.as_str().is_some_and(|id| id.len() == 36) => {}
                     "ID" | "Address" | "TaggedAddresses" | "Meta" | "NodeMeta" if json["Node"] == "agent" => {
                     }
                     // Consul's checks keep the tags that their service had when they were written.
@@ -188,11 +217,20 @@ fn flatten(path: &str, json: &Json, lines: &mut BTreeSet<String>) {
     }
 }
 
+/// The addresses at which one client calls Consul and kvnode.
+type Pair = [String; 2];
+
 /// Sends a call to both, and adds what they agree on to `seen`.
-fn compare(node: &str, call: &Call, seen: &mut BTreeSet<String>) -> Res<()> {
+fn compare([consul, kvnode]: &Pair, call: &Call, seen: &mut BTreeSet<String>) -> Res<()> {
     let (mut theirs, mut ours) = (BTreeSet::new(), BTreeSet::new());
-    flatten("", &send(CONSUL, call)?, &mut theirs);
-    flatten("", &send(node, call)?, &mut ours);
+    flatten("", &send(consul, call)?, &mut theirs);
+    flatten("", &send(kvnode, call)?, &mut ours);
+    if call.path.starts_with("agent/health/") {
+        // On this route, Consul leaves these members of a check blank.
+        for lines in [&mut theirs, &mut ours] {
+            lines.retain(|line| !line.contains("].Type = ") && !line.contains("].Definition."));
+        }
+    }
     ensure(theirs == ours, || {
         format!("{}\n  Consul {:?}\n  kvnode {:?}", call.path, &theirs - &ours, &ours - &theirs)
     })?;
@@ -204,33 +242,88 @@ fn describe(call: &Call) -> String {
     format!("{} {}", call.path, String::from_utf8_lossy(&call.body))
 }
 
-fn run_round(node: &str, round: u64, seen: &mut BTreeSet<String>) -> Res<()> {
-    reset().try_for_each(|call| compare(node, &call, seen))?;
+fn run_round(clients: &[Pair], round: u64, seen: &mut BTreeSet<String>) -> Res<()> {
     let mut random = Random(round);
     for step in 0..CALLS_PER_ROUND {
+        let client = &clients[random.below(clients.len())];
         let call = if random.below(3) == 0 { catalog_call(&mut random) } else { agent_call(&mut random) };
-        let context = format!("round {round}, step {step}, {}", describe(&call));
+        let context = format!("round {round}, step {step} at {client:?}, {}", describe(&call));
         let paths = STATE_READS.into_iter().chain([random.pick(OTHER_READS), random.pick(OTHER_READS)]);
-        let reads = paths.map(|path| Call { method: "GET", path: path.to_owned(), body: Vec::new() });
+        let reads = paths.map(get);
         [call]
             .into_iter()
             .chain(reads)
-            .try_for_each(|call| compare(node, &call, seen))
+            .try_for_each(|call| compare(client, &call, seen))
             .map_err(|e| format!("{context}: {e}"))?;
     }
     Ok(())
 }
 
+/// Starts both agents of a host.
+fn start_host((name, ip): (&str, &str), node: &str) -> Res<(Pair, [Daemon; 2])> {
+    let pair = [8500, 8501].map(|port| format!("{ip}:{port}"));
+    let flags =
+        format!("agent -node {name} -bind {ip} -client {ip} -data-dir /run/{name} -join 127.0.0.1 -hcl");
+    let consul =
+        Daemon::start(&format!("consul-{name}"), Command::new("consul").args(flags.split(' ')).arg(CONFIG))?;
+    let flags = ["agent", "--name", name, "--advertise", ip, "--http-listen", &pair[1], "--endpoint", node];
+    let agents = [consul, Daemon::start(name, bare_command()?.args(flags))?];
+    for (address, agent) in pair.iter().zip(&agents) {
+        until("the host is in the catalog", TIMEOUT, || {
+            let listed =
+                send(address, &get(&format!("catalog/node/{name}"))).map_err(|e| agent.explain(&e))?;
+            ensure(listed["body"]["Node"]["TaggedAddresses"]["lan"] == ip, || agent.log())
+        })?;
+    }
+    Ok((pair, agents))
+}
+
+/// A check of the first host fails, and the second host dies. Both end the same sessions, and show the same health.
+fn compare_failures(hosts: &[Pair], second: [Daemon; 2], seen: &mut BTreeSet<String>) -> Res<()> {
+    let web = json!({ "Name": "web", "Check": { "TTL": "1h", "Status": "passing" } });
+    let sessions = [
+        json!({ "Name": "default" }),
+        json!({ "Name": "untied", "NodeChecks": [] }),
+        json!({ "Name": "tied", "ServiceChecks": [{ "ID": "service:web" }] }),
+        json!({ "Name": "refused", "NodeChecks": ["unknown"] }),
+        json!({ "Name": "refused", "Node": "unknown" }),
+    ];
+    for host in hosts {
+        compare(host, &put("agent/service/register", &web), seen)?;
+        sessions.iter().try_for_each(|session| compare(host, &put("session/create", session), seen))?;
+    }
+    compare(&hosts[0], &get("session/list"), seen)?;
+    compare(&hosts[0], &put("agent/check/fail/service:web", &Json::Null), seen)?;
+    drop(second);
+    until("both have noticed", TIMEOUT, || {
+        let mut lines = BTreeSet::new();
+        compare(&hosts[0], &get("health/service/web"), &mut lines)?;
+        ensure(lines.iter().any(|line| line.contains("not live")), || format!("{lines:?}"))?;
+        compare(&hosts[0], &get("session/list"), seen)
+    })
+}
+
 pub(crate) fn random_calls() -> Res<()> {
     let (_consul, node) = start_both()?;
-    let (node, mut seen, mut differences) = (&node.endpoint(), BTreeSet::new(), Vec::new());
-    // kvnode lists an agent's node only while something is registered on it.
+    let (north, _north_agents) = start_host(HOSTS[0], &node.endpoint())?;
+    let (south, south_agents) = start_host(HOSTS[1], &node.endpoint())?;
+    let clients = [north, south, [CONSUL.to_owned(), node.endpoint()]];
+    let (hosts, direct) = clients.split_at(HOSTS.len());
+    let (node, mut seen, mut differences) = (&direct[0], BTreeSet::new(), Vec::new());
+    // kvnode lists a node without an agent only while something is registered on it.
     compare(node, &put("agent/service/register", &json!({ "Name": "lasting" })), &mut seen)?;
     for (path, body) in INVALID {
         let call = Call { body: body.as_bytes().to_vec(), ..put(path, &Json::Null) };
         differences.extend(compare(node, &call, &mut seen).err().map(|e| format!("{body}: {e}")));
     }
-    differences.extend((0..ROUNDS).filter_map(|round| run_round(node, round, &mut seen).err()));
+    for round in 0..ROUNDS {
+        let clients = if round % 2 == 0 { hosts } else { direct };
+        differences.extend(run_round(clients, round, &mut seen).err());
+        for client in clients {
+            reset().try_for_each(|call| compare(client, &call, &mut seen))?;
+        }
+    }
+    differences.extend(compare_failures(hosts, south_agents, &mut seen).err());
     ensure(differences.is_empty(), || differences.join("\n"))?;
     let cases = [
         "_service_maintenance",
@@ -240,6 +333,9 @@ pub(crate) fn random_calls() -> Res<()> {
         "Output = \"two\"",
         "\"output\"",
         "\"404\"",
+        "\"429\"",
+        "AggregatedStatus",
+        "\"tied\"",
         "\"500\"",
     ];
     cases.iter().try_for_each(|case| {
