@@ -12,12 +12,14 @@ use formats::discovery::registry::Registry;
 use http::{Response, StatusCode};
 use messages::api::PartitionView;
 use messages::{Reply, Request};
+use ring::NodeRef;
 use ring::members::MemberState;
 use runtime::budget::Class;
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::discovery::access::authorize_read;
+use service::discovery::access::may_read;
 use service::error::{closed, unexpected};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use store::Key;
 use tokio::time::timeout;
@@ -77,9 +79,7 @@ pub(crate) async fn members(api: &Api, caller: &Caller, params: &Params) -> Resu
         let name = format!("{}{suffix}", info.client_addr.unwrap_or(info.node.addr));
         all.push(member(api, &name, "consul", info.node.addr, info.state));
     }
-    if let Some(view) =
-        api.catalog().last_known().filter(|_| !params.is_wan && authorize_read(caller, None).is_ok())
-    {
+    if let Some(view) = api.catalog().last_known().filter(|_| !params.is_wan && may_read(caller, None)) {
         params.account.hold(Class::Responses, MEMBER_BYTES * view.registry.nodes.iter().count())?;
         all.extend(
             view.registry.nodes.iter().filter_map(|(id, _)| Some(host(api, &view.registry, &id.node)?.1)),
@@ -119,16 +119,24 @@ async fn last_known_leader(api: &Api) -> Result<String, Error> {
     Ok(leader.map(|address| address.to_string()).unwrap_or_default())
 }
 
+/// The nodes with a replica, and whether each is alive. In a small ring, one node fills several slots.
+async fn replicas(api: &Api) -> Result<Vec<(NodeRef, bool)>, Error> {
+    let mut members = partition(api).await?.0.map(|view| view.members).unwrap_or_default();
+    let mut seen = BTreeSet::new();
+    members.retain(|(node, _)| seen.insert(node.addr));
+    Ok(members)
+}
+
 /// The peer addresses of the replicas.
 pub(crate) async fn peers(api: &Api) -> Result<Vec<SocketAddr>, Error> {
-    let members = partition(api).await?.0.map(|view| view.members).unwrap_or_default();
+    let members = replicas(api).await?;
     Ok(members.iter().map(|(node, _)| node.addr).collect())
 }
 
 /// The replicas as Raft servers, with the members that both routes of `operator` give them.
 pub(crate) async fn servers(api: &Api) -> Result<Vec<Json>, Error> {
     let leader = leader(api).await?;
-    let members = partition(api).await?.0.map(|view| view.members).unwrap_or_default();
+    let members = replicas(api).await?;
     let servers = members.iter().map(|(node, is_alive)| {
         json!({
             "ID": node.id.to_string(), "Node": node.addr, "Name": node.addr, "Address": node.addr,

@@ -37,8 +37,17 @@ impl<'a> Keyspace<'a> {
         Keyspace { api, caller, indexes, name: Key::new(api.info().settings.consul_collection.as_bytes()) }
     }
 
+    pub(crate) fn may_read_any(&self) -> bool {
+        self.caller.may(Permission::ReadIn(&self.name, Scope::Any))
+    }
+
     pub(crate) fn authorize_read(&self, scope: Scope<'_>) -> Result<(), Diagnostic> {
         self.caller.authorize(Permission::ReadIn(&self.name, scope))
+    }
+
+    /// Records a refusal of the whole request in the audit log.
+    pub(crate) fn refuse(&self, report: Diagnostic) -> Diagnostic {
+        self.caller.refuse(Permission::ReadIn(&self.name, Scope::Any), report)
     }
 
     pub(crate) fn authorize_write(&self, scope: Scope<'_>) -> Result<(), Diagnostic> {

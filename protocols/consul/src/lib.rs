@@ -31,7 +31,7 @@ mod session;
 mod txn;
 mod upgrade;
 
-use auth::{Caller, Scope};
+use auth::Caller;
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
 use formats::discovery::records::REGISTRY;
@@ -127,6 +127,7 @@ async fn answer(
     {
         return Err(Error::unknown_datacenter(other, datacenter));
     }
+    // The clients of keys ask for these too.
     if matches!(
         endpoint,
         Endpoint::Datacenters
@@ -136,14 +137,13 @@ async fn answer(
             | Endpoint::Members
             | Endpoint::RaftConfiguration
             | Endpoint::AutopilotHealth
-    ) {
-        // The clients of keys ask for these too.
-        authorize_any_read(&caller)
-            .or_else(|refusal| keyspace.authorize_read(Scope::Any).map_err(|_| refusal))?;
+    ) && !keyspace.may_read_any()
+    {
+        authorize_any_read(&caller)?;
     }
     if matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_)) && caller.token().is_none() {
         // No other API returns keys for a GET, which the router's CSRF check cannot judge.
-        api.info().access.check_rebinding(&head.headers)?;
+        api.info().access.check_rebinding(&head.headers).map_err(|report| keyspace.refuse(report))?;
     }
     let own_agent = || Agent::of(head, &caller, api.info());
     if matches!(params.near.as_deref(), Some("_agent" | "_ip")) {

@@ -16,7 +16,7 @@ use formats::discovery::registry::Registry;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 use service::Api;
-use service::discovery::access::{authorize_any_read, authorize_read};
+use service::discovery::access::{authorize_any_read, may_read};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::body::Body;
@@ -52,8 +52,12 @@ pub(crate) async fn answer(
             response::json(&by_id, params)
         }
         LocalRoute::HealthById(id) => {
-            let instance = local.instance(id)?;
-            health_response(&local.health(instance), state(&[instance]), params)
+            let instance = local.readable(&Id::new(agent, id));
+            health_response(
+                &instance.map(|instance| local.health(instance)),
+                state(instance.as_slice()),
+                params,
+            )
         }
         LocalRoute::HealthByName(name) => {
             let mut instances = local.instances();
@@ -110,7 +114,7 @@ struct Local<'a> {
 impl Local<'_> {
     fn readable(&self, id: &Id) -> Option<&Instance> {
         let instance = self.registry.instance(id).map(Arc::as_ref);
-        instance.filter(|instance| authorize_read(self.caller, Some(&instance.service().name)).is_ok())
+        instance.filter(|instance| may_read(self.caller, Some(&instance.service().name)))
     }
 
     fn instances(&self) -> Vec<&Instance> {
@@ -125,7 +129,7 @@ impl Local<'_> {
 
     /// The checks of the node and of these instances.
     fn checks<'a>(&'a self, instances: &[&'a Instance]) -> Vec<PlacedCheck<'a>> {
-        let of_node = self.node_checks.iter().filter(|_| authorize_read(self.caller, None).is_ok());
+        let of_node = self.node_checks.iter().filter(|_| may_read(self.caller, None));
         let of_instances = instances.iter().copied().flat_map(json::instance_checks);
         of_node.map(|check| (self.agent, check, None)).chain(of_instances).collect()
     }

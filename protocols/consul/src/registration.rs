@@ -16,7 +16,7 @@ use formats::discovery::registry::Registry;
 use http::Response;
 use http_server::body::ClientBody;
 use service::Api;
-use service::discovery::access::{authorize_any_write, authorize_read};
+use service::discovery::access::{authorize_any_write, may_read};
 use std::sync::Arc;
 use tonic::body::Body;
 
@@ -68,7 +68,7 @@ fn refuse_foreign_id(registry: &Registry, caller: &Caller, route: &Route, id: &I
         let service = registry.services.get(owner.as_ref().unwrap_or(&other));
         registry.mod_revision(kind, &other).is_some()
             && (machine.stored.is_none() || registry.host_health(&machine.name).is_some())
-            && authorize_read(caller, service.map(|service| service.record.name.as_str())).is_ok()
+            && may_read(caller, service.map(|service| service.record.name.as_str()))
     };
     let mut machines =
         registry.one_per_machine.iter().map(|instance| &instance.machine).chain(registry.machines(None));

@@ -65,3 +65,22 @@ fn a_filter_selects_by_known_fields_and_each_machine_has_its_own_id() {
     let nodes = read(&node, "catalog/nodes");
     assert_ne!(nodes[0]["ID"], nodes[1]["ID"]);
 }
+
+#[test]
+fn a_lone_node_is_one_healthy_server() {
+    let node = launch::node();
+    let health = read(&node, "operator/autopilot/health");
+    assert_eq!((&health["Healthy"], &health["FailureTolerance"]), (&json!(true), &json!(0)), "{health}");
+    assert_eq!(read(&node, "status/peers"), json!([health["Servers"][0]["Address"]]));
+}
+
+#[test]
+fn the_definition_of_an_external_check_is_returned_and_a_foreign_node_is_refused() {
+    let (node, definition) = (launch::node(), json!({ "TCP": "10.2.1.7:22", "Interval": "10s" }));
+    for (owner, status) in [("other", 400), ("db", 200)] {
+        let check = json!({ "Node": owner, "Name": "ssh", "Definition": definition });
+        let entry = json!({ "Node": "db", "Address": "10.2.1.7", "Check": check });
+        assert_eq!(put(&node, "catalog/register", &[], &entry).status, status);
+    }
+    assert_eq!(read(&node, "health/node/db")[0]["Definition"], definition);
+}

@@ -18,7 +18,7 @@ use formats::discovery::host::HOST_CHECK;
 use formats::discovery::records::{Id, Status};
 use formats::discovery::registry::{Facet, Registry};
 use futures_util::future::try_join_all;
-use service::discovery::access::authorize_read;
+use service::discovery::access::may_read;
 use std::collections::BTreeSet;
 use tracing::info;
 
@@ -80,13 +80,10 @@ fn ties(registry: &Registry, caller: &Caller, record: &SessionRecord) -> Result<
         named_checks(record).filter(|id| has_agent || *id != HOST_CHECK).cloned().collect();
     for check in &checks {
         let id = Id::new(&record.node, check);
-        let may_read = |owner| {
-            registry
-                .services
-                .get(&owner)
-                .is_none_or(|service| authorize_read(caller, Some(&service.record.name)).is_ok())
+        let is_readable = |owner| {
+            registry.services.get(&owner).is_none_or(|service| may_read(caller, Some(&service.record.name)))
         };
-        if !registry.owner_of(&id).is_some_and(may_read) {
+        if !registry.owner_of(&id).is_some_and(is_readable) {
             let cause =
                 format!("the node \"{}\" has no such check that the user may read", abbreviate(&id.node));
             return Err(Error::invalid_setting(

@@ -19,6 +19,11 @@ pub fn authorize_read(caller: &Caller, name: Option<&str>) -> Result<(), Diagnos
     caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
 }
 
+/// Like [`authorize_read`], for leaving out what the caller may not see. That is no refusal for the audit log.
+pub fn may_read(caller: &Caller, name: Option<&str>) -> bool {
+    caller.may(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
+}
+
 /// Keys in `services` with a name that is not lowercase need the permission for exactly that spelling.
 pub fn authorize_spelling(caller: &Caller, view: &View, name: &str) -> Result<(), Diagnostic> {
     if view.snapshot.service(name).is_none() {
@@ -35,9 +40,11 @@ pub fn authorize_write(caller: &Caller, name: Option<&str>) -> Result<(), Diagno
 
 /// Like [`authorize_write`], for the service to which an ID belongs. The error names it only if the caller may read it.
 pub fn authorize_change(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
-    if name.is_some() && authorize_read(caller, name).is_err() {
+    if name.is_some() && !may_read(caller, name) {
         let cause = "the ID belongs to a service that the user may not read";
-        return Err(may_not(caller.name(), "change this instance or check", cause, "choose another ID"));
+        let report = may_not(caller.name(), "change this instance or check", cause, "choose another ID");
+        let (services, keys) = (Key::new(COLLECTION.as_bytes()), keys_of(name));
+        return Err(caller.refuse(Permission::WriteIn(&services, Scope::Range(&keys)), report));
     }
     authorize_write(caller, name)
 }
