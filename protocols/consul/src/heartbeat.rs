@@ -48,6 +48,9 @@ pub(crate) async fn answer(
     {
         return response::json(&HeartbeatReply { version: sender.heartbeat.version, checks: None }, params);
     }
+    while let Some(plan) = host::reset_checks(&*api.catalog().sync_registry().await?, &agent.name) {
+        plan.commit(api.collections()).await.map_err(|e| collection_error(&collection(), e))?;
+    }
     let mut registry =
         commit::apply(api, caller, &agent.name, &RegistryChange::KeepHostAlive(sender.node())).await?;
     if !sender.heartbeat.results.is_empty() {

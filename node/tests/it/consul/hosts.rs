@@ -54,9 +54,15 @@ fn an_agent_gets_the_checks_of_its_host_and_decides_their_states() {
     let idle = accepted(heartbeat(&node, json!({ "version": reply["version"] })));
     assert_eq!(idle["checks"], Json::Null, "the node has run no check");
 
+    assert_eq!(from_host(&node, "catalog/deregister", json!({ "Node": "host" })).status, 409);
+    assert_eq!(from_host(&node, "agent/check/deregister/serfHealth", Json::Null).status, 409);
     accepted(from_host(&node, "agent/force-leave/host", Json::Null));
     assert_eq!(from_host(&node, "agent/check/fail/serfHealth", Json::Null).status, 500);
     assert_eq!(read(&node, "health/node/host?filter=CheckID==serfHealth")[0]["Status"], "passing");
+
+    node.run_cli(&["del", "catalog/heartbeat/host/serfHealth", "--collection", "kvnode/registry"]);
+    let returned = accepted(heartbeat(&node, json!({})));
+    assert_eq!(returned["checks"][0]["status"], "critical", "a state from before its death does not count");
 }
 
 #[test]

@@ -115,11 +115,17 @@ impl Planner<'_, '_> {
             }
             RegistryChange::RemoveCheck(local) | RegistryChange::RemoveServiceCheck(_, local) => {
                 self.authorize_check(&self.id(local))?;
+                if local == HOST_CHECK && registry.host_health(self.node).is_some() {
+                    return Err(host::kept_by_agent(self.node));
+                }
                 self.plan.remove_check(&self.id(local));
             }
             RegistryChange::RemoveNode => {
                 authorize_write(self.caller, None)?;
-                self.plan.remove_node(self.node);
+                if registry.host_health(self.node).is_some_and(|health| !health.is_expired) {
+                    return Err(host::kept_by_agent(self.node));
+                }
+                self.plan.remove_host(self.node);
             }
             RegistryChange::KeepHostAlive(record) => {
                 host::authorize(self.caller)?;

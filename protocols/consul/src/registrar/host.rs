@@ -4,8 +4,9 @@ use crate::registrar::plan::Plan;
 use crate::response::Error;
 use auth::{Caller, Permission};
 use errors::{Diagnostic, abbreviate};
-use formats::discovery::host::{HOST_CHECK, HOST_TTL_S};
+use formats::discovery::host::{HOST_CHECK, HOST_TTL_S, RESULTS_MAX};
 use formats::discovery::records::{CheckRecord, Id, Kind, NodeRecord, Status};
+use formats::discovery::registry::Registry;
 use http::StatusCode;
 use service::discovery::access::authorize_write;
 
@@ -43,6 +44,32 @@ pub(super) fn keep_alive(plan: &mut Plan<'_>, node: &str, new: &NodeRecord) -> R
     };
     plan.write_check(&check, health);
     Ok(())
+}
+
+/// Makes some more checks of a dead host critical, so that its instances do not return with their states from before. `None` if all are.
+pub(crate) fn reset_checks<'r>(registry: &'r Registry, node: &str) -> Option<Plan<'r>> {
+    registry.host_health(node).filter(|health| health.is_expired)?;
+    let mut ids =
+        registry.probes.of_node(node).map(|(id, _)| id).filter(|id| registry.is_healthy(id)).peekable();
+    ids.peek()?;
+    let mut plan = Plan::new(registry);
+    plan.depend_on(Kind::Check, &Id::new(node, HOST_CHECK));
+    for id in ids.take(RESULTS_MAX) {
+        let old = registry.checks.get(id)?.record.clone();
+        plan.write_check(id, CheckRecord { status: Status::Critical, output: String::new(), ..old });
+    }
+    Some(plan)
+}
+
+/// The error for deregistering a live host, or the health of any.
+pub(super) fn kept_by_agent(node: &str) -> Error {
+    let report = Diagnostic::new(
+        errors::REMOVE_REFUSED,
+        format!("the host \"{}\" has an agent; nothing was applied", abbreviate(node)),
+        format!("its {HOST_CHECK} is removed only with the host, and the host only when it is dead"),
+        format!("stop the agent, and deregister the node {HOST_TTL_S} s later"),
+    );
+    Error::from(report).with_status(StatusCode::CONFLICT)
 }
 
 /// A live host stays, as in Consul. Its agent could not register its instances again.

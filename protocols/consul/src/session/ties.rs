@@ -13,7 +13,7 @@ use crate::upgrade::Upgrade;
 use auth::Caller;
 use consul_keys::layout::{self, SessionRecord, Ties};
 use core::time::Duration;
-use errors::abbreviate;
+use errors::{Diagnostic, abbreviate};
 use formats::discovery::host::HOST_CHECK;
 use formats::discovery::records::{Id, Status};
 use formats::discovery::registry::{Facet, Registry};
@@ -60,7 +60,11 @@ pub(super) async fn create(
         Ok(Some(check)) => critical(check),
         Err(error) => error.into(),
     };
-    keyspace.destroy_session(&id).await?;
+    keyspace.destroy_session(&id).await.map_err(|_| {
+        let cause = "its checks could not be confirmed, and it could not be destroyed again";
+        let fix = format!("destroy the session {id}, and create another");
+        Diagnostic::new(errors::OUTCOME_UNKNOWN, "the session may have been created", cause, fix)
+    })?;
     Err(error)
 }
 
