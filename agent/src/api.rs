@@ -6,6 +6,7 @@
 
 use crate::forward::Forwarder;
 use crate::host::Host;
+use crate::process_routes::{Body, ProcessRoute, whole};
 use bytes::Bytes;
 use core::convert::Infallible;
 use core::time::Duration;
@@ -13,7 +14,7 @@ use errors::{Diagnostic, abbreviate};
 use formats::discovery::host::AGENT_HEADER;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{Method, Request, Response, Version};
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -73,7 +74,7 @@ impl Api {
         let _ = net::configure(&stream).and_then(|()| platform::set_send_timeout(&stream, TRANSFER_TIMEOUT));
         let service = service_fn(|request| async move {
             let response = self.answer(request, &accounts.begin_call()).await;
-            Ok::<_, Infallible>(response.unwrap_or_else(|report| error_response(&report)).map(Full::new))
+            Ok::<_, Infallible>(response.unwrap_or_else(|report| error_response(&report).map(whole)))
         });
         let mut builder = http1::Builder::new();
         builder.title_case_headers(true).max_buf_size(HEAD_BYTES_MAX);
@@ -85,7 +86,7 @@ impl Api {
         &self,
         request: Request<Incoming>,
         account: &Account,
-    ) -> Result<Response<Bytes>, Diagnostic> {
+    ) -> Result<Response<Body>, Diagnostic> {
         let (mut head, body) = request.into_parts();
         let body = timeout(TRANSFER_TIMEOUT, read_body(body, account)).await.map_err(unreadable)??;
         let path = percent_decode_str(head.uri.path()).decode_utf8_lossy();
@@ -108,11 +109,20 @@ impl Api {
         head.headers.insert(AGENT_HEADER, self.host.name.clone());
         head.extensions.clear();
         head.version = Version::HTTP_2;
-        let response = self.forwarder.forward(Request::from_parts(head, body), account).await;
+        let request = Request::from_parts(head, body);
+        if let Some(route) = ProcessRoute::of(&request) {
+            let checked =
+                self.forwarder.forward(route.permission_check(request.clone(), &self.host), account).await?;
+            return match checked.status().is_success() {
+                true => route.answer(request.uri(), &self.host, account.budget()),
+                false => Ok(checked.map(whole)),
+            };
+        }
+        let response = self.forwarder.forward(request, account).await;
         if changes_checks {
             self.host.checks.refresh();
         }
-        response
+        Ok(response?.map(whole))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The host's side of its lease: the heartbeats, which also fetch its checks and report their results.
 
+use crate::log::Level;
 use bytes::Bytes;
 use client::{Client, Error};
 use core::convert::Infallible;
@@ -30,16 +31,30 @@ pub struct Host {
     pub(crate) checks: HostChecks,
     /// Notified when a heartbeat has succeeded or failed.
     pub(crate) has_tried: Notify,
+    /// Notified by `agent/leave`.
+    pub(crate) is_leaving: Notify,
 }
 
 impl Host {
     /// `own` has the agent's credentials, and `for_callers` must not. Checks over TLS also trust `ca_file`.
     pub fn new(name: HeaderValue, own: Client, for_callers: Client, ca_file: Option<PathBuf>) -> Host {
-        Host { name, own, for_callers, checks: HostChecks::new(ca_file), has_tried: Notify::new() }
+        Host {
+            name,
+            own,
+            for_callers,
+            checks: HostChecks::new(ca_file),
+            has_tried: Notify::new(),
+            is_leaving: Notify::new(),
+        }
     }
 
     /// Keeps the host alive and runs its checks, until this is dropped. `log` gets a line for each change.
-    pub async fn run(&self, address: IpAddr, meta: BTreeMap<String, String>, log: fn(String)) -> Infallible {
+    pub async fn run(
+        &self,
+        address: IpAddr,
+        meta: BTreeMap<String, String>,
+        log: fn(Level, String),
+    ) -> Infallible {
         tokio::select! {
             never = self.send_heartbeats(address, meta, log) => never,
             never = self.follow_members(log) => never,
@@ -50,7 +65,7 @@ impl Host {
         &self,
         address: IpAddr,
         meta: BTreeMap<String, String>,
-        log: fn(String),
+        log: fn(Level, String),
     ) -> Infallible {
         let (name, mut logged) = (String::from_utf8_lossy(self.name.as_bytes()), None);
         loop {
@@ -63,13 +78,14 @@ impl Host {
             let reply = self.own.send_hedged(&request, HEDGE_DELAY, REPLY_BYTES_MAX, decode).await;
             self.has_tried.notify_one();
             if logged.replace(kind_of_failure(&reply)) != logged {
-                log(match &reply {
-                    Ok(_) => format!("the host {name} is alive at {address}"),
-                    Err(Error::Unknown(_)) => format!(
-                        "cannot report the host {name} as alive, retrying: no node with a quorum answers"
-                    ),
-                    Err(e) => format!("cannot report the host {name} as alive, retrying: {e}"),
-                });
+                let failed = |cause: &str| {
+                    log(Level::Error, format!("cannot report the host {name} as alive, retrying: {cause}"))
+                };
+                match &reply {
+                    Ok(_) => log(Level::Info, format!("the host {name} is alive at {address}")),
+                    Err(Error::Unknown(_)) => failed("no node with a quorum answers"),
+                    Err(e) => failed(&e.to_string()),
+                }
             }
             let Ok(reply) = reply else {
                 sleep(RETRY_INTERVAL).await;
@@ -81,20 +97,23 @@ impl Host {
         }
     }
 
-    async fn follow_members(&self, log: fn(String)) -> Infallible {
+    async fn follow_members(&self, log: fn(Level, String)) -> Infallible {
         let (mut pause, mut has_warned, mut known) = (RETRY_INTERVAL, false, 0);
         loop {
             match self.own.learn_members(&self.for_callers).await {
                 Ok(count) if count == known => {}
                 Ok(count) => {
-                    log(format!("the agent knows {}", errors::count_text(count, "node")));
+                    log(Level::Info, format!("the agent knows {}", errors::count_text(count, "node")));
                     known = count;
                 }
                 Err(Error::Rejected(_)) if has_warned => {}
                 Err(e @ Error::Rejected(_)) => {
-                    log(format!(
-                        "warning: the agent can use only the nodes in --endpoint, because it cannot list the others: {e}"
-                    ));
+                    log(
+                        Level::Warn,
+                        format!(
+                            "warning: the agent can use only the nodes in --endpoint, because it cannot list the others: {e}"
+                        ),
+                    );
                     has_warned = true;
                 }
                 Err(_) => pause = RETRY_INTERVAL,

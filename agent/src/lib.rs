@@ -10,21 +10,24 @@ mod api;
 mod dns;
 mod forward;
 mod host;
+pub mod log;
+mod process_routes;
 
 pub use host::Host;
 
 use client::forward::Gateways;
 use config::discovery::Recursion;
-use core::convert::Infallible;
 use core::time::Duration;
 use forward::Forwarder;
 use runtime::budget::{Budget, Limits};
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long callers wait for the first heartbeat. Until then the host may count as dead, and get no session.
 const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(3);
+/// The time in which the response to `agent/leave` is sent.
+const LEAVE_DELAY: Duration = Duration::from_millis(250);
 
 /// The ports of an agent.
 pub struct Ports {
@@ -39,8 +42,8 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Serves until it is dropped.
-    pub async fn serve(self, host: &Arc<Host>) -> Infallible {
+    /// Serves until a caller asks the agent to leave.
+    pub async fn serve(self, host: &Arc<Host>) {
         let Ports { http, dns, memory_bytes, timeout: patience } = self;
         let budget = Arc::<Budget>::default();
         budget.set_limits(Limits {
@@ -64,6 +67,13 @@ impl Ports {
             let forwarder = Forwarder { gateways: Gateways::new(host.for_callers.clone()), patience };
             api::serve(&http, Arc::new(api::Api { forwarder, host: Arc::clone(host) }), &budget).await
         };
-        futures_util::future::join(dns, api).await.1
+        let left = async {
+            host.is_leaving.notified().await;
+            sleep(LEAVE_DELAY).await;
+        };
+        tokio::select! {
+            _ = futures_util::future::join(dns, api) => {}
+            () = left => {}
+        }
     }
 }

@@ -99,7 +99,7 @@ async fn simulate(settings: Settings, ring: &Ring, target: SocketAddr) -> Res<Ve
         };
         let (host, [high, low]) =
             (Host::new(number.into(), client()?, client()?, None), number.to_be_bytes());
-        let alive = async move { host.run([127, 1, high, low].into(), BTreeMap::new(), drop).await };
+        let alive = async move { host.run([127, 1, high, low].into(), BTreeMap::new(), |_, _| {}).await };
         hosts.push(tokio::spawn(alive).abort_handle());
         let services =
             (number..).take(settings.instances.into()).map(|service| service % settings.agents).collect();

@@ -5,6 +5,7 @@ mod docker;
 mod health;
 mod host_address;
 pub(super) mod list;
+mod log;
 mod registration;
 mod thresholds;
 

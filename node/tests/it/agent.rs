@@ -93,6 +93,7 @@ fn pages_of_other_sites_and_other_routes_are_refused() {
         ("PUT", "/v1/kv/a", &[origin, host], 403),
         ("GET", "/v1/kv/a", &[("Accept-Language", "en")], 200),
         ("GET", "/v1/kv/a", &[("Accept-Language", "en"), host], 403),
+        ("PUT", "/v1/agent/leave", &[origin], 403),
         ("GET", "/metrics", &[], 404),
         ("PUT", "/v1/kvnode/heartbeat", &[], 404),
     ] {
@@ -122,11 +123,44 @@ fn callers_get_neither_the_token_nor_the_certificate_of_the_agent() {
             assert_eq!(response.status, status, "{tls} {key}: {}", response.body);
         }
         assert_eq!(agent.look_up("web.service.kvnode"), (NXDOMAIN, 0));
+        for (method, route) in [("PUT", "leave"), ("PUT", "reload"), ("GET", "metrics"), ("GET", "monitor")] {
+            assert_eq!(
+                agent.http(method, &format!("/v1/agent/{route}?token={token}"), &[], "").status,
+                403,
+                "{route}"
+            );
+        }
+        agent.call("PUT", &format!("agent/reload?token={own}"), &Json::Null);
         let of_app = format!("Bearer {token}");
         let lookup =
             folder.https(&node, Some("nobody"), "/dns-query", &[("Authorization", &of_app)], Some(""));
         assert_eq!(lookup.unwrap().status, 403);
     }
+}
+
+#[test]
+fn an_agent_reports_its_memory_and_leaves_without_removing_its_services() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let mut agent = Agent::start(&folder, &node.endpoint(), "");
+    let gauges = agent.call("GET", "agent/metrics", &Json::Null)["Gauges"].to_string();
+    assert!(gauges.contains("kvnode_agent_buffered_bytes"), "{gauges}");
+    agent.call("PUT", "agent/service/register", &json!({ "Name": "web" }));
+    agent.call("PUT", "agent/leave", &Json::Null);
+    wait("it exits", || agent.process.ended().is_some_and(|status| status.success()));
+    assert!(node.http("GET", "/v1/catalog/services", &[], "").body.contains("web"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_caller_follows_the_log_of_the_agent() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent = Agent::start(&folder, &node.endpoint(), "");
+    assert_eq!(agent.http("GET", "/v1/agent/monitor?loglevel=loud", &[], "").status, 400);
+    let mut log =
+        http::open((agent.ip, 8500).into(), "/v1/agent/monitor?loglevel=warn", None, launch::TIMEOUT)
+            .unwrap();
+    node.kill().unwrap();
+    assert!(log.next_chunk().unwrap().unwrap().starts_with(b"[ERROR] cannot report the host"));
 }
 
 /// A proxy that closes a connection instead of passing on the next `true`, with which a write is acknowledged.

@@ -2,10 +2,11 @@
 
 use super::docker::{self, Engine};
 use super::host_address;
+use super::log::log;
 use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::options::ClientOptions;
-use crate::output::print_stderr;
+use agent::log::Level;
 use agent::{Host, Ports};
 use clap::Args;
 use client::{Client, Error, Files};
@@ -102,7 +103,7 @@ impl Agent {
                 docker::run(engine, (place, self.network.clone()), &own, HOST_TTL, self.keep_failing).await
             };
             tokio::select! {
-                never = host.run(address, self.meta.iter().cloned().collect(), print_stderr) => match never {},
+                never = host.run(address, self.meta.iter().cloned().collect(), log) => match never {},
                 ended = containers => ended,
             }
         };
@@ -111,7 +112,7 @@ impl Agent {
             biased;
             ended = registered => ended,
             _ = signals.next() => Ok(Exit::Done),
-            never = ports.serve(&host) => match never {},
+            () = ports.serve(&host) => Ok(Exit::Done),
         }
     }
 
@@ -167,9 +168,9 @@ impl Agent {
                 self.dns_zone.clone(),
                 Recursion { recursors, clients: self.dns_recursor_clients.clone() },
             ));
-            print_stderr(format!("serving DNS at {address}"));
+            log(Level::Info, format!("serving DNS at {address}"));
         }
-        print_stderr(format!("serving Consul's API at http://{}", self.http_listen));
+        log(Level::Info, format!("serving Consul's API at http://{}", self.http_listen));
         Ok(Ports { http, dns, memory_bytes: self.max_memory, timeout: target.timeout() })
     }
 
@@ -183,7 +184,7 @@ impl Agent {
             && !matches!(e, Error::Rejected(_))
         {
             if !std::mem::replace(&mut has_reported, true) {
-                print_stderr(format!("waiting for a node: {e}"));
+                log(Level::Warn, format!("waiting for a node: {e}"));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

@@ -15,9 +15,10 @@ pub(super) use engine::Engine;
 
 use super::health::report;
 use super::host_address;
+use super::log::log;
 use crate::client_error::diagnose;
-use crate::output::print_stderr;
 use address::Site;
+use agent::log::Level;
 use client::Client;
 use engine::{Container, Event, Events};
 use entries::{Entries, Instances};
@@ -127,7 +128,10 @@ impl Follower {
         loop {
             let Err(e) = self.follow_events(&instances, &mut listed_at).await;
             if reported_at.replace(listed_at) != Some(listed_at) {
-                print_stderr(format!("cannot follow the Docker engine at {}, retrying: {e}", self.engine));
+                log(
+                    Level::Error,
+                    format!("cannot follow the Docker engine at {}, retrying: {e}", self.engine),
+                );
             }
             if listed_at.elapsed() >= ttl + LIST_INTERVAL {
                 publish(&instances, Default::default());
@@ -219,7 +223,7 @@ impl Follower {
                 }
             }
         }
-        problems.difference(&self.problems).for_each(print_stderr);
+        problems.difference(&self.problems).for_each(|problem| log(Level::Warn, problem));
         self.problems = problems;
         Ok([entries, reports])
     }

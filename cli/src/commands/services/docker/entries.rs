@@ -5,9 +5,10 @@
 //! 2. An entry is deleted only while it is on one of these leases. Its address may by now belong to a container on another host.
 //! 3. A lease that could not be renewed is revoked only after all entries have moved to a new one.
 
+use crate::commands::services::log::log;
 use crate::commands::services::registration::{WRITE_INTERVAL, is_denied, is_refusal};
 use crate::outage::retry_reason;
-use crate::output::print_stderr;
+use agent::log::Level;
 use client::{Client, Collection, Compare, Edit, Error, Lease, Revision, Span, Value, Watch};
 use formats::discovery::records::Kind;
 use proto::v1::compare::{Relation, Target};
@@ -63,14 +64,14 @@ impl Entries {
         loop {
             let next_attempt = Instant::now() + WRITE_INTERVAL;
             match self.maintain(&mut wanted).await {
-                Ok(()) => print_stderr("registering all containers again: their lease has ended"),
+                Ok(()) => log(Level::Warn, "registering all containers again: their lease has ended"),
                 Err(e) if !self.has_registered && is_refusal(&e) => return e,
                 Err(e) => {
                     // The lease has ended before its renewal noticed.
                     self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
                     if self.problem.replace(e.to_string()) != self.problem {
                         let reason = retry_reason(&self.client, &e).await;
-                        print_stderr(format!("cannot register containers, retrying: {reason}"));
+                        log(Level::Error, format!("cannot register containers, retrying: {reason}"));
                     }
                 }
             }
@@ -118,10 +119,10 @@ impl Entries {
             let is_ours = Compare::new(Span::key(&key), Relation::Equal, Target::Lease(lease));
             let was_denied = self.denied.remove(&key);
             match self.services.edit(Edit::new().when(is_ours).delete(Span::key(&key))).await {
-                Ok(_) => print_stderr(format!("deregistered {}", describe(&key))),
+                Ok(_) => log(Level::Info, format!("deregistered {}", describe(&key))),
                 Err(e) if !is_denied(&e) => return Err(e),
                 Err(_) if was_denied => {}
-                Err(e) => print_stderr(format!("cannot deregister {}: {e}", describe(&key))),
+                Err(e) => log(Level::Error, format!("cannot deregister {}: {e}", describe(&key))),
             }
             self.written.remove(&key);
         }
@@ -133,12 +134,12 @@ impl Entries {
                     Ok(_) => {
                         *written = Some(value.clone());
                         self.denied.remove(key);
-                        print_stderr(format!("registered {}", describe(key)));
+                        log(Level::Info, format!("registered {}", describe(key)));
                     }
                     Err(e) if !is_denied(&e) => return Err(e),
                     Err(e) => {
                         if self.denied.insert(key.clone()) {
-                            print_stderr(format!("cannot register {}, retrying: {e}", describe(key)));
+                            log(Level::Error, format!("cannot register {}, retrying: {e}", describe(key)));
                         }
                     }
                 }

@@ -1,0 +1,130 @@
+//! Consul's routes about the agent's process, which no node can answer.
+//!
+//! The agent knows no users. So it first sends a node a request without effect that needs the same permission, with the caller's headers.
+
+use crate::host::Host;
+use crate::log::{self, Level};
+use bytes::Bytes;
+use core::convert::Infallible;
+use errors::{Diagnostic, abbreviate};
+use futures_util::StreamExt;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, Response, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use runtime::budget::Budget;
+use serde_json::json;
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProcessRoute {
+    Leave,
+    Reload,
+    Metrics,
+    Monitor,
+}
+
+impl ProcessRoute {
+    pub(crate) fn of(request: &Request<Bytes>) -> Option<ProcessRoute> {
+        match (request.method(), request.uri().path().strip_prefix("/v1/agent/")?) {
+            (&Method::PUT, "leave") => Some(ProcessRoute::Leave),
+            (&Method::PUT, "reload") => Some(ProcessRoute::Reload),
+            (&Method::GET, "metrics") => Some(ProcessRoute::Metrics),
+            (&Method::GET, "monitor") => Some(ProcessRoute::Monitor),
+            _ => None,
+        }
+    }
+
+    /// The request that must succeed first. `force-leave` does nothing to a host that is alive.
+    pub(crate) fn permission_check(self, mut request: Request<Bytes>, host: &Host) -> Request<Bytes> {
+        let (method, route) = match self {
+            ProcessRoute::Leave => (
+                Method::PUT,
+                format!("agent/force-leave/{}?", percent_encode(host.name.as_bytes(), NON_ALPHANUMERIC)),
+            ),
+            ProcessRoute::Reload | ProcessRoute::Metrics | ProcessRoute::Monitor => {
+                (Method::GET, "catalog/services?stale&".to_owned())
+            }
+        };
+        let token =
+            parameter(request.uri(), "token").map(|token| format!("token={token}")).unwrap_or_default();
+        *request.uri_mut() = format!("/v1/{route}{token}").parse().expect("its parts are encoded");
+        *request.method_mut() = method;
+        request
+    }
+
+    pub(crate) fn answer(
+        self,
+        uri: &Uri,
+        host: &Host,
+        budget: &Budget,
+    ) -> Result<Response<Body>, Diagnostic> {
+        match self {
+            ProcessRoute::Leave => host.is_leaving.notify_one(),
+            // The token file and the certificates are read again whenever they are used.
+            ProcessRoute::Reload => host.checks.refresh(),
+            ProcessRoute::Metrics => return Ok(metrics(uri, budget)),
+            ProcessRoute::Monitor => return monitor(uri),
+        }
+        Ok(Response::default())
+    }
+}
+
+pub(crate) fn whole(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).boxed_unsync()
+}
+
+fn with_type(content_type: &str, body: Body) -> Response<Body> {
+    Response::builder().header(CONTENT_TYPE, content_type).body(body).expect("the header is valid")
+}
+
+fn parameter<'a>(uri: &'a Uri, name: &str) -> Option<&'a str> {
+    let mut pairs = uri.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.find_map(|(own, value)| (own == name).then_some(value))
+}
+
+fn metrics(uri: &Uri, budget: &Budget) -> Response<Body> {
+    let gauges = [
+        ("kvnode_agent_resident_bytes", platform::resident_bytes()),
+        ("kvnode_agent_buffered_bytes", budget.held().try_into().ok()),
+    ];
+    let gauges = gauges.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    if parameter(uri, "format") == Some("prometheus") {
+        let lines = gauges.map(|(name, value)| format!("# TYPE {name} gauge\n{name} {value}\n"));
+        return with_type("text/plain; version=0.0.4", whole(String::from_iter(lines)));
+    }
+    let gauges =
+        Vec::from_iter(gauges.map(|(name, value)| json!({ "Name": name, "Value": value, "Labels": {} })));
+    let now = time::OffsetDateTime::UNIX_EPOCH + std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let now = format!("{} {:02}:{:02}:{:02} +0000 UTC", now.date(), now.hour(), now.minute(), now.second());
+    let all = json!({ "Timestamp": now, "Gauges": gauges, "Points": [], "Counters": [], "Samples": [] });
+    with_type("application/json", whole(all.to_string()))
+}
+
+fn monitor(uri: &Uri) -> Result<Response<Body>, Diagnostic> {
+    let name = parameter(uri, "loglevel").unwrap_or_default();
+    let least = Level::parse(name).ok_or_else(|| {
+        let cause = format!("it is \"{}\"", abbreviate(name));
+        Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "the log level is unknown",
+            cause,
+            "use info, warn or error",
+        )
+    })?;
+    let is_json = parameter(uri, "logjson").is_some();
+    let frames = log::follow(least).map(move |(level, line)| {
+        let level = format!("{level:?}");
+        let text = match is_json {
+            true => format!("{}\n", json!({ "@level": level.to_lowercase(), "@message": line })),
+            false => format!("[{}] {line}\n", level.to_uppercase()),
+        };
+        Ok(Frame::data(text.into()))
+    });
+    Ok(with_type(TEXT, StreamBody::new(frames).boxed_unsync()))
+}
