@@ -94,6 +94,7 @@ fn pages_of_other_sites_and_other_routes_are_refused() {
         ("GET", "/v1/kv/a", &[("Accept-Language", "en")], 200),
         ("GET", "/v1/kv/a", &[("Accept-Language", "en"), host], 403),
         ("PUT", "/v1/agent/leave", &[origin], 403),
+        ("GET", "/", &[], 200),
         ("GET", "/metrics", &[], 404),
         ("PUT", "/v1/kvnode/heartbeat", &[], 404),
     ] {
@@ -161,6 +162,27 @@ fn a_caller_follows_the_log_of_the_agent() {
             .unwrap();
     node.kill().unwrap();
     assert!(log.next_chunk().unwrap().unwrap().starts_with(b"[ERROR] cannot report the host"));
+}
+
+#[test]
+fn an_agent_does_not_act_for_another_host_of_the_same_name() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let other = json!({ "address": "10.2.1.8", "meta": {}, "version": 0, "results": [] }).to_string();
+    wait("the other is alive", || {
+        node.http("PUT", "/v1/kvnode/heartbeat", &[("X-Kvnode-Agent", "host")], &other).status == 200
+    });
+    let agent = Agent::spawn(&folder, &node.endpoint(), "").after("10.2.1.8");
+    for (route, status) in [("agent/service/register", 503), ("session/create", 503), ("kv/a", 200)] {
+        assert_eq!(agent.http("PUT", &format!("/v1/{route}"), &[], r#"{"Name": "web"}"#).status, status);
+    }
+}
+
+#[test]
+fn an_agent_serves_while_its_engine_is_missing() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent = Agent::start(&folder, &node.endpoint(), "--docker --docker-host ./no.sock")
+        .after("no.sock, retrying");
+    agent.call("PUT", "session/create", &json!({}));
 }
 
 /// A proxy that closes a connection instead of passing on the next `true`, with which a write is acknowledged.

@@ -100,7 +100,7 @@ impl Agent {
                 let Some(engine) = engine else { return std::future::pending().await };
                 let is_alone = self.advertise.is_none() && address.is_loopback();
                 let place = if is_alone { docker::Host::Alone } else { docker::Host::Advertised(address) };
-                docker::run(engine, (place, self.network.clone()), &own, HOST_TTL, self.keep_failing).await
+                Ok(self.register_containers(&engine, place, &own).await)
             };
             tokio::select! {
                 never = host.run(address, self.meta.iter().cloned().collect(), log) => match never {},
@@ -113,6 +113,29 @@ impl Agent {
             ended = registered => ended,
             _ = signals.next() => Ok(Exit::Done),
             () = ports.serve(&host) => Ok(Exit::Done),
+        }
+    }
+
+    /// Runs until a signal. No failure ends the agent, because the host's sessions and DNS would end with it.
+    async fn register_containers(&self, engine: &Engine, place: docker::Host, client: &Client) -> Exit {
+        let mut logged = None;
+        loop {
+            let Diagnostic { message, cause, fix, .. } = match docker::run(
+                engine.clone(),
+                (place, self.network.clone()),
+                client,
+                HOST_TTL,
+                self.keep_failing,
+            )
+            .await
+            {
+                Ok(exit) => return exit,
+                Err(report) => report,
+            };
+            if logged.replace(message.clone()) != logged {
+                log(Level::Error, format!("{message}, retrying: {cause}; {fix}"));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 

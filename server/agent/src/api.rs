@@ -23,6 +23,7 @@ use percent_encoding::percent_decode_str;
 use runtime::budget::{Account, Budget, Class, Connection};
 use runtime::{listener, task};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -90,6 +91,9 @@ impl Api {
         let (mut head, body) = request.into_parts();
         let body = timeout(TRANSFER_TIMEOUT, read_body(body, account)).await.map_err(unreadable)??;
         let path = percent_decode_str(head.uri.path()).decode_utf8_lossy();
+        if path == "/" {
+            return Ok(Response::new(whole("kvnode agent\n")));
+        }
         if !head.uri.path().starts_with("/v1/")
             || path.starts_with("/v1/kvnode/")
             || head.method == Method::CONNECT
@@ -101,6 +105,7 @@ impl Api {
                 "use the client port of a node for everything else",
             ));
         }
+        let is_about_host = path.starts_with("/v1/agent/") || path.starts_with("/v1/session/create");
         let changes_checks =
             head.method == Method::PUT && !path.starts_with("/v1/kv/") && path.contains("register");
         for name in DROPPED_HEADERS {
@@ -117,6 +122,14 @@ impl Api {
                 true => route.answer(request.uri(), &self.host, account.budget()),
                 false => Ok(checked.map(whole)),
             };
+        }
+        if is_about_host && self.host.is_name_taken.load(Ordering::Relaxed) {
+            return Err(Diagnostic::new(
+                errors::NODE_NOT_READY,
+                "the agent cannot act for its host; nothing was applied",
+                "another host that is alive has the same name",
+                "start the agent with another --name",
+            ));
         }
         let response = self.forwarder.forward(request, account).await;
         if changes_checks {

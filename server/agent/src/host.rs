@@ -6,11 +6,12 @@ use client::{Client, Error};
 use core::convert::Infallible;
 use core::time::Duration;
 use formats::discovery::host::{AGENT_HEADER, HEARTBEAT_INTERVAL, HEARTBEAT_PATH, HeartbeatReply};
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, StatusCode};
 use probe::host_checks::HostChecks;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -33,6 +34,8 @@ pub struct Host {
     pub(crate) has_tried: Notify,
     /// Notified by `agent/leave`.
     pub(crate) is_leaving: Notify,
+    /// The ring has said that another host has this name, and has accepted no heartbeat since.
+    pub(crate) is_name_taken: AtomicBool,
 }
 
 impl Host {
@@ -45,6 +48,7 @@ impl Host {
             checks: HostChecks::new(ca_file),
             has_tried: Notify::new(),
             is_leaving: Notify::new(),
+            is_name_taken: AtomicBool::new(false),
         }
     }
 
@@ -76,6 +80,11 @@ impl Host {
             let request = request.expect("its path and header are valid");
             let decode = |body: &[u8]| serde_json::from_slice::<HeartbeatReply>(body).ok();
             let reply = self.own.send_hedged(&request, HEDGE_DELAY, REPLY_BYTES_MAX, decode).await;
+            let is_conflict =
+                kind_of_failure(&reply).is_some_and(|kind| kind.ends_with(&StatusCode::CONFLICT.to_string()));
+            if reply.is_ok() || is_conflict {
+                self.is_name_taken.store(is_conflict, Ordering::Relaxed);
+            }
             self.has_tried.notify_one();
             if logged.replace(kind_of_failure(&reply)) != logged {
                 let failed = |cause: &str| {
@@ -84,6 +93,9 @@ impl Host {
                 match &reply {
                     Ok(_) => log(Level::Info, format!("the host {name} is alive at {address}")),
                     Err(Error::Unknown(_)) => failed("no node with a quorum answers"),
+                    Err(Error::Unavailable(answer)) => {
+                        failed(&format!("{}: {}", answer.message, answer.cause))
+                    }
                     Err(e) => failed(&e.to_string()),
                 }
             }
