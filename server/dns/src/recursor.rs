@@ -5,9 +5,9 @@
 //! 2. Equal questions share one lookup, and one that has failed is not repeated for a while (RFC 9520). So a question that a
 //!    recursor sends back to this server goes no further.
 
+use crate::framing::{framed, read_message};
 use crate::query::Query;
 use crate::response::{Answer, UDP_BYTES_MAX};
-use crate::tcp::{framed, read_message};
 use config::discovery::{RECURSORS_MAX, Recursion};
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;

@@ -3,17 +3,18 @@
 //! Pipelined queries are processed concurrently and answered as they complete, so one that waits for a quorum does not
 //! delay the others. A client that half-closes still gets every response.
 
+use super::framing::{framed, read_message};
 use super::query::Query;
 use super::responder::{Request, Responder};
 use super::response::Transport;
 use core::pin::pin;
 use core::time::Duration;
 use futures_util::{StreamExt, stream};
-use runtime::budget::{Account, Class, Connection};
+use runtime::budget::{Class, Connection};
 use runtime::{listener, task};
 use std::io;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -61,21 +62,4 @@ async fn serve_connection(stream: TcpStream, responder: &Responder) -> io::Resul
         timeout(IDLE_TIMEOUT, writer.write_all(&framed)).await??;
     }
     Ok(())
-}
-
-/// A message behind its length.
-pub(super) fn framed(message: &[u8]) -> Option<Vec<u8>> {
-    Some([&u16::try_from(message.len()).ok()?.to_be_bytes(), message].concat())
-}
-
-pub(super) async fn read_message(
-    account: &Account,
-    reader: &mut (impl AsyncRead + Unpin),
-) -> io::Result<Vec<u8>> {
-    let length = reader.read_u16().await?.into();
-    let _grant =
-        account.reserve(Class::Requests, length).map_err(|report| io::Error::other(report.message))?;
-    let mut message = vec![0; length];
-    reader.read_exact(&mut message).await?;
-    Ok(message)
 }
