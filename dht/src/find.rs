@@ -25,10 +25,10 @@ const COMPILE_WORK_BYTES: usize = 16;
 const DROPPED_FOR: Duration = Duration::from_secs(10);
 
 /// Slices stay short for this long after another operation.
-const SHARED_FOR: Duration = Duration::from_millis(20);
+const SHARED_FOR: Duration = Duration::from_millis(10);
 /// The time from one short slice to the next, and how many of them make a whole one.
 const SHORT_SLICE_INTERVAL: Duration = Duration::from_micros(250);
-const SHORT_SLICES: usize = 10;
+const SHORT_SLICES: usize = 16;
 
 /// An index that did not fit.
 #[derive(Debug)]
@@ -71,11 +71,11 @@ impl Finds {
         })
     }
 
-    /// A late slice makes up for half of those that were missed, so finds keep a share of a busy node.
+    /// A late slice makes up for those that were missed, so finds keep a share of a busy node.
     fn slice_bytes(&self, ctx: &Context) -> usize {
         let intervals = ctx.now.since(self.last_slice_at).as_micros() / SHORT_SLICE_INTERVAL.as_micros();
         let parts =
-            usize::try_from(intervals / 2).ok().filter(|_| self.is_shared(ctx.now)).unwrap_or(SHORT_SLICES);
+            usize::try_from(intervals).ok().filter(|_| self.is_shared(ctx.now)).unwrap_or(SHORT_SLICES);
         ctx.config.find_slice_bytes().div_ceil(SHORT_SLICES) * parts.clamp(1, SHORT_SLICES)
     }
 

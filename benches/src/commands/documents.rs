@@ -191,9 +191,9 @@ async fn compare_finds(settings: &Settings) -> Res<()> {
     let (kv, time) =
         (Client::connect(ring.endpoints()).await.map_err(text)?, Duration::from_secs(settings.seconds));
     println!(
-        "| documents | in | etcd, ms | scan, ms | with an index, ms | another client's p99: idle, ms | beside scans, ms |"
+        "| documents | in | etcd, ms | scan, ms | with an index, ms | another client's p99: idle, ms | beside scans, ms | scan beside it, ms |"
     );
-    println!("|--:|---|--:|--:|--:|--:|--:|");
+    println!("|--:|---|--:|--:|--:|--:|--:|--:|");
     let mut loaded = 0;
     for count in settings.sizes.iter().map(|size| size * BLOCK) {
         preload(&etcd, loaded..count, etcd_put).await?;
@@ -216,7 +216,17 @@ async fn compare_finds(settings: &Settings) -> Res<()> {
                 }
                 sleep(Duration::from_secs(1)).await;
             }
-            let figures = [listed, scan, indexed, median(idle), median(disturbed)].map(rounded);
+            let shared = time_ms(settings.rounds, async |city| find(&kv, space, city).await);
+            let writes = async {
+                while kv.put("other-0", Value::int(1)).await.is_ok() {
+                    sleep(PAUSE).await;
+                }
+            };
+            let shared = tokio::select! {
+                time = shared => time?,
+                () = writes => return Err("a write failed".to_owned()),
+            };
+            let figures = [listed, scan, indexed, median(idle), median(disturbed), shared].map(rounded);
             println!("| {count} | {label} | {} |", figures.join(" | "));
         }
     }

@@ -28,9 +28,9 @@ const HELD_BYTES_MAX: usize = 8 << 20;
 const PAGE_KEYS_MAX: u64 = 10_000;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 /// A find scans if its candidates would take this many slices to collect, or more.
-const CANDIDATE_SLICES_MAX: usize = 4;
+const CANDIDATE_SLICES_MAX: usize = 16;
 /// A value that takes this many slices to filter is left to the gateway, which has other threads for it.
-const VALUE_SLICES_MAX: usize = 32;
+const VALUE_SLICES_MAX: usize = 128;
 /// The work of stepping to a key, and of looking one up, in the unit of `store::records::work`.
 const STEP_WORK_BYTES: usize = 64;
 const LOOKUP_WORK_BYTES: usize = 512;
