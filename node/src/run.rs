@@ -28,6 +28,7 @@ use load::Loaded;
 use messages::Event;
 use parking_lot::Mutex;
 use ring::{NodeKind, NodeRef};
+use runtime::budget::{Account, Class};
 use runtime::event_loop::{self, Clock, LoopSetup, LoopThread};
 use runtime::handle::NodeHandle;
 use runtime::node_tls::NodeTls;
@@ -344,6 +345,9 @@ fn virtual_nodes(setup: &Setup, first: NodeRef, client: SocketAddr) -> Arc<Virtu
 }
 
 fn server_info(setup: &Setup, sockets: &Sockets, peers: &Arc<Peers>) -> ServerInfo {
+    if let Some(log) = setup.access.audit_log() {
+        log.charge_to(Box::new(Account::of_node(peers.budget()).grant(Class::Wal)));
+    }
     ServerInfo {
         settings: setup.settings.clone(),
         traffic: Arc::clone(peers.traffic()),

@@ -13,7 +13,7 @@ mod requests;
 mod writer;
 
 pub(crate) use entry::{Entry, Outcome};
-pub use log::AuditLog;
+pub use log::{AuditLog, MemoryMeter};
 
 use errors::Code;
 use messages::{Reply, Request};

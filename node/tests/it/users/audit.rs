@@ -142,8 +142,11 @@ fn a_full_disk_fails_no_write_and_the_lost_lines_are_counted_and_reported_at_eve
         }
     };
     finds("the audit log cannot be written (No space left");
+    let is_charged = || !node.http_get("/metrics").unwrap().body.contains("class=\"wal\"} 0\n");
+    assert!(is_charged());
     fs::remove_file(folder.path(FILE)).unwrap();
     finds("the audit log fell behind");
+    wait("its memory is released", || !is_charged());
     let mut lines = lines(&folder);
     let lost = lines.pop().unwrap()["lines"].as_u64().unwrap();
     assert_eq!(lost + u64::try_from(lines.len()).unwrap(), 3000);

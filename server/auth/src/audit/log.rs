@@ -17,7 +17,7 @@ use std::time::{Instant, SystemTime};
 use time::UtcDateTime;
 
 /// Lines wait this long, so that many share one write.
-const BATCH_TIME: Duration = Duration::from_millis(10);
+const BATCH_TIME: Duration = Duration::from_millis(50);
 /// How often an idle writer looks for a rotation, and a failing one tries again.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A write that takes this long is a finding.
@@ -41,9 +41,18 @@ pub struct AuditLog {
     buffer_bytes_max: usize,
 }
 
+/// Counts the buffers towards the node's memory. The budget itself is in a crate that depends on this one.
+pub trait MemoryMeter: core::fmt::Debug + Send {
+    /// Called with their size, whenever that may have changed.
+    fn set_bytes(&mut self, bytes: usize);
+}
+
 #[derive(Debug, Default)]
 struct State {
     buffer: Vec<u8>,
+    /// The size of the writer's buffer.
+    writer_bytes: usize,
+    meter: Option<Box<dyn MemoryMeter>>,
     /// The Unix time in ms of the last line, and how that line starts.
     line_start: (u128, Vec<u8>),
     lines_lost: u64,
@@ -68,6 +77,13 @@ impl State {
         self.buffer.extend_from_slice(start);
         write_members(&mut self.buffer);
         self.buffer.extend_from_slice(b"}\n");
+        self.count_memory();
+    }
+
+    fn count_memory(&mut self) {
+        if let Some(meter) = &mut self.meter {
+            meter.set_bytes(self.buffer.capacity() + self.writer_bytes);
+        }
     }
 
     fn has_room(&self, bytes_max: usize) -> bool {
@@ -76,8 +92,8 @@ impl State {
         self.buffer.len() < bytes_max || self.buffer.len() < BURST_FACTOR * bytes_max && keeps_up()
     }
 
-    /// Exchanges the buffer for an empty one.
-    fn take(&mut self, empty: &mut Vec<u8>) {
+    /// Hands the buffer to the writer.
+    fn take(&mut self) -> Vec<u8> {
         let lost = self.lines_lost - core::mem::replace(&mut self.lines_lost_logged, self.lines_lost);
         if lost > 0 {
             self.push(|line| {
@@ -85,8 +101,8 @@ impl State {
                 member(line, "lines", lost);
             });
         }
-        core::mem::swap(&mut self.buffer, empty);
-        self.writing_since = Some(Instant::now());
+        (self.writing_since, self.writer_bytes) = (Some(Instant::now()), self.buffer.capacity());
+        core::mem::take(&mut self.buffer)
     }
 }
 
@@ -103,6 +119,11 @@ impl AuditLog {
             let fix = "set --audit-log (KVNODE_AUDIT_LOG) to a file in a directory that the node may write to, or to - for standard output";
             Diagnostic::new(SETTING_INVALID, "cannot open the audit log", format!("{}: {error}", path.display()), fix)
         })
+    }
+
+    /// Sets what counts the log's memory.
+    pub fn charge_to(&self, meter: Box<dyn MemoryMeter>) {
+        self.state.lock().meter = Some(meter);
     }
 
     pub(super) fn append(&self, write_members: impl FnOnce(&mut Vec<u8>)) {
@@ -153,10 +174,9 @@ impl AuditLog {
 fn write_all(log: &Weak<AuditLog>, mut writer: Writer) {
     while let Some(log) = log.upgrade() {
         if writer.lines.is_empty() {
-            writer.lines.shrink_to(log.buffer_bytes_max);
             log.changed.wait_while_for(&mut log.state.lock(), |state| state.buffer.is_empty(), POLL_INTERVAL);
             thread::sleep(BATCH_TIME);
-            log.state.lock().take(&mut writer.lines);
+            writer.lines = log.state.lock().take();
         }
         let (error, mut state) = (writer.write().err(), log.state.lock());
         if let (Some(error), None) = (&error, &state.error) {
@@ -167,7 +187,8 @@ fn write_all(log: &Weak<AuditLog>, mut writer: Writer) {
             drop(state);
             thread::sleep(POLL_INTERVAL);
         } else {
-            state.writing_since = None;
+            (state.writing_since, state.writer_bytes) = (None, 0);
+            state.count_memory();
             log.changed.notify_all();
         }
     }

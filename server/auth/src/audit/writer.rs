@@ -49,7 +49,7 @@ impl Writer {
                 bytes => self.written_bytes += bytes,
             }
         }
-        self.lines.clear();
+        self.lines = Vec::new();
         self.written_bytes = 0;
         Ok(())
     }

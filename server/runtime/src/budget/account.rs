@@ -4,7 +4,7 @@ use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
 use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
-use auth::audit::{AuditSource, AuditedRequest};
+use auth::audit::{AuditSource, AuditedRequest, MemoryMeter};
 use bytes::Bytes;
 use core::pin::pin;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -481,6 +481,12 @@ impl Grant {
     #[inline]
     pub fn attach_to(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(GrantedBytes { bytes, _grant: self })
+    }
+}
+
+impl MemoryMeter for Grant {
+    fn set_bytes(&mut self, bytes: usize) {
+        self.force(bytes);
     }
 }
 

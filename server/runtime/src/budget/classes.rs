@@ -19,7 +19,7 @@ pub enum Class {
     Events,
     /// Large frames to and from other nodes.
     Peers,
-    /// The batch that is being written to disk.
+    /// The batch that is being written to disk, and the audit log's unwritten lines.
     Wal,
 }
 

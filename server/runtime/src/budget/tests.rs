@@ -155,7 +155,7 @@ fn tables() -> Result<String, core::fmt::Error> {
             Class::Waiters => "open calls, streams, watchers, blocking queries and waits for locks",
             Class::Events => "events that are queued for watchers, once for each tenant",
             Class::Peers => "large frames to and from other nodes",
-            Class::Wal => "the batch that is being written to disk",
+            Class::Wal => "the batch that is being written to disk, and the audit log's unwritten lines",
         };
         let row = class.row();
         let free =
