@@ -1,6 +1,6 @@
 //! Request bodies, and JSON as Go decodes it: the case of a name does not matter, and `null` is the same as a missing member.
 
-use crate::diagnostics::malformed;
+use crate::diagnostics::{malformed, not_supported};
 use crate::response::Error;
 use bytes::Bytes;
 use errors::Diagnostic;
@@ -111,4 +111,18 @@ impl<'a> Members<'a> {
             .map(|json| read(json).ok_or_else(|| malformed(format!("{name} is not {kind}"))))
             .transpose()
     }
+}
+
+pub(crate) fn refuse(members: Members<'_>, names: &[&str], fix: &str) -> Result<(), Diagnostic> {
+    let used = names.iter().find(|name| members.get(name).is_some_and(|json| !is_zero(json)));
+    used.map_or(Ok(()), |name| Err(not_supported(&format!("the member {name}"), fix)))
+}
+
+pub(crate) fn refuse_other_catalog(members: Members<'_>) -> Result<(), Diagnostic> {
+    for name in ["Namespace", "Partition", "PeerName"] {
+        if members.text(name)? != "default" {
+            refuse(members, &[name], "leave it out: a ring has one catalog")?;
+        }
+    }
+    Ok(())
 }

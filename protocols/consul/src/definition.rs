@@ -2,7 +2,7 @@
 //!
 //! Invariant: a member that an agent would act on is either honoured or refused.
 
-use crate::body::{Members, is_zero};
+use crate::body::{Members, is_zero, refuse, refuse_other_catalog};
 use crate::diagnostics::{malformed, not_supported};
 use crate::identity::Agent;
 use crate::params::parse_duration;
@@ -326,20 +326,6 @@ fn headers(members: Members<'_>) -> Decoded<Vec<(String, String)>> {
         }
     }
     Ok(headers)
-}
-
-fn refuse(members: Members<'_>, names: &[&str], fix: &str) -> Decoded<()> {
-    let used = names.iter().find(|name| members.get(name).is_some_and(|json| !is_zero(json)));
-    used.map_or(Ok(()), |name| Err(not_supported(&format!("the member {name}"), fix)))
-}
-
-pub(crate) fn refuse_other_catalog(members: Members<'_>) -> Decoded<()> {
-    for name in ["Namespace", "Partition", "PeerName"] {
-        if members.text(name)? != "default" {
-            refuse(members, &[name], "leave it out: a ring has one catalog")?;
-        }
-    }
-    Ok(())
 }
 
 fn refuse_unknown(members: Members<'_>, known: &[&str]) -> Decoded<()> {

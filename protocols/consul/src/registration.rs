@@ -129,7 +129,7 @@ fn register_check(check: NewCheck) -> RegistryChange {
 }
 
 fn catalog_node(members: Members<'_>, datacenter: &str) -> Result<String, Error> {
-    definition::refuse_other_catalog(members)?;
+    body::refuse_other_catalog(members)?;
     match members.text("Datacenter")? {
         asked if asked.is_empty() || asked.eq_ignore_ascii_case(datacenter) => {
             Ok(node_name(members.text("Node")?)?)

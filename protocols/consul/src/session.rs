@@ -3,7 +3,6 @@
 pub(crate) mod ties;
 
 use crate::body::{self, Members};
-use crate::definition::refuse_other_catalog;
 use crate::diagnostics::malformed;
 use crate::endpoint::SessionRoute;
 use crate::identity::Agent;
@@ -123,7 +122,7 @@ pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Opti
     let json = if body.is_empty() { Json::Null } else { body::parse(body)? };
     let json = if json.is_null() { json!({}) } else { json };
     let members = Members::of(&json, "the body")?;
-    refuse_other_catalog(members)?;
+    body::refuse_other_catalog(members)?;
     let behavior = match members.text("Behavior")? {
         "" | "release" => Behavior::Release,
         "delete" => Behavior::Delete,
@@ -183,7 +182,7 @@ fn node_checks(members: Members<'_>) -> Result<Vec<String>, Diagnostic> {
 fn service_checks(members: Members<'_>) -> Result<Vec<String>, Diagnostic> {
     let id = |json| {
         let check = Members::of(json, "an element of ServiceChecks")?;
-        refuse_other_catalog(check)?;
+        body::refuse_other_catalog(check)?;
         Ok(check.text("ID")?.to_owned())
     };
     members.list("ServiceChecks")?.into_iter().flatten().map(id).collect()
