@@ -158,7 +158,7 @@ impl Config {
 
     /// The most work that finds do in one loop iteration.
     pub(crate) fn find_slice_bytes(&self) -> usize {
-        (self.slice_work_bytes / 32).max(1)
+        (self.slice_work_bytes / 16).max(1)
     }
 
     /// The limit on the change logs of all replicas together.

@@ -22,6 +22,11 @@ pub trait Core {
         (config.operations_max, config.operation_deadline)
     }
 
+    /// Whether it works in slices, whose timeouts must be kept to less than a millisecond.
+    fn needs_exact_timeout(&self) -> bool {
+        false
+    }
+
     /// Handles a request from a client or from the process itself.
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request);
 
@@ -107,6 +112,10 @@ pub trait Core {
 impl Core for DhtNode {
     fn operation_limits(&self) -> (usize, Duration) {
         (self.ctx.config.operations_max, self.ctx.config.operation_deadline)
+    }
+
+    fn needs_exact_timeout(&self) -> bool {
+        self.finds.next_slice_at(&self.ctx).is_some()
     }
 
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {

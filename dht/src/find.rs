@@ -28,7 +28,7 @@ const DROPPED_FOR: Duration = Duration::from_secs(10);
 const SHARED_FOR: Duration = Duration::from_millis(10);
 /// The time from one short slice to the next, and how many of them make a whole one.
 const SHORT_SLICE_INTERVAL: Duration = Duration::from_micros(250);
-const SHORT_SLICES: usize = 16;
+const SHORT_SLICES: usize = 8;
 
 /// An index that did not fit.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Finds {
         now < self.last_operation_at + SHARED_FOR
     }
 
-    fn next_slice_at(&self, ctx: &Context) -> Option<Time> {
+    pub(crate) fn next_slice_at(&self, ctx: &Context) -> Option<Time> {
         (!ctx.find_turns.is_empty() || !self.building.is_empty()).then(|| match self.is_shared(ctx.now) {
             true => ctx.now.max(self.last_slice_at + SHORT_SLICE_INTERVAL),
             false => ctx.now,

@@ -99,7 +99,7 @@ pub struct DhtNode {
     inspections: Inspections,
     listings: Listings,
     rates: CollectionRates,
-    finds: Finds,
+    pub(crate) finds: Finds,
     publisher: Publisher,
     subscriber: Subscriber,
     stale_reads: StaleReads,

@@ -28,12 +28,14 @@ const HELD_BYTES_MAX: usize = 8 << 20;
 const PAGE_KEYS_MAX: u64 = 10_000;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 /// A find scans if its candidates would take this many slices to collect, or more.
-const CANDIDATE_SLICES_MAX: usize = 16;
+const CANDIDATE_SLICES_MAX: usize = 8;
 /// A value that takes this many slices to filter is left to the gateway, which has other threads for it.
-const VALUE_SLICES_MAX: usize = 128;
+const VALUE_SLICES_MAX: usize = 64;
 /// The work of stepping to a key, and of looking one up, in the unit of `store::records::work`.
 const STEP_WORK_BYTES: usize = 64;
 const LOOKUP_WORK_BYTES: usize = 512;
+/// A scan of plain keys runs at all nodes at once, so it delays every message of another operation. Its work counts this often.
+const PLAIN_SCAN_WEIGHT: usize = 4;
 
 /// A find whose leadership check has passed.
 #[derive(Debug)]
@@ -257,12 +259,11 @@ impl Partition {
         } else {
             let keys =
                 self.records.keys_from(Bound::Included(&span.from)).take_while(|(key, _)| span.contains(key));
-            Ok(find.read(
-                ctx,
-                keys.map(|(key, state)| (key, Visited::Plain(state))),
-                STEP_WORK_BYTES,
-                work_left,
-            ))
+            let keys = keys.map(|(key, state)| (key, Visited::Plain(state)));
+            let mut share_left = work_left.div_ceil(PLAIN_SCAN_WEIGHT);
+            let next = find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left);
+            *work_left = share_left * PLAIN_SCAN_WEIGHT;
+            Ok(next)
         }
     }
 }

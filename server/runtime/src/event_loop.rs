@@ -65,8 +65,6 @@ pub use waiter::{DeadlineExpired, PROBE_KEY, ReplyCallback};
 const BATCHING_OPERATIONS: RangeInclusive<usize> = 3..=64;
 /// The longest time over which iterations share packets.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(400);
-/// A timeout that is this near is kept exactly.
-const PAUSE_MAX: Duration = Duration::from_micros(250);
 /// An alarm that would fire at least this much too early is re-armed, at most [`REARMS_MAX`] times per such
 /// period.
 const EARLY_MIN: Duration = Duration::from_millis(10);
@@ -319,14 +317,9 @@ impl EventLoop {
             // An early wakeup is cheaper than re-arming in every iteration, unless iterations are rare.
             let may_set = sets.front().is_none_or(|set| now.since(*set) >= EARLY_MIN);
             let is_early = |due: Time, at: Time| due < at || due.since(at) >= EARLY_MIN && may_set;
-            // Timeouts in the same millisecond share one iteration, unless the core only pauses between two slices of work.
-            let rounded = |due: Time| {
-                if due.since(now) <= PAUSE_MAX {
-                    due
-                } else {
-                    Time::from_micros(due.0.next_multiple_of(1000))
-                }
-            };
+            // Timeouts in the same millisecond share one iteration.
+            let step_us = if inner.state.borrow().core.needs_exact_timeout() { 1 } else { 1000 };
+            let rounded = |due: Time| Time::from_micros(due.0.next_multiple_of(step_us));
             if let Some(due) = inner.state.borrow().next_timeout().map(rounded)
                 && armed.is_none_or(|armed| is_early(due, armed))
             {
