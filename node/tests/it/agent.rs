@@ -119,6 +119,7 @@ fn callers_get_neither_the_token_nor_the_certificate_of_the_agent() {
             format!("--token {own} --ca-file ca.pem --cert-file alice.pem --key-file alice-key.pem {flags}");
         let agent = Agent::start(&folder, &node.endpoint(), &flags);
         assert_eq!(folder.alice(&node.endpoint(), &["put", "a", "1"]).0, Some(0));
+        wait("the node has loaded the users", || agent.http("GET", "/v1/kv/a", &[], "").status != 503);
         for (key, token, status) in [("app/a", "", 403), ("app/a", token, 200), ("b", token, 403)] {
             let response = agent.http("PUT", &format!("/v1/kv/{key}"), &[("X-Consul-Token", token)], "");
             assert_eq!(response.status, status, "{tls} {key}: {}", response.body);
