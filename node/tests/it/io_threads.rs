@@ -10,14 +10,12 @@ use std::fs;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-/// How often each IO thread has been scheduled.
-fn io_thread_runs(node: &Node) -> Vec<u64> {
+/// How often each thread whose name has this prefix has been scheduled.
+fn thread_runs(node: &Node, prefix: &str) -> Vec<u64> {
     let threads =
         fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().map(|thread| thread.unwrap().path());
     threads
-        .filter(|thread| {
-            fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.starts_with("kvnode-io-"))
-        })
+        .filter(|thread| fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.starts_with(prefix)))
         .map(|thread| fs::read_to_string(thread.join("schedstat")).unwrap())
         .map(|stat| stat.split_whitespace().nth(2).unwrap().parse().unwrap())
         .collect()
@@ -27,7 +25,7 @@ fn io_thread_runs(node: &Node) -> Vec<u64> {
 #[ignore = "slow"]
 async fn connections_spread_over_the_threads_and_each_of_a_thousand_clients_gets_its_own_replies() {
     let node = launch::node_with(&["--io-threads", "3"]);
-    let (before, mut clients) = (io_thread_runs(&node), JoinSet::new());
+    let (before, mut clients) = (thread_runs(&node, "kvnode-io-"), JoinSet::new());
     for connection in 0..10 {
         let channel =
             Endpoint::from_shared(format!("http://{}", node.client_addr())).unwrap().connect().await.unwrap();
@@ -53,7 +51,7 @@ async fn connections_spread_over_the_threads_and_each_of_a_thousand_clients_gets
         }
     }
     clients.join_all().await;
-    let after = io_thread_runs(&node);
+    let after = thread_runs(&node, "kvnode-io-");
     assert_eq!(after.len(), 3);
     assert!(
         before.iter().zip(&after).all(|(before, after)| *after > before + 5),
@@ -62,8 +60,11 @@ async fn connections_spread_over_the_threads_and_each_of_a_thousand_clients_gets
 }
 
 #[test]
-fn zero_starts_no_thread() {
-    assert!(io_thread_runs(&launch::node_with(&["--io-threads", "0"])).is_empty());
+fn the_peers_have_a_thread_only_beside_io_threads() {
+    for (setting, expected) in [("0", [0, 0]), ("2", [2, 1])] {
+        let node = launch::node_with(&["--io-threads", setting]);
+        assert_eq!(["kvnode-io-", "kvnode-peers"].map(|name| thread_runs(&node, name).len()), expected);
+    }
 }
 
 /// A node with four IO threads, and a connection to each of them.

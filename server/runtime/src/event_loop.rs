@@ -1,7 +1,7 @@
-//! The event loop: owns a node's core, on the thread that also serves the peer sockets, and the client connections unless
-//! there are IO threads (`client_threads`).
+//! The event loop: owns a node's core. Its thread also serves all sockets, unless there are IO threads for the clients
+//! (`client_threads`), and with them one for the peers (`crate::peer`).
 //!
-//! A task that reads from a socket passes its input straight to the core, without a channel or a thread hop.
+//! A task on that thread passes its input straight to the core, without a channel or a thread hop.
 //! After all runnable tasks have run, the loop runs one iteration and executes every pending effect. Inputs
 //! that arrived together are therefore batched: one Accept, one leadership check and one write per peer.
 //!
@@ -25,8 +25,8 @@ mod thread;
 mod waiter;
 mod window;
 
-use crate::budget::{Account, Budget, Class, Grant, Tenant, wait_max};
-use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport};
+use crate::budget::{Account, Class, Grant, Tenant, wait_max};
+use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport, TransportHandle};
 use crate::wal::{BatchSender, WalInput};
 use admission::RequestAdmission;
 use clock::CachedClock;
@@ -44,9 +44,9 @@ use platform::Alarm;
 use ring::{NodeRef, Time};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use telemetry::metrics::{OperationKind, Traffic, outcome};
+use telemetry::metrics::{OperationKind, outcome};
 use telemetry::recent::RecentActivity;
 use telemetry::traces::Tracer;
 use tokio::sync::mpsc;
@@ -75,7 +75,7 @@ const SELF_MESSAGES_PER_ITERATION_MAX: usize = 512;
 
 struct LoopState {
     core: Box<dyn Core>,
-    transport: Transport,
+    transport: TransportHandle,
     wal: Option<BatchSender>,
     /// The memory of the batch in flight.
     wal_grant: Grant,
@@ -95,9 +95,7 @@ struct LoopState {
 
 struct Inner {
     clock: CachedClock,
-    me: NodeRef,
-    traffic: Arc<Traffic>,
-    budget: Arc<Budget>,
+    peers: Arc<Peers>,
     recent: Arc<RecentActivity>,
     state: RefCell<LoopState>,
     /// This iteration's replies, which are delivered after its peer messages.
@@ -125,17 +123,12 @@ impl EventLoop {
         wal: Option<BatchSender>,
     ) -> EventLoop {
         EventLoop(Rc::new_cyclic(|inner| {
-            let inner = inner.clone();
-            let on_input: PeerInputHandler = Rc::new(move |input| {
-                if let Some(inner) = inner.upgrade() {
-                    EventLoop(inner).on_peer_input(input);
-                }
-            });
+            let on_input = EventLoop::peer_input_handler(Weak::clone(inner));
             let (operations_max, operation_deadline) = core.operation_limits();
             let wait_max = wait_max(operation_deadline);
             let state = LoopState {
                 core,
-                transport: Transport::new(Arc::clone(peers), on_input),
+                transport: TransportHandle::Direct(Transport::new(Arc::clone(peers), on_input)),
                 wal,
                 events,
                 waiters: FxHashMap::default(),
@@ -152,9 +145,7 @@ impl EventLoop {
             Inner {
                 clock: CachedClock::new(clock),
                 replies: RefCell::default(),
-                me: peers.me(),
-                traffic: Arc::clone(peers.traffic()),
-                budget: Arc::clone(peers.budget()),
+                peers: Arc::clone(peers),
                 recent,
                 state: RefCell::new(state),
                 is_due: Cell::new(true),
@@ -185,15 +176,23 @@ impl EventLoop {
         }
     }
 
+    fn peer_input_handler(inner: Weak<Inner>) -> PeerInputHandler {
+        Rc::new(move |input| {
+            if let Some(inner) = inner.upgrade() {
+                EventLoop(inner).on_peer_input(input);
+            }
+        })
+    }
+
     /// Passes input from the peer transport to the core.
     fn on_peer_input(&self, input: PeerInput) {
         let now = self.now();
         let state = &mut *self.0.state.borrow_mut();
         match input {
-            PeerInput::Messages { from, ring, messages, traces } => {
+            PeerInput::Messages { from, ring, messages, traces, .. } => {
                 let mut traces = traces.into_iter().peekable();
                 for (i, message) in messages.into_iter().enumerate() {
-                    self.0.traffic.received(MessageKind::of(&message));
+                    self.0.peers.traffic().received(MessageKind::of(&message));
                     let trace = traces.next_if(|(traced, _)| *traced == i);
                     if !state.core.accepts(ring, &message) {
                         continue;
@@ -312,6 +311,7 @@ impl EventLoop {
         loop {
             let has_fired = self.wait_until_due(&alarm).await;
             self.run_batch().await;
+            inner.peers.from_core.wait_for_room().await;
             let now = self.cached_now();
             armed.take_if(|at| has_fired || *at <= now);
             // An early wakeup is cheaper than re-arming in every iteration, unless iterations are rare.
@@ -353,7 +353,7 @@ impl EventLoop {
     async fn run_batch(&self) {
         let inner = &*self.0;
         let (began, is_busy) = (self.now(), BATCHING_OPERATIONS.contains(&inner.state.borrow().operations));
-        inner.state.borrow_mut().process_due(began);
+        inner.state.borrow_mut().process_due(began, inner.peers.me());
         let mut now = began;
         loop {
             self.iterate(now, is_busy && now.since(began) < BATCH_TIME_MAX);
@@ -398,8 +398,9 @@ impl EventLoop {
         inner.io_threads.borrow_mut().iter_mut().for_each(ReplySender::flush);
         let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
-        let granted_bytes = inner.budget.exchange_usage(state.core.memory_usage());
-        state.core.set_external_bytes(inner.budget.limits().reserve_bytes(), granted_bytes);
+        let budget = inner.peers.budget();
+        let granted_bytes = budget.exchange_usage(state.core.memory_usage());
+        state.core.set_external_bytes(budget.limits().reserve_bytes(), granted_bytes);
         while let Some(report) = state.core.poll_report() {
             inner.recent.record(&report);
         }
@@ -411,22 +412,22 @@ impl EventLoop {
 
     fn send(&self, to: NodeRef, message: Message, trace: Option<Trace>) {
         let state = &mut *self.0.state.borrow_mut();
-        if to.id == self.0.me.id {
+        if to.id == self.0.peers.me().id {
             state.to_self.push_back((message, trace));
             return;
         }
-        self.0.traffic.sent(MessageKind::of(&message));
+        self.0.peers.traffic().sent(MessageKind::of(&message));
         if let Some(tracer) = &mut state.tracer {
             tracer.on_send(to, &message, self.0.clock.now());
         }
-        state.transport.stage_traced(to, message, trace);
+        state.transport.stage(to, message, trace);
     }
 
     fn complete(&self, now: Time, id: RequestId, reply: Reply) {
         self.0.state.borrow_mut().fair_queue.record_reply(now, id);
         let Some(waiter) = self.0.state.borrow_mut().remove(id) else { return };
         if let Some(kind) = waiter.operation {
-            self.0.traffic.record_operation(kind, &reply, now.since(waiter.began) + waiter.unread);
+            self.0.peers.traffic().record_operation(kind, &reply, now.since(waiter.began) + waiter.unread);
             if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, waiter.span) {
                 tracer.end_operation(*span, outcome(&reply), now);
             }
@@ -450,12 +451,14 @@ impl EventLoop {
     }
 
     fn emit(&self, event: Event) {
-        self.0.traffic.record_event(&event);
+        self.0.peers.traffic().record_event(&event);
         let state = &mut *self.0.state.borrow_mut();
         // Update before the next message is sent: peers accept messages only from their own ring.
         if let Event::Joined { ring, .. } | Event::Rebootstrapped { ring, .. } = &event {
+            self.0.peers.set_ring(Some(*ring));
             state.transport.set_ring(Some(*ring));
         } else if let Event::EmptyRingAbandoned { .. } = &event {
+            self.0.peers.set_ring(None);
             state.transport.set_ring(None);
         }
         if let Err(e) = state.events.try_send(event) {
@@ -512,11 +515,11 @@ impl LoopState {
     }
 
     /// Handles the node's messages to itself, and expired timers.
-    fn process_due(&mut self, now: Time) {
+    fn process_due(&mut self, now: Time, me: NodeRef) {
         for _ in 0..self.to_self.len().min(SELF_MESSAGES_PER_ITERATION_MAX) {
             let Some((message, trace)) = self.to_self.pop_front() else { break };
             self.core.set_trace(trace);
-            self.core.handle_message(now, self.transport.me(), message);
+            self.core.handle_message(now, me, message);
         }
         if self.core.next_timeout().is_some_and(|at| at <= now) {
             self.core.handle_timeout(now);

@@ -9,6 +9,7 @@ pub mod budget;
 pub mod buffer;
 pub mod event_loop;
 pub mod handle;
+mod in_transit;
 pub mod json_scan;
 pub mod listener;
 pub mod node_tls;

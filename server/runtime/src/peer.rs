@@ -4,8 +4,8 @@
 //! opens. The messages of one lane (`messages::link`) arrive in order while the connection lasts.
 //! The small messages of an iteration go out in one write.
 //!
-//! The transport runs on the event loop's thread. Only the encoding and decoding of large messages is
-//! offloaded.
+//! The transport runs on the event loop's thread or, in a node with IO threads, on one of its own (`thread`). The encoding and
+//! decoding of large messages is offloaded from either.
 //!
 //! Invariants:
 //! 1. A message for a node id is written only to a process that claimed that id in the handshake.
@@ -29,6 +29,7 @@ mod link;
 mod receiver;
 mod sender;
 mod shared;
+mod thread;
 mod transport;
 mod unsent_limit;
 mod writer;
@@ -37,6 +38,7 @@ pub use accept::serve_peers;
 pub use duplicates::find_duplicate;
 pub use error::{PACKETS_FIX, PeerError};
 pub use shared::{Duplicate, Peers};
+pub(crate) use thread::{PeerThread, TransportHandle};
 pub use transport::Transport;
 
 use crate::node_tls::NodeTls;
@@ -66,6 +68,8 @@ pub enum PeerInput {
         messages: Vec<Message>,
         /// The trace contexts of traced messages, by index in `messages`.
         traces: Vec<(usize, Trace)>,
+        /// The size of their frames, without compression.
+        frame_bytes: usize,
     },
     /// A handshake with this node has negotiated this protocol version. It precedes the messages of that connection.
     Protocol(NodeRef, u32),
@@ -81,7 +85,7 @@ pub enum PeerInput {
     Address(SocketAddr, AddressReport),
 }
 
-/// Receives the transport's input, on the transport's thread.
+/// Receives the transport's input.
 pub type PeerInputHandler = Rc<dyn Fn(PeerInput)>;
 
 /// The transport's limits and timeouts.

@@ -3,22 +3,21 @@
 //! An IO thread does everything for its connections but the core's work: TLS, HTTP, decoding, permission checks, encoding and sending
 //! watch events. A connection stays on its thread.
 
-use super::io_loop::{IoLoop, ReplyBacklog, ReplyBatch, ReplySender, RequestBatch};
+use super::io_loop::{IoLoop, ReplyBatch, ReplySender, RequestBatch};
 use super::waiter::ReplyHandler;
 use super::{AdmissionTicket, Clock, CoreHandle, EventLoop};
-use crate::{allocator, task};
+use crate::in_transit::InTransit;
+use crate::task;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::net::TcpStream;
-use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::mpsc;
 use tracing::debug;
 
 /// Connections that an IO thread has been given and has not begun to serve. Further ones stay in the listen backlog.
 const ARRIVALS_MAX: usize = 16;
-const PEER_CONVERSIONS_MAX: usize = 2;
 
 /// Starts to serve a connection on the current thread.
 type Arrival = Box<dyn FnOnce(CoreHandle) + Send>;
@@ -48,9 +47,10 @@ impl ClientThreads {
             let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
             let (reply_sender, replies) = mpsc::unbounded_channel();
             let (requests, batches) = mpsc::unbounded_channel();
-            let (clock, backlog) = (event_loop.0.clock.source(), Arc::<ReplyBacklog>::default());
+            let (clock, backlog) = (event_loop.0.clock.source(), Arc::<InTransit>::default());
             let own_backlog = Arc::clone(&backlog);
-            handles.push(spawn(index, move || run(clock, arrived, requests, replies, own_backlog))?);
+            let prepare = move || Ok(run(clock, arrived, requests, replies, own_backlog));
+            handles.push(task::spawn_thread(format!("kvnode-io-{index}"), prepare)?);
             event_loop.0.io_threads.borrow_mut().push(ReplySender::new(reply_sender, Arc::clone(&backlog)));
             task::spawn_local(forward_batches(index, batches, backlog, event_loop.clone()));
             io_threads.push(IoThread { arrivals, connections: Arc::default() });
@@ -90,13 +90,13 @@ impl ClientThreads {
 async fn forward_batches(
     thread: usize,
     mut batches: mpsc::UnboundedReceiver<RequestBatch>,
-    backlog: Arc<ReplyBacklog>,
+    backlog: Arc<InTransit>,
     event_loop: EventLoop,
 ) {
     let (core, mut ticket) = (CoreHandle::direct(event_loop.clone()), AdmissionTicket::default());
     while let Some(RequestBatch { requests, permit }) = batches.recv().await {
         for (callback, submission) in requests {
-            backlog.wait_until_short().await;
+            backlog.wait_for_room().await;
             core.wait_for_admission(&mut ticket).await;
             core.now();
             event_loop.submit(submission, ReplyHandler::IoThread(thread, callback));
@@ -105,27 +105,12 @@ async fn forward_batches(
     }
 }
 
-/// Starts an IO thread, and waits until it has its runtime.
-fn spawn<F: Future>(index: usize, run: impl FnOnce() -> F + Send + 'static) -> io::Result<JoinHandle<()>> {
-    let (report, started) = std::sync::mpsc::channel();
-    let thread = std::thread::Builder::new().name(format!("kvnode-io-{index}"));
-    let handle = thread.spawn(move || match local_runtime() {
-        Ok(runtime) => {
-            let _ = report.send(Ok(()));
-            runtime.block_on(run());
-            runtime.shutdown_background();
-        }
-        Err(error) => drop(report.send(Err(error))),
-    })?;
-    started.recv().map_err(io::Error::other)?.map(|()| handle)
-}
-
 async fn run(
     clock: Clock,
     mut arrived: mpsc::Receiver<Arrival>,
     requests: mpsc::UnboundedSender<RequestBatch>,
     replies: mpsc::UnboundedReceiver<ReplyBatch>,
-    backlog: Arc<ReplyBacklog>,
+    backlog: Arc<InTransit>,
 ) {
     let io_loop = Rc::new(IoLoop::new(clock));
     let (sending, delivering) = (Rc::clone(&io_loop), Rc::clone(&io_loop));
@@ -139,14 +124,4 @@ async fn run(
     // It fails only on a panic, which has already been reported.
     let _ = task::spawn_local(async move { delivering.deliver_replies(replies, &backlog).await }).await;
     io_loop.abandon_requests();
-}
-
-/// The runtime of a thread that serves sockets. Its blocking threads convert large peer messages.
-pub(super) fn local_runtime() -> io::Result<LocalRuntime> {
-    let mut runtime = Builder::new_current_thread();
-    runtime
-        .max_blocking_threads(PEER_CONVERSIONS_MAX)
-        .on_thread_park(allocator::trim)
-        .enable_all()
-        .build_local(LocalOptions::default())
 }

@@ -10,9 +10,9 @@
 use super::admission::{REQUESTS_PER_ITERATION_MAX, RequestAdmission};
 use super::clock::{CachedClock, Clock};
 use super::waiter::{CallbackId, DeadlineExpired, ReplyCallback, Submission, request_bytes};
+use crate::in_transit::InTransit;
 use crate::offload::conversion_bytes;
 use core::cell::{Cell, RefCell};
-use core::sync::atomic::{AtomicUsize, Ordering};
 use messages::Reply;
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
@@ -22,8 +22,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 const WEIGHT_BYTES: usize = 8 << 10;
 /// The weight of the requests that a thread has sent and the event loop has not started.
 const IN_TRANSIT_MAX: usize = 2 * REQUESTS_PER_ITERATION_MAX;
-/// A thread counts as behind while its undelivered replies are larger than this.
-const REPLY_BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 /// The requests of one iteration of an IO thread.
 pub(super) struct RequestBatch {
@@ -36,30 +34,8 @@ pub(super) struct RequestBatch {
 #[derive(Default)]
 pub(super) struct ReplyBatch {
     replies: Vec<(CallbackId, Result<Reply, DeadlineExpired>)>,
-    /// Their part of the [`ReplyBacklog`].
+    /// Their part of the bytes that the thread has not delivered.
     bytes: usize,
-}
-
-/// The size of the replies that the event loop has built for one IO thread, and that thread has not delivered.
-#[derive(Default)]
-pub(super) struct ReplyBacklog {
-    bytes: AtomicUsize,
-    has_shrunk: Notify,
-}
-
-impl ReplyBacklog {
-    /// Waits until the thread is not behind. Only one task may wait.
-    pub(super) async fn wait_until_short(&self) {
-        while self.bytes.load(Ordering::Acquire) > REPLY_BACKLOG_BYTES_MAX {
-            self.has_shrunk.notified().await;
-        }
-    }
-
-    fn release(&self, bytes: usize) {
-        if self.bytes.fetch_sub(bytes, Ordering::AcqRel) > REPLY_BACKLOG_BYTES_MAX {
-            self.has_shrunk.notify_one();
-        }
-    }
 }
 
 /// The requests of the current IO thread.
@@ -124,7 +100,7 @@ impl IoLoop {
     pub(super) async fn deliver_replies(
         &self,
         mut batches: mpsc::UnboundedReceiver<ReplyBatch>,
-        backlog: &ReplyBacklog,
+        backlog: &InTransit,
     ) {
         while let Some(ReplyBatch { replies, bytes }) = batches.recv().await {
             for (id, reply) in replies {
@@ -147,11 +123,11 @@ pub(super) struct ReplySender {
     unsent: ReplyBatch,
     /// It holds at most one reply for each call that the thread has open.
     batches: mpsc::UnboundedSender<ReplyBatch>,
-    backlog: Arc<ReplyBacklog>,
+    backlog: Arc<InTransit>,
 }
 
 impl ReplySender {
-    pub(super) fn new(batches: mpsc::UnboundedSender<ReplyBatch>, backlog: Arc<ReplyBacklog>) -> ReplySender {
+    pub(super) fn new(batches: mpsc::UnboundedSender<ReplyBatch>, backlog: Arc<InTransit>) -> ReplySender {
         ReplySender { unsent: ReplyBatch::default(), batches, backlog }
     }
 
@@ -162,7 +138,7 @@ impl ReplySender {
 
     pub(super) fn flush(&mut self) {
         if !self.unsent.replies.is_empty() {
-            self.backlog.bytes.fetch_add(self.unsent.bytes, Ordering::AcqRel);
+            self.backlog.add(self.unsent.bytes);
             let replies = Vec::with_capacity(self.unsent.replies.len().min(REQUESTS_PER_ITERATION_MAX));
             // This fails only while the node stops.
             let _ = self.batches.send(core::mem::replace(&mut self.unsent, ReplyBatch { replies, bytes: 0 }));

@@ -1,9 +1,8 @@
 //! Starts the event loop's thread and its listeners.
 
-use super::client_threads::local_runtime;
 use super::{AdmissionTicket, ClientThreads, Clock, CoreHandle, EventLoop};
 use crate::handle::QueuedRequest;
-use crate::peer::{PeerInputHandler, Peers, serve_peers};
+use crate::peer::{PeerThread, Peers, TransportHandle, serve_peers};
 use crate::task;
 use crate::wal::WalPort;
 use core::fmt;
@@ -45,7 +44,7 @@ pub struct LoopSetup {
     pub overlay: Option<TcpListener>,
     /// The client listener.
     pub clients: Option<ClientListener>,
-    /// The number of threads that serve client connections. With 0, the loop's thread serves them.
+    /// The number of threads that serve client connections. With 0, the loop's thread serves them, and the peers too.
     pub io_threads: usize,
 }
 
@@ -98,7 +97,7 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
     let stopped = stop.clone();
     std::thread::Builder::new().name("kvnode-loop".to_owned()).spawn(move || {
         let mut io_threads = Vec::new();
-        let ended = local_runtime().and_then(|runtime| {
+        let ended = task::local_runtime().and_then(|runtime| {
             let ended = runtime.block_on(async {
                 let overlay = overlay.map(TcpListener::from_std).transpose()?;
                 run_with(LoopSetup { overlay, ..setup }, stopped, &mut io_threads).await
@@ -120,7 +119,7 @@ pub async fn run(setup: LoopSetup, stopped: CancellationToken) -> io::Result<()>
     run_with(setup, stopped, &mut Vec::new()).await
 }
 
-/// Like [`run`], and adds the IO threads that it starts to `handles`.
+/// Like [`run`], and adds the threads that it starts to `handles`.
 async fn run_with(
     setup: LoopSetup,
     stopped: CancellationToken,
@@ -139,9 +138,14 @@ async fn run_with(
         });
     }
     if let Some(listener) = overlay {
-        let receiver = event_loop.clone();
-        let on_input: PeerInputHandler = Rc::new(move |input| receiver.on_peer_input(input));
-        task::spawn_local(serve_peers(listener, peers, on_input));
+        let on_input = EventLoop::peer_input_handler(Rc::downgrade(&event_loop.0));
+        if io_threads == 0 {
+            task::spawn_local(serve_peers(listener, peers, on_input));
+        } else {
+            let (thread, handle) = PeerThread::start(listener, peers, on_input)?;
+            event_loop.0.state.borrow_mut().transport = TransportHandle::Threaded(thread);
+            handles.push(handle);
+        }
     }
     if let Some(listen) = clients {
         listen(ClientThreads::start(&event_loop, io_threads, handles)?)?;

@@ -28,7 +28,7 @@ const HTTP_ANSWER: &[u8] =
     b"HTTP/1.1 421 Misdirected Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
 This is kvnode's overlay port, for traffic between nodes. Clients use the client port, 8000 by default.\n";
 
-/// Accepts peer connections on the event loop's thread. Never returns.
+/// Accepts peer connections on the current thread. Never returns.
 pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, on_input: PeerInputHandler) {
     let slots = Arc::new(Semaphore::new(peers.options.connections_max));
     loop {

@@ -75,7 +75,7 @@ impl FrameBuffer {
     fn open_frame(&mut self, peers: &Peers) -> usize {
         let start = self.buffer.len();
         self.buffer.put_u32_le(0);
-        put_ring(&mut self.buffer, peers.ring());
+        put_ring(&mut self.buffer, *peers.frame_ring.lock());
         self.open = Some(start);
         start
     }

@@ -39,6 +39,7 @@ struct Receiver<'a> {
     channels: [Option<PartialFrame>; CHANNELS.len()],
     /// The messages that have arrived together.
     batch: DecodedFrame,
+    batch_bytes: usize,
     reported_at: Instant,
 }
 
@@ -50,8 +51,16 @@ pub(super) async fn read_frames(
     on_input: &PeerInputHandler,
 ) -> io::Result<()> {
     let (channels, batch, mut buffer) = <(_, _, BytesMut)>::default();
-    let mut receiver =
-        Receiver { sender, peers, on_input, permit: None, channels, batch, reported_at: Instant::now() };
+    let mut receiver = Receiver {
+        sender,
+        peers,
+        on_input,
+        permit: None,
+        channels,
+        batch,
+        batch_bytes: 0,
+        reported_at: Instant::now(),
+    };
     loop {
         let buffered_bytes = buffer.len();
         if let Err(e) = receiver.take_frames(&mut buffer).await {
@@ -60,7 +69,7 @@ pub(super) async fn read_frames(
             }
             return Ok(());
         }
-        receiver.deliver();
+        receiver.deliver().await;
         receiver.report_progress(&buffer);
         if buffered_bytes >= READ_BYTES_MIN {
             // More data is probably waiting. Yield, so that other connections are not starved.
@@ -140,7 +149,7 @@ impl Receiver<'_> {
             (self.on_input)(PeerInput::Link(self.sender, LinkEvent::Arriving(Lane::Other)));
         }
         // One read can hold many compressed frames, and only the core accounts for their messages.
-        self.deliver();
+        self.deliver().await;
         Ok(())
     }
 
@@ -157,6 +166,7 @@ impl Receiver<'_> {
             let (messages, fix) = (frame.unknown, "report this with the versions of both nodes");
             error!(peer = %self.sender, messages, fix, "dropped peer messages that cannot be decoded");
         }
+        self.batch_bytes += size_bytes;
         let before = self.batch.messages.len();
         if before == 0 {
             self.batch = frame;
@@ -168,18 +178,21 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    fn deliver(&mut self) {
+    /// Passes the batch on, and waits if the core is behind.
+    async fn deliver(&mut self) {
+        let frame_bytes = core::mem::take(&mut self.batch_bytes);
         let (DecodedFrame { messages, traces, ring, .. }, from) =
             (core::mem::take(&mut self.batch), self.sender);
         if let Some(ring) = ring.filter(|ring| self.peers.ring().is_some_and(|own| own != *ring)) {
             (self.on_input)(PeerInput::Address(from.addr, AddressReport::OtherRing { node: from.id, ring }));
         }
         if !messages.is_empty() {
-            (self.on_input)(PeerInput::Messages { from, ring, messages, traces });
+            (self.on_input)(PeerInput::Messages { from, ring, messages, traces, frame_bytes });
             if self.channels.iter().all(Option::is_none) {
                 self.reported_at = Instant::now();
             }
         }
+        self.peers.to_core.wait_for_room().await;
     }
 
     /// Tells the core about the frames that are incomplete.
@@ -202,7 +215,7 @@ impl Receiver<'_> {
 
     /// Waits for memory for a large frame. The sender is reported as active meanwhile, since it has started sending.
     async fn reserve(&mut self, size_bytes: usize) -> FramePermit {
-        self.deliver();
+        self.deliver().await;
         // The frame exists twice while it is decoded.
         let bytes = 2 * size_bytes;
         if self.holds_memory() {

@@ -3,6 +3,7 @@
 use super::frame_budget::FrameBudget;
 use super::{PeerError, PeerOptions};
 use crate::budget::Budget;
+use crate::in_transit::InTransit;
 use crate::node_tls::NodeTls;
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -44,6 +45,8 @@ pub struct Peers {
     /// The other process with this node's id that was in contact last.
     duplicate: watch::Sender<Option<Duplicate>>,
     ring: AtomicU64,
+    /// The ring that frames name. It changes only after the core's earlier messages have reached the transport.
+    pub(super) frame_ring: Mutex<Option<RingId>>,
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
     traffic: Arc<Traffic>,
@@ -51,6 +54,9 @@ pub struct Peers {
     /// Memory budgets for large inbound and outbound frames.
     pub(super) inbound: FrameBudget,
     pub(super) outbound: FrameBudget,
+    /// What is on its way between the event loop and the transport's thread, if there is one.
+    pub(super) to_core: InTransit,
+    pub(crate) from_core: InTransit,
     warned_at: Mutex<BTreeMap<(IpAddr, &'static str), Instant>>,
 }
 
@@ -68,10 +74,13 @@ impl Peers {
             outbound: FrameBudget::new(options.outbound_bytes_max, &budget),
             options,
             ring: AtomicU64::new(0),
+            frame_ring: Mutex::new(None),
             waiting: AtomicUsize::new(0),
             problems: Mutex::new(BTreeMap::new()),
             traffic: Arc::default(),
             budget,
+            to_core: InTransit::default(),
+            from_core: InTransit::default(),
             warned_at: Mutex::new(BTreeMap::new()),
         })
     }
@@ -96,8 +105,8 @@ impl Peers {
         &self.traffic
     }
 
-    /// Sets the ring id that is sent in handshakes and frames.
-    pub fn set_ring(&self, ring: Option<RingId>) {
+    /// Sets the ring id that is sent in handshakes.
+    pub(crate) fn set_ring(&self, ring: Option<RingId>) {
         self.ring.store(ring.map_or(0, |r| r.0), Ordering::Relaxed);
     }
 

@@ -12,8 +12,7 @@ use std::sync::Arc;
 /// Closed links are removed once in this many flushes.
 const FLUSHES_PER_CLEANUP: u32 = 1024;
 
-/// The sending half, on the event loop's thread. Messages are staged during an iteration and sent by
-/// [`Transport::flush`].
+/// The sending half. Messages are staged during an iteration and sent by [`Transport::flush`].
 pub struct Transport {
     peers: Arc<Peers>,
     on_input: PeerInputHandler,
@@ -28,13 +27,11 @@ impl Transport {
         Transport { peers, on_input, links: FxHashMap::default(), staged: Vec::new(), flushes: 0 }
     }
 
-    pub(crate) fn me(&self) -> NodeRef {
-        self.peers.me
-    }
-
     /// Sets the ring as whose member this node sends from now on.
-    pub fn set_ring(&self, ring: Option<RingId>) {
-        self.peers.set_ring(ring);
+    pub(super) fn set_ring(&mut self, ring: Option<RingId>) {
+        // A frame names one ring for all its messages.
+        self.flush();
+        *self.peers.frame_ring.lock() = ring;
     }
 
     /// Stages a message for the next flush. A message to [`NodeId::ANY`] goes to whichever node listens at the
