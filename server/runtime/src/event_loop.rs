@@ -243,25 +243,23 @@ impl EventLoop {
         let id = RequestId(state.request_last);
         let tracer = state.tracer.as_mut();
         let span = tracer.zip(operation).and_then(|(t, kind)| t.begin_operation(kind, parent, began));
-        let trace = span.map(|s| s.trace());
         let deadline = timeout.map(|d| began + d);
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
         let began = Time(began.0.saturating_sub((Time(0) + waited).0));
         state.operations += usize::from(operation.is_some());
-        state.waiters.insert(
-            id,
-            ReplyWaiter { handler, began, unread, operation, deadline, span: span.map(Box::new) },
-        );
+        let (handler, span) = (Some(handler), span.map(Box::new));
+        let waiter = ReplyWaiter { handler, place: None, began, unread, operation, deadline, span };
         let tenant = tenant.filter(|_| takes_turns(&request, operation));
         match tenant {
             Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
+                state.waiters.insert(id, waiter);
                 if !state.fair_queue.push(began, tenant, id, request) {
                     state.refused.push(id);
                 }
             }
-            _ => state.start_request(now, began, tenant, id, request, trace),
+            _ => state.start_request(now, tenant, id, request, waiter),
         }
         self.schedule_iteration();
     }
@@ -279,13 +277,12 @@ impl EventLoop {
         {
             turns += 1;
             match turn {
-                Turn::Start(id, tenant, request) => {
-                    // Without a waiter, the client's deadline has passed.
-                    let Some(waiter) = state.waiters.get(&id) else { continue };
-                    let trace = waiter.span.as_ref().map(|span| span.trace());
-                    state.start_request(self.cached_now(), waiter.began, Some(tenant), id, request, trace);
+                Turn::Start(id, tenant, request) if state.waiters[&id].handler.is_some() => {
+                    let waiter =
+                        state.waiters.remove(&id).expect("a request has its waiter until it is answered");
+                    state.start_request(self.cached_now(), Some(tenant), id, request, waiter);
                 }
-                Turn::Refuse(id) => state.refused.push(id),
+                Turn::Start(id, ..) | Turn::Refuse(id) => state.refused.push(id),
             }
         }
         turns > 0
@@ -424,15 +421,15 @@ impl EventLoop {
     }
 
     fn complete(&self, now: Time, id: RequestId, reply: Reply) {
-        self.0.state.borrow_mut().fair_queue.record_reply(now, id);
-        let Some(waiter) = self.0.state.borrow_mut().remove(id) else { return };
+        let Some(waiter) = self.0.state.borrow_mut().remove(now, id) else { return };
+        let Some(handler) = waiter.handler else { return };
         if let Some(kind) = waiter.operation {
             self.0.peers.traffic().record_operation(kind, &reply, now.since(waiter.began) + waiter.unread);
             if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, waiter.span) {
                 tracer.end_operation(*span, outcome(&reply), now);
             }
         }
-        self.deliver(waiter.handler, Ok(reply));
+        self.deliver(handler, Ok(reply));
     }
 
     fn deliver(&self, handler: ReplyHandler, reply: Result<Reply, DeadlineExpired>) {
@@ -473,10 +470,11 @@ impl EventLoop {
                 let state = &mut *self.0.state.borrow_mut();
                 let first = state.deadlines.first().copied();
                 let Some((_, id)) = first.filter(|(at, _)| *at <= now) else { return };
-                state.remove(id)
+                state.deadlines.pop_first();
+                state.waiters.get_mut(&id).and_then(|waiter| waiter.handler.take())
             };
-            if let Some(waiter) = late {
-                self.deliver(waiter.handler, Err(DeadlineExpired));
+            if let Some(handler) = late {
+                self.deliver(handler, Err(DeadlineExpired));
             }
         }
     }
@@ -492,15 +490,15 @@ impl LoopState {
     fn start_request(
         &mut self,
         now: Time,
-        began: Time,
         tenant: Option<Tenant>,
         id: RequestId,
         request: Request,
-        trace: Option<Trace>,
+        mut waiter: ReplyWaiter,
     ) {
-        self.fair_queue.record_start(now, tenant, id);
-        self.core.set_trace(trace);
-        self.core.set_waited(now.since(began).min(self.wait_max));
+        waiter.place = Some(self.fair_queue.record_start(now, tenant));
+        self.core.set_trace(waiter.span.as_ref().map(|span| span.trace()));
+        self.core.set_waited(now.since(waiter.began).min(self.wait_max));
+        self.waiters.insert(id, waiter);
         self.core.handle_request(now, id, request);
     }
 
@@ -539,8 +537,11 @@ impl LoopState {
         }
     }
 
-    fn remove(&mut self, id: RequestId) -> Option<ReplyWaiter> {
-        let waiter = self.waiters.remove(&id)?;
+    fn remove(&mut self, now: Time, id: RequestId) -> Option<ReplyWaiter> {
+        let mut waiter = self.waiters.remove(&id)?;
+        if let Some(place) = waiter.place.take() {
+            self.fair_queue.record_reply(now, place);
+        }
         self.operations -= usize::from(waiter.operation.is_some());
         if let Some(at) = waiter.deadline {
             self.deadlines.remove(&(at, id));

@@ -88,20 +88,34 @@ impl CoreHandle {
         request: Request,
         parent: Option<TraceParent>,
         timeout: Option<Duration>,
-        mut callback: ReplyCallback,
+        callback: ReplyCallback,
     ) {
-        if let Some(mut audited) = account.audit(&request) {
-            callback = Box::new(move |reply| {
-                audited.finish(reply.as_ref().ok());
-                callback(reply);
-            });
-        }
-        let (tenant, waited) = account.begin_operation(&request);
-        let unread = self.admission().borrow().waited;
-        let submission = Submission { request, tenant, waited, unread, parent, began: self.now(), timeout };
-        match &self.0 {
-            Link::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
-            Link::Batched(io_loop) => io_loop.submit(submission, callback),
+        self.submit_all(account, [(request, callback)], parent, timeout);
+    }
+
+    /// Like [`CoreHandle::submit`], for requests in one key space. It reads the account and the clock once.
+    #[inline]
+    pub fn submit_all(
+        &self,
+        account: &Account,
+        requests: impl IntoIterator<Item = (Request, ReplyCallback)>,
+        parent: Option<TraceParent>,
+        timeout: Option<Duration>,
+    ) {
+        let (began, unread, mut begun) = (self.now(), self.admission().borrow().waited, None);
+        for (request, mut callback) in requests {
+            if let Some(mut audited) = account.audit(&request) {
+                callback = Box::new(move |reply| {
+                    audited.finish(reply.as_ref().ok());
+                    callback(reply);
+                });
+            }
+            let (tenant, waited) = *begun.get_or_insert_with(|| account.begin_operation(&request));
+            let submission = Submission { request, tenant, waited, unread, parent, began, timeout };
+            match &self.0 {
+                Link::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
+                Link::Batched(io_loop) => io_loop.submit(submission, callback),
+            }
         }
     }
 

@@ -53,8 +53,9 @@ impl<T> TenantState<T> {
     }
 }
 
+/// A request's place in the core, which its owner returns to [`FairQueue::record_reply`].
 #[derive(Debug)]
-struct InFlight {
+pub(super) struct InFlight {
     tenant: Option<Tenant>,
     since: Time,
     period: usize,
@@ -76,7 +77,7 @@ pub(super) struct FairQueue<T> {
     wait_max: Duration,
     tenants: FxHashMap<Tenant, TenantState<T>>,
     /// Everything that the core has not answered, including the node's own requests.
-    in_flight: FxHashMap<RequestId, InFlight>,
+    in_flight: usize,
     /// The tenants with waiting operations, in the order of their turns.
     turns: VecDeque<Tenant>,
     waiting_count: usize,
@@ -95,7 +96,7 @@ impl<T> FairQueue<T> {
             operations_max,
             wait_max,
             tenants: FxHashMap::default(),
-            in_flight: FxHashMap::default(),
+            in_flight: 0,
             turns: VecDeque::new(),
             waiting_count: 0,
             latest: None,
@@ -106,7 +107,7 @@ impl<T> FairQueue<T> {
     }
 
     fn free(&self) -> usize {
-        self.operations_max.saturating_sub(self.in_flight.len())
+        self.operations_max.saturating_sub(self.in_flight)
     }
 
     /// Notes the arrival of an operation. Returns whether it may start at once; otherwise it must be passed to [`FairQueue::push`].
@@ -170,21 +171,21 @@ impl<T> FairQueue<T> {
 
     /// Counts a request that is passed to the core.
     #[inline]
-    pub(super) fn record_start(&mut self, now: Time, tenant: Option<Tenant>, id: RequestId) {
-        self.in_flight.insert(id, InFlight { tenant, since: now, period: self.period });
+    pub(super) fn record_start(&mut self, now: Time, tenant: Option<Tenant>) -> InFlight {
+        self.in_flight += 1;
         if let Some(tenant) = tenant {
             let state = self.tenants.entry(tenant).or_default();
             state.in_flight += 1;
             state.recent[0] += 1;
         }
+        InFlight { tenant, since: now, period: self.period }
     }
 
     /// Frees the place of a request that the core has answered.
     #[inline]
-    pub(super) fn record_reply(&mut self, now: Time, id: RequestId) {
-        let Some(InFlight { tenant: Some(tenant), since, period }) = self.in_flight.remove(&id) else {
-            return;
-        };
+    pub(super) fn record_reply(&mut self, now: Time, InFlight { tenant, since, period }: InFlight) {
+        self.in_flight -= 1;
+        let Some(tenant) = tenant else { return };
         let state = self.tenants.get_mut(&tenant).expect("a tenant with operations has a state");
         state.in_flight -= 1;
         if let Some(recent) = state.recent.get_mut(self.period - period) {
@@ -226,7 +227,7 @@ mod tests {
         queue: FairQueue<()>,
         now: Time,
         id_last: u64,
-        core: VecDeque<(RequestId, Tenant)>,
+        core: VecDeque<(RequestId, Tenant, InFlight)>,
         refused: usize,
     }
 
@@ -237,8 +238,7 @@ mod tests {
         }
 
         fn start(&mut self, id: RequestId, tenant: Tenant) {
-            self.queue.record_start(self.now, Some(tenant), id);
-            self.core.push_back((id, tenant));
+            self.core.push_back((id, tenant, self.queue.record_start(self.now, Some(tenant))));
         }
 
         fn submit(&mut self, tenant: Tenant, count: usize) {
@@ -265,8 +265,8 @@ mod tests {
 
         /// Answers the oldest operation, which takes 0.1 ms.
         fn answer(&mut self) -> (RequestId, Tenant) {
-            let (id, tenant) = self.core.pop_front().expect("an operation is in flight");
-            self.queue.record_reply(self.now, id);
+            let (id, tenant, place) = self.core.pop_front().expect("an operation is in flight");
+            self.queue.record_reply(self.now, place);
             self.pass(Duration::from_micros(100));
             (id, tenant)
         }
@@ -282,7 +282,7 @@ mod tests {
         node.pass(ACTIVE_TIME);
         node.submit(NOISY, 1000);
         assert_eq!(node.core.len(), 2000);
-        assert!(node.core.iter().map(|(id, _)| id.0).is_sorted());
+        assert!(node.core.iter().map(|(id, ..)| id.0).is_sorted());
     }
 
     #[test]
@@ -309,7 +309,7 @@ mod tests {
         node.submit(NOISY, 100);
         assert_eq!((node.core.len(), node.refused), (16, 92));
         node.answer();
-        assert_eq!(node.core.back().map(|(_, tenant)| *tenant), Some(QUIET));
+        assert_eq!(node.core.back().map(|(_, tenant, _)| *tenant), Some(QUIET));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Callers that wait for a reply from the core.
 
+use super::fair_queue::InFlight;
 use crate::budget::Tenant;
 use core::time::Duration;
 use messages::collections::Query;
@@ -49,7 +50,10 @@ pub(super) enum ReplyHandler {
 
 /// A pending request's callback, and the data for its metrics and trace.
 pub(super) struct ReplyWaiter {
-    pub(super) handler: ReplyHandler,
+    /// `None` once its deadline has passed.
+    pub(super) handler: Option<ReplyHandler>,
+    /// `None` while it waits for its turn.
+    pub(super) place: Option<InFlight>,
     pub(super) began: Time,
     pub(super) unread: Duration,
     pub(super) operation: Option<OperationKind>,
