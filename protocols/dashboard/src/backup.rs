@@ -4,12 +4,11 @@
 //! tell the node's own page from one that uses DNS rebinding.
 
 use crate::{Dashboard, malformed_request, set_headers};
-use bytes::Bytes;
-use core::pin::Pin;
-use core::task::{Context, Poll, ready};
+use futures_util::{TryStreamExt, stream};
 use http::Response;
 use http::header::{CONTENT_DISPOSITION, HeaderValue};
-use hyper::body::{Body as HttpBody, Frame};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use percent_encoding::percent_decode_str;
 use proto::error::ApiError;
 use service::Api;
@@ -21,31 +20,6 @@ use tonic::body::Body;
 pub(super) const PATH: &str = "/ui/api/backup";
 /// Its query is `collection=NAME`.
 pub(super) const COLLECTION_PATH: &str = "/ui/api/collections/backup";
-
-/// An error aborts the response, so no client takes a part for the whole file.
-struct Download {
-    chunks: BackupStream,
-    /// Records a backup of the whole ring as stored. Taken when the download ends.
-    api: Option<Api>,
-}
-
-impl HttpBody for Download {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let end = match ready!(self.chunks.poll_chunk(context)) {
-            Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk.data)))),
-            Some(Err(error)) => Some(error),
-            None => self.api.as_ref().and_then(|api| api.acknowledge_backup().err()),
-        };
-        self.api = None;
-        Poll::Ready(end.map(|error| Err(error.into())))
-    }
-}
 
 pub(super) async fn download(api: &Api) -> Response<Body> {
     respond(api.take_backup().await, Some(api.clone()))
@@ -61,12 +35,19 @@ pub(super) async fn download_collection(api: &Api, query: Option<&str>) -> Respo
     respond(api.take_collection_backup(Key::new(&name)).await, None)
 }
 
+/// An error aborts the response, so no client takes a part for the whole file. `api` records a complete download as stored.
 fn respond(backup: Result<BackupStream, ApiError>, api: Option<Api>) -> Response<Body> {
     let chunks = match backup {
         Ok(chunks) => chunks,
         Err(error) => return Dashboard::error_response(PATH, error.diagnostic()),
     };
-    let mut response = Response::new(Body::new(Download { chunks, api }));
+    let frames = stream::try_unfold((chunks, api), |(mut chunks, api)| async {
+        match chunks.try_next().await? {
+            Some(chunk) => Ok(Some((Frame::data(chunk.data), (chunks, api)))),
+            None => api.map_or(Ok(None), |api| api.acknowledge_backup().map(|_| None)),
+        }
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames.map_err(Status::from))));
     set_headers(&mut response, "application/octet-stream");
     let headers = response.headers_mut();
     headers.insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=\"kvnode.backup\""));

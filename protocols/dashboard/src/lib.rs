@@ -178,7 +178,7 @@ impl Dashboard {
         let Some(slot) = self.api.account().try_enter(Work::Viewer, false) else {
             return respond(503, "text/plain; charset=utf-8", "too many dashboards are open on this node\n");
         };
-        let mut response = Response::new(Body::new(live::start_stream(self, placement, slot)));
+        let mut response = Response::new(live::start_stream(self, placement, slot));
         set_headers(&mut response, "text/event-stream");
         // Otherwise nginx buffers events until it has several kilobytes.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

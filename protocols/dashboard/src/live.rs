@@ -5,9 +5,9 @@
 use super::{Dashboard, chord};
 use bytes::Bytes;
 use core::convert::Infallible;
-use core::pin::Pin;
-use core::task::{Context, Poll};
-use hyper::body::{Body, Frame};
+use futures_util::{StreamExt, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use runtime::budget::Slot;
 use runtime::task;
 use serde_json::Value as Json;
@@ -15,6 +15,7 @@ use service::Api;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tonic::body::Body;
 
 /// How often the state is sent.
 const INTERVAL: Duration = Duration::from_millis(900);
@@ -51,41 +52,20 @@ impl Placement {
     }
 }
 
-/// The response body of an event stream. It ends when its writer or its reader is dropped.
-#[derive(Debug)]
-pub(super) struct SseBody {
-    events: mpsc::Receiver<Bytes>,
-    _slot: Slot,
-}
-
-impl Body for SseBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.events.poll_recv(cx).map(|piece| piece.map(|p| Ok(Frame::data(p))))
-    }
-}
-
 fn event(name: &str, data: &Json) -> Bytes {
     // Compact JSON has no line break, so one data line holds it.
     Bytes::from(format!("event: {name}\ndata: {data}\n\n"))
 }
 
-/// Starts the event stream for one viewer.
-pub(super) fn start_stream(dashboard: Arc<Dashboard>, placement: Placement, slot: Slot) -> SseBody {
-    let (out, pieces) = mpsc::channel(QUEUED_EVENTS_MAX);
+/// Starts the event stream for one viewer. It ends when its writer or its reader is dropped.
+pub(super) fn start_stream(dashboard: Arc<Dashboard>, placement: Placement, slot: Slot) -> Body {
+    let (out, mut events) = mpsc::channel(QUEUED_EVENTS_MAX);
     task::spawn(async move {
-        let shutdown = dashboard.shutdown.clone();
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            () = feed(&dashboard, placement, &out) => {}
-        }
+        dashboard.shutdown.run_until_cancelled(feed(&dashboard, placement, &out)).await;
+        drop(slot);
     });
-    SseBody { events: pieces, _slot: slot }
+    let events = stream::poll_fn(move |context| events.poll_recv(context));
+    Body::new(StreamBody::new(events.map(|event| Ok::<_, Infallible>(Frame::data(event)))))
 }
 
 /// Omits the member list of a large ring from a state, unless it is due or a member has changed its state.

@@ -2,23 +2,16 @@
 
 use crate::collections::collection_key;
 use crate::{GrpcApi, RpcResult};
-use core::pin::Pin;
-use core::task::{Context, Poll};
 use proto::v1;
 use proto::v1::backups_server::Backups;
 use service::backup::BackupStream;
-use tokio_stream::Stream;
+use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, async_trait};
 
-/// The response stream of `Take`.
-pub(crate) struct Chunks(BackupStream);
+type Chunks = tonic::codegen::BoxStream<v1::BackupChunk>;
 
-impl Stream for Chunks {
-    type Item = Result<v1::BackupChunk, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_chunk(context).map_err(Status::from)
-    }
+fn chunks(backup: BackupStream) -> Chunks {
+    Box::pin(backup.map(|chunk| chunk.map_err(Status::from)))
 }
 
 #[async_trait]
@@ -26,7 +19,7 @@ impl Backups for GrpcApi {
     type TakeStream = Chunks;
 
     async fn take(&self, _: Request<v1::TakeBackupRequest>) -> RpcResult<Chunks> {
-        Ok(Response::new(Chunks(self.0.take_backup().await?)))
+        Ok(Response::new(chunks(self.0.take_backup().await?)))
     }
 
     async fn acknowledge(
@@ -77,7 +70,7 @@ impl Backups for GrpcApi {
 
     async fn take_collection(&self, r: Request<v1::TakeCollectionRequest>) -> RpcResult<Chunks> {
         let collection = collection_key(&r.get_ref().collection)?;
-        Ok(Response::new(Chunks(self.0.take_collection_backup(collection).await?)))
+        Ok(Response::new(chunks(self.0.take_collection_backup(collection).await?)))
     }
 
     async fn begin_collection_restore(

@@ -11,9 +11,8 @@ use crate::error::closed;
 use auth::Caller;
 use backup::{FIRST_FORMAT, Header, Writer};
 use bytes::Bytes;
-use core::future::poll_fn;
-use core::task::{Context, Poll, ready};
 use core::time::Duration;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use messages::Request;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::storage::RING_COLLECTION_LEVEL;
@@ -36,28 +35,8 @@ const LISTINGS_MAX: usize = 3;
 /// A chunk, the end of a complete file, or an error.
 type Item = Result<Option<BackupChunk>, ApiError>;
 
-/// The bytes of a backup. Dropping it ends the backup.
-#[derive(Debug)]
-pub struct BackupStream {
-    first: Option<BackupChunk>,
-    /// `None` after the end.
-    items: Option<mpsc::Receiver<Item>>,
-}
-
-impl BackupStream {
-    /// The next chunk. `None` means that the file is complete, unless an error came before.
-    pub fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BackupChunk, ApiError>>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(Ok(first)));
-        }
-        let Some(items) = &mut self.items else { return Poll::Ready(None) };
-        let item = ready!(items.poll_recv(context)).unwrap_or_else(|| Err(backup_error(&BackupError::Lost)));
-        if !matches!(item, Ok(Some(_))) {
-            self.items = None;
-        }
-        Poll::Ready(item.transpose())
-    }
-}
+/// The bytes of a backup. Its end means that the file is complete, unless an error came before. Dropping it ends the backup.
+pub type BackupStream = BoxStream<'static, Result<BackupChunk, ApiError>>;
 
 impl Api {
     /// Starts a backup, and returns once its instant is fixed.
@@ -81,9 +60,12 @@ impl Api {
             // If this fails, the client is gone or gets the error of a closed channel.
             let _ = items.send_timeout(end, STALL_MAX).await;
         });
-        let mut stream = BackupStream { first: None, items: Some(receiver) };
-        stream.first = poll_fn(|context| stream.poll_chunk(context)).await.transpose()?;
-        Ok(stream)
+        let chunks = stream::try_unfold(receiver, |mut receiver| async {
+            let item = receiver.recv().await.unwrap_or_else(|| Err(backup_error(&BackupError::Lost)));
+            item.map(|chunk| chunk.zip(Some(receiver)))
+        });
+        let (first, rest) = chunks.boxed().into_future().await;
+        Ok(stream::iter(first.transpose()?.map(Ok)).chain(rest).boxed())
     }
 
     async fn produce(&self, collection: Option<&Key>, items: &mpsc::Sender<Item>) -> Result<(), ApiError> {
