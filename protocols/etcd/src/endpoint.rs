@@ -8,10 +8,11 @@ use super::limits::request_check;
 use super::watch::WATCH_PATH;
 use super::{Etcd, EtcdNode};
 use auth::Caller;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
+use http_server::protocol::is_grpc;
 use proto::etcd::etcdserverpb::auth_server::AuthServer;
 use proto::etcd::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcd::etcdserverpb::kv_server::KvServer;
@@ -94,9 +95,8 @@ impl EtcdEndpoint {
             let answer = self.gateway.handle(&etcd, &mut request).await;
             return drain_request(answer, request.into_body());
         }
-        let kind = request.headers().get(CONTENT_TYPE);
         // CSRF protection: browsers do not send this content type cross-site.
-        if !kind.is_some_and(|t| t.as_bytes().starts_with(b"application/grpc")) {
+        if !is_grpc(&request) {
             let status = Status::invalid_argument("the content type of the request is not application/grpc");
             return drain_request(gateway::error_response(&status), request.into_body());
         }

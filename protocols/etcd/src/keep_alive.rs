@@ -5,11 +5,9 @@ use super::errors::{TOO_LARGE, over_budget, to_status};
 use super::responses::to_i64;
 use bytes::{Bytes, BytesMut};
 use h2::SendStream;
-use h2::server::SendResponse;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
+use http::HeaderMap;
 use http_server::request_stream::RequestStream;
-use http_server::unary::wait_for_capacity;
+use http_server::unary::{Responder, wait_for_capacity};
 use messages::Request;
 use messages::collections::Query;
 use prost::Message;
@@ -46,11 +44,9 @@ impl Etcd {
         self,
         core: CoreHandle,
         requests: RequestStream,
-        mut respond: SendResponse<Bytes>,
+        responder: Responder,
     ) {
-        let mut head = Response::new(());
-        head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        let Ok(mut responses) = respond.send_response(head, false) else { return };
+        let Ok(mut responses) = responder.into_stream() else { return };
         let renewals = async {
             self.check_leader().await?;
             self.renew_on_loop(&core, requests, &mut responses).await

@@ -25,9 +25,11 @@ pub(super) fn staleness(r: &RangeRequest) -> Option<Staleness> {
 /// A write call, converted to an edit of the collection.
 pub(super) struct PreparedEdit<T> {
     pub(super) edit: CollectionEdit,
-    /// Builds the response from the edit's result.
-    pub(super) respond: fn(Option<ResponseHeader>, EditResult) -> Result<T, Status>,
+    pub(super) respond: Respond<T>,
 }
+
+/// Builds the response from the edit's result.
+pub(super) type Respond<T> = fn(Option<ResponseHeader>, EditResult) -> Result<T, Status>;
 
 /// Extracts the transaction's result from the result of an edit.
 fn txn_result(edited: EditResult) -> Result<TxnResult, Status> {

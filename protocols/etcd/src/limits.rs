@@ -14,24 +14,17 @@ pub(super) fn check_operations(operations: usize) -> Result<(), Status> {
     if operations > OPERATIONS_MAX { Err(Status::invalid_argument(TOO_MANY_OPERATIONS)) } else { Ok(()) }
 }
 
-/// Checks the number of operations in the request of the method at `path`, and returns the memory that decoding it takes.
-fn check_counts(path: &str, message: &[u8]) -> Result<usize, Status> {
-    if message.len() < SCANNED_BYTES_MIN {
-        return Ok(0);
-    }
-    let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
-    check_operations(tally.etcd_operations)?;
-    Ok(tally.decoded_bytes)
-}
-
 /// The request extension that has [`admit`] called before a message is decoded.
 pub(super) fn request_check(account: Account) -> RequestCheck {
     RequestCheck::new(move |path, message| admit(&account, path, message))
 }
 
-/// Checks the counts, and holds the decoded size.
+/// Checks the number of operations in the request of the method at `path`, and holds the memory that decoding it takes.
 pub fn admit(account: &Account, path: &str, message: &[u8]) -> Result<(), Status> {
-    account
-        .hold(Class::Requests, check_counts(path, message)?)
-        .map_err(|report| ApiError::from(report).into())
+    if message.len() < SCANNED_BYTES_MIN {
+        return Ok(());
+    }
+    let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
+    check_operations(tally.etcd_operations)?;
+    account.hold(Class::Requests, tally.decoded_bytes).map_err(|report| ApiError::from(report).into())
 }

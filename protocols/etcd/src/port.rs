@@ -2,15 +2,17 @@
 
 use super::Etcd;
 use super::endpoint::EtcdEndpoint;
-use super::fast_path::EtcdKvMethod;
+use super::fast_path;
 use super::keep_alive::KEEP_ALIVE_PATH;
 use super::leadership::requires_leader;
 use super::watch::WATCH_PATH;
 use auth::Caller;
+use bytes::Bytes;
 use http::Request;
 use http_server::body::ClientBody;
-use http_server::protocol::{FastPath, Protocol, ProtocolSetup, ResponseFuture, Route, StreamCall};
-use http_server::unary::UnaryCall;
+use http_server::protocol::{FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::request_stream::RequestStream;
+use http_server::unary::FastCall;
 use runtime::budget::Account;
 use runtime::task;
 use service::Api;
@@ -44,7 +46,7 @@ impl Protocol for EtcdProtocol {
     fn fast_path(&self, path: &str) -> Option<FastPath> {
         let kind = match path {
             KEEP_ALIVE_PATH => Some(FastPath::Stream),
-            _ => EtcdKvMethod::from_path(path).map(|_| FastPath::Unary),
+            _ => fast_path::method(path).map(|_| FastPath::Unary),
         };
         kind.filter(|_| self.0.has_fast_path())
     }
@@ -56,20 +58,19 @@ impl Protocol for EtcdProtocol {
         account.charge_to_collection(&self.0.node.key_space(&caller, request.extensions()).collection);
     }
 
-    fn serve_unary(&self, call: UnaryCall<'_>) {
+    fn serve_unary(&self, call: FastCall<'_, Bytes>) {
         self.0.serve_fast_path(call);
     }
 
-    fn serve_stream(&self, call: StreamCall<'_>) {
-        let caller = match self.0.log_in(&call.account, call.request) {
+    fn serve_stream(&self, call: FastCall<'_, RequestStream>) {
+        let caller = match self.0.log_in(call.responder.account(), call.request) {
             Ok(caller) => caller,
-            Err(status) => return call.into_responder().send_status(status),
+            Err(status) => return call.responder.send_status(status),
         };
-        let core = call.core.clone();
         let requires_leader = requires_leader(call.request.headers());
         let key_space = self.0.node.key_space(&caller, call.request.extensions());
-        let etcd = Etcd { requires_leader, ..self.0.node.serve(&call.account, caller, key_space) };
-        task::spawn_local(etcd.serve_keep_alive(core, call.body, call.respond));
+        let etcd = Etcd { requires_leader, ..self.0.node.serve(call.responder.account(), caller, key_space) };
+        task::spawn_local(etcd.serve_keep_alive(call.core.clone(), call.body, call.responder));
     }
 }
 

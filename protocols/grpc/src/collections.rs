@@ -5,6 +5,7 @@
 
 use super::kv::malformed;
 use crate::encoded_stream::{self, Encoded};
+use crate::limits::{EDIT, check_operations};
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -97,7 +98,7 @@ impl Service for GrpcApi {
     async fn edit(&self, r: Request<v1::EditRequest>) -> RpcResult<v1::EditResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        self.check_length(operations(&r), "send it as several changes")?;
+        check_operations(EDIT, operations(&r), self.info().batch_operations_max)?;
         let txn: Txn = edit_from_wire(r).map_err(malformed)?;
         let updates: Vec<Update> = txn.updates().into_iter().cloned().collect();
         for Update { key, change, .. } in &updates {

@@ -1,11 +1,12 @@
 //! Routes the client port's requests to the services.
 
 use crate::GrpcApi;
-use crate::fast_path::KvMethod;
+use crate::fast_path;
 use crate::json::response::report_response;
 use crate::json::{self, JsonMethods};
 use crate::limits::request_check;
 use auth::Caller;
+use bytes::Bytes;
 use core::convert::Infallible;
 use errors::Diagnostic;
 use http::{HeaderValue, Request, Response};
@@ -13,7 +14,7 @@ use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
 use http_server::pages::{self, unknown_method};
 use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
-use http_server::unary::UnaryCall;
+use http_server::unary::FastCall;
 use proto::error::ApiError;
 use proto::scan::Schema;
 use proto::v1::backups_server::BackupsServer;
@@ -192,7 +193,7 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn fast_path(&self, path: &str) -> Option<FastPath> {
-        KvMethod::from_path(path).map(|_| FastPath::Unary)
+        fast_path::method(path).map(|_| FastPath::Unary)
     }
 
     fn identify(&self, request: &Request<()>, account: &Account) {
@@ -201,7 +202,7 @@ impl Protocol for GrpcEndpoint {
         account.charge_to_plain_keys();
     }
 
-    fn serve_unary(&self, call: UnaryCall<'_>) {
+    fn serve_unary(&self, call: FastCall<'_, Bytes>) {
         self.api.serve_fast_path(call);
     }
 }

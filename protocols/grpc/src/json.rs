@@ -4,7 +4,7 @@
 
 pub(crate) mod response;
 
-use crate::transactions::{EXECUTE, refusal_of_unread};
+use crate::limits::{EXECUTE, refusal_of_unread};
 use bytes::{Bytes, BytesMut};
 use errors::{Diagnostic, abbreviate};
 use http::header::ALLOW;

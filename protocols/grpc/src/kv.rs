@@ -3,6 +3,7 @@
 //! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
 //! response. The unary methods and `Batch` share both.
 
+use crate::limits::{BATCH, check_operations};
 use crate::plain_keys::missing_key;
 use crate::{GrpcApi, RpcResult};
 use errors::{Diagnostic, size_text};
@@ -243,41 +244,19 @@ pub(super) struct PreparedOperation {
     pub(super) finish: Finisher,
 }
 
-impl GrpcApi {
-    /// Rejects a batch with too many operations.
-    pub(super) fn check_batch(&self, n: usize) -> Result<(), ApiError> {
-        self.check_length(n, "send it as several batches")
-    }
-
-    /// Rejects a request with too many operations.
-    pub(super) fn check_length(&self, n: usize, fix: &str) -> Result<(), ApiError> {
-        check_operations(n, self.info().batch_operations_max, fix)
-    }
-}
-
-/// Refuses more than `limit` operations.
-pub(super) fn check_operations(n: usize, limit: usize, fix: &str) -> Result<(), ApiError> {
-    if n <= limit {
-        return Ok(());
-    }
-    let cause = format!("it has {n} operations, the limit is {limit}");
-    let message = "the request has too many operations; nothing was applied";
-    Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into())
-}
-
-/// The results of a batch, in request order.
+/// The results of a batch or transaction, in request order.
 pub(super) struct BatchResults {
-    operations: usize,
-    refused: usize,
+    /// The error with which the node has refused every operation so far, because it is not a member.
+    refusal: Option<ApiError>,
     /// The bytes left for values, or `None` once a value did not fit.
     bytes_left: Option<usize>,
-    results: Vec<v1::OperationResult>,
+    pub(super) results: Vec<v1::OperationResult>,
 }
 
 impl BatchResults {
     pub(super) fn new(operations: usize) -> BatchResults {
         let results = Vec::with_capacity(operations);
-        BatchResults { operations, refused: 0, bytes_left: Some(VALUES_BYTES_MAX), results }
+        BatchResults { refusal: None, bytes_left: Some(VALUES_BYTES_MAX), results }
     }
 
     /// Whether the values of further gets are omitted.
@@ -286,39 +265,27 @@ impl BatchResults {
     }
 
     /// Adds the result of a reply.
-    pub(super) fn add_reply(&mut self, finish: Finisher, reply: Reply) -> Result<(), ApiError> {
-        let done = if fits(&mut self.bytes_left, &reply) {
-            finish.respond(reply)
-        } else {
-            Err(response_too_large())
-        };
-        self.add(done)
+    pub(super) fn add_reply(&mut self, finish: Finisher, reply: Reply) {
+        if fits(&mut self.bytes_left, &reply) { self.add(finish.respond(reply)) } else { self.omit() }
     }
 
     /// Adds the error for a get whose value was dropped. Later values are omitted too.
-    pub(super) fn omit(&mut self) -> Result<(), ApiError> {
+    pub(super) fn omit(&mut self) {
         self.bytes_left = None;
-        self.add(Err(response_too_large()))
+        self.add(Err(response_too_large()));
     }
 
-    /// Adds a result. If the node refused every operation because it is not a member, fails the whole call,
-    /// so that the client fails over.
-    pub(super) fn add(&mut self, done: Result<Done, ApiError>) -> Result<(), ApiError> {
-        if let Err(p) = &done
-            && p.is_not_member()
-        {
-            self.refused += 1;
-            if self.refused == self.operations {
-                return Err(p.clone());
-            }
+    pub(super) fn add(&mut self, done: Result<Done, ApiError>) {
+        if self.results.is_empty() || self.refusal.is_some() {
+            self.refusal = done.as_ref().err().filter(|error| error.is_not_member()).cloned();
         }
         let kind = done.unwrap_or_else(|p| Done::Error(p.into_result()));
         self.results.push(v1::OperationResult { kind: Some(kind) });
-        Ok(())
     }
 
-    pub(super) fn into_response(self) -> BatchResponse {
-        BatchResponse { results: self.results }
+    /// A node that is not a member fails the whole call, so that the client fails over.
+    pub(super) fn into_response(self) -> Result<BatchResponse, ApiError> {
+        self.refusal.map_or(Ok(BatchResponse { results: self.results }), Err)
     }
 }
 
@@ -330,7 +297,7 @@ pub(super) fn fits(bytes_left: &mut Option<usize>, reply: &Reply) -> bool {
 }
 
 /// The error for a value that is omitted because earlier values have filled the response.
-pub(super) fn response_too_large() -> ApiError {
+fn response_too_large() -> ApiError {
     let limit = size_text(u64::try_from(VALUES_BYTES_MAX).unwrap_or(u64::MAX));
     Diagnostic::new(
         errors::TOO_MANY_OPERATIONS,
@@ -422,7 +389,7 @@ impl Kv for GrpcApi {
         let parent = self.parent(&r);
         let operations = r.into_inner().operations;
         let n = operations.len();
-        self.check_batch(n)?;
+        check_operations(BATCH, n, self.info().batch_operations_max)?;
         // All operations are submitted before the first reply is awaited.
         let mut waiting = Vec::with_capacity(n);
         for op in operations {
@@ -441,10 +408,10 @@ impl Kv for GrpcApi {
             let was_full = results.is_full();
             match w {
                 Ok((_, pending, finish)) => match pending.answer().await {
-                    Ok(reply) => results.add_reply(finish, reply)?,
-                    Err(e) => results.add(Err(closed(e)))?,
+                    Ok(reply) => results.add_reply(finish, reply),
+                    Err(e) => results.add(Err(closed(e))),
                 },
-                Err(p) => results.add(Err(p))?,
+                Err(p) => results.add(Err(p)),
             }
             if results.is_full() && !was_full {
                 // Free the values of the remaining gets now, not when the loop reaches them.
@@ -452,6 +419,6 @@ impl Kv for GrpcApi {
                 gets.for_each(|w| *w = Err(response_too_large()));
             }
         }
-        Ok(Response::new(results.into_response()))
+        Ok(Response::new(results.into_response()?))
     }
 }

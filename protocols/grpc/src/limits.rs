@@ -2,9 +2,10 @@
 //!
 //! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
 
-use super::kv::check_operations;
-use super::transactions::{EXECUTE, refusal_before_decoding};
+use core::time::Duration;
+use errors::Diagnostic;
 use messages::Failure;
+use prost::Message;
 use proto::codec::malformed;
 use proto::error::ApiError;
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
@@ -15,23 +16,47 @@ use service::error::failure;
 use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
 
+pub(crate) const BATCH: &str = "/kvnode.v1.Kv/Batch";
+pub(crate) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
+pub(crate) const EDIT: &str = "/kvnode.v1.Collections/Edit";
+
+/// Refuses more than `limit` operations in a request of the method at `path`.
+pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(), ApiError> {
+    let fix = match path {
+        _ if n <= limit => return Ok(()),
+        EXECUTE => "send them in several calls, passing the log from call to call",
+        EDIT => "send it as several changes",
+        _ => "send it as several batches",
+    };
+    let cause = format!("it has {n} operations, the limit is {limit}");
+    let message = "the request has too many operations; nothing was applied";
+    Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into())
+}
+
 /// Checks the counts in the request of the method at `path`, and returns the memory that decoding it takes.
 pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) -> Result<usize, Status> {
     if message.len() < SCANNED_BYTES_MIN {
         return Ok(0);
     }
     let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
-    let fix = match path {
-        EXECUTE => "send them in several calls, passing the log from call to call",
-        "/kvnode.v1.Collections/Edit" => "send it as several changes",
-        _ => "send it as several batches",
-    };
-    check_operations(tally.operations, operations_max, fix)?;
+    check_operations(path, tally.operations, operations_max)?;
     if tally.removed_items > REMOVED_ITEMS_MAX {
         let too_many = Failure::TooManyRemoved { items: tally.removed_items, items_max: REMOVED_ITEMS_MAX };
         return Err(failure(&too_many, "").into());
     }
     Ok(tally.decoded_bytes)
+}
+
+/// Refuses a request without running it. For a retried commit the outcome is unknown: the first attempt may have committed.
+pub(super) fn refusal_of_unread(is_repeated_commit: bool, report: impl Into<ApiError>) -> ApiError {
+    if is_repeated_commit { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { report.into() }
+}
+
+/// The one field of an `ExecuteRequest` that decides how it is refused.
+#[derive(Message)]
+struct RetryFlag {
+    #[prost(bool, tag = "6")]
+    repeated_commit: bool,
 }
 
 /// The request extension that has [`admit`] called before a message is decoded.
@@ -42,9 +67,10 @@ pub(crate) fn request_check(api: &Api) -> RequestCheck {
 
 /// Checks the counts, and holds the decoded size.
 pub fn admit(account: &Account, path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
-    account.hold(Class::Requests, check_counts(path, message, operations_max)?).map_err(|report| match path {
-        EXECUTE => refusal_before_decoding(message, report).into(),
-        _ => ApiError::from(report).into(),
+    account.hold(Class::Requests, check_counts(path, message, operations_max)?).map_err(|report| {
+        let is_repeated =
+            path == EXECUTE && RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit);
+        refusal_of_unread(is_repeated, report).into()
     })
 }
 

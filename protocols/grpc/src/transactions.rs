@@ -2,32 +2,28 @@
 //!
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
-use super::kv::{Finisher, PreparedOperation, fits, malformed, response_too_large};
+use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
+use crate::limits::{EXECUTE, check_operations, refusal_of_unread};
 use crate::{GrpcApi, RpcResult};
-use core::time::Duration;
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use http_server::protocol::OverConnectionLimit;
+use messages::Request as CoreRequest;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{Step, TxLog};
-use messages::{Failure, Reply, Request as CoreRequest};
-use prost::Message;
 use proto::client_api::WireError;
 use proto::error::ApiError;
 use proto::transaction_log;
-use proto::v1::operation_result::Kind as Done;
 use proto::v1::transactions_server::Transactions;
-use proto::v1::{self, ExecuteRequest, ExecuteResponse, OperationResult};
+use proto::v1::{self, ExecuteRequest, ExecuteResponse};
 use runtime::budget::{Account, Class};
 use service::error::{failure, transaction_conflict};
-use service::limits::{VALUES_BYTES_MAX, check_log_keys};
+use service::limits::check_log_keys;
 use sha2::{Digest, Sha256};
 use store::{CommitId, CommitSessionId};
 use telemetry::traces::TraceParent;
 use tokio::time::Instant;
 use tonic::{Request, Response, async_trait};
 
-/// The path of the service's only method.
-pub(super) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
 /// The memory of a decoded log entry, assuming that the nodes of its map are half full.
 const LOG_ENTRY_BYTES: usize = 192;
 const COMMIT_ID_BYTES: usize = 16;
@@ -66,31 +62,12 @@ fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
     Ok(Some(CommitId { session: CommitSessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
 }
 
-/// Refuses a request without running it. For a retried commit the outcome is unknown: the first attempt may have committed.
-pub(super) fn refusal_of_unread(is_repeated_commit: bool, report: Diagnostic) -> ApiError {
-    if is_repeated_commit { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { report.into() }
-}
-
-/// The one field of an `ExecuteRequest` that decides how it is refused.
-#[derive(Message)]
-struct RetryFlag {
-    #[prost(bool, tag = "6")]
-    repeated_commit: bool,
-}
-
-/// Refuses an encoded `ExecuteRequest`.
-pub(super) fn refusal_before_decoding(message: &[u8], report: Diagnostic) -> ApiError {
-    refusal_of_unread(RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit), report)
-}
-
 fn decode_log(account: &Account, r: &ExecuteRequest) -> Result<TxLog, ApiError> {
-    let reserve = || {
-        account.hold(Class::Requests, transaction_log::keys(&r.log) * LOG_ENTRY_BYTES).map_err(ApiError::from)
-    };
-    if let Err(refused) = check_log_keys(&r.log).map_err(|f| failure(&f, "")).and_then(|()| reserve()) {
-        let unknown = Failure::Unknown { waited: Duration::ZERO };
-        return Err(if r.repeated_commit { failure(&unknown, "") } else { refused });
-    }
+    check_log_keys(&r.log).map_err(|f| refusal_of_unread(r.repeated_commit, failure(&f, "")))?;
+    let log_bytes = transaction_log::keys(&r.log) * LOG_ENTRY_BYTES;
+    account
+        .hold(Class::Requests, log_bytes)
+        .map_err(|report| refusal_of_unread(r.repeated_commit, report))?;
     transaction_log::decode(&r.log).map_err(|e| {
         let fix = "send the log of the previous response unchanged, or an empty log to begin";
         Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
@@ -103,20 +80,16 @@ impl GrpcApi {
         parent: Option<TraceParent>,
         r: ExecuteRequest,
     ) -> Result<ExecuteResponse, ApiError> {
-        self.check_length(
-            r.operations.len(),
-            "send them in several calls, passing the log from call to call",
-        )?;
+        check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
         let log = decode_log(self.account(), &r)?;
         // An ID with operations but an empty log is refused: fresh reads cannot be told apart from a retry.
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
         for op in r.operations {
-            let (step, finish) = self.step(op).map_err(|p| {
-                let is_outcome_unknown = r.repeated_commit && p.is_limit_exceeded();
-                if is_outcome_unknown { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { p }
-            })?;
+            let (step, finish) = self
+                .step(op)
+                .map_err(|p| refusal_of_unread(r.repeated_commit && p.is_limit_exceeded(), p))?;
             steps.push(step);
             finishes.push(finish);
         }
@@ -136,16 +109,11 @@ impl GrpcApi {
             TxOutcome::Committed(_) => (true, None),
             TxOutcome::Failed(key) => (false, Some(String::from_utf8_lossy(key.as_bytes()).into_owned())),
         };
-        let mut bytes_left = Some(VALUES_BYTES_MAX);
-        let result = |(finish, reply): (Finisher, Reply)| {
-            // An oversized value is omitted, so that the client still learns the outcome.
-            let is_included = fits(&mut bytes_left, &reply);
-            let done = if is_included { finish.respond(reply) } else { Err(response_too_large()) };
-            OperationResult { kind: Some(done.unwrap_or_else(|error| Done::Error(error.into_result()))) }
-        };
-        let results = finishes.into_iter().zip(done.results).map(result).collect();
+        // An oversized value is omitted, so that the client still learns the outcome.
+        let mut batch = BatchResults::new(finishes.len());
+        finishes.into_iter().zip(done.results).for_each(|(finish, reply)| batch.add_reply(finish, reply));
         let log = transaction_log::encode(&done.log).into();
-        Ok(ExecuteResponse { log, results, committed, failed_key })
+        Ok(ExecuteResponse { log, results: batch.results, committed, failed_key })
     }
 }
 

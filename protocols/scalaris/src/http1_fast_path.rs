@@ -22,7 +22,7 @@ use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
 use core::time::Duration;
 use head::RequestHead;
-use http_server::protocol::Http1Connection;
+use http_server::protocol::ClientConnection;
 use http_server::stream::ClientStream;
 use http_server::{HALF_CLOSED_MAX, HEAD_TIMEOUT};
 use httparse::Status;
@@ -30,7 +30,7 @@ use messages::Request;
 use ring::Time;
 use runtime::budget::{Account, Class};
 use runtime::buffer::rewind;
-use runtime::event_loop::AdmissionTicket;
+use runtime::event_loop::{AdmissionTicket, CoreHandle};
 use runtime::task::poll_when_woken;
 use shared_socket::{RemainingWork, SharedSocket};
 use std::io;
@@ -51,7 +51,8 @@ const READ_BYTES: usize = 4 << 10;
 /// State shared by all calls on a connection.
 pub(super) struct JsonRpcConnection<'a> {
     pub(super) endpoint: &'a Arc<Server>,
-    pub(super) http: Http1Connection<'a>,
+    pub(super) http: &'a ClientConnection,
+    pub(super) core: &'a CoreHandle,
 }
 
 /// A fast-path request whose head has been parsed.
@@ -138,7 +139,7 @@ impl JsonRpcConnection<'_> {
         let (socket, buffer) =
             (Rc::new(SharedSocket::new(stream).await), BytesMut::with_capacity(READ_BYTES));
         let mut reader = Reader { socket, buffer, cached_head: (Vec::new(), None), half_closed: None };
-        let used_at = Cell::new(self.http.core.now());
+        let used_at = Cell::new(self.core.now());
         let (mut ending, mut is_ending) = (poll_when_woken(self.should_close(&used_at)), false);
         let mut poll_ending = |context: &mut Context<'_>| {
             is_ending = is_ending || pin!(&mut ending).poll(context).is_ready();
@@ -158,9 +159,9 @@ impl JsonRpcConnection<'_> {
             let Some(mut post) = self.read_request(&mut reader).await else {
                 return Ok(Some(reader.into_stream()));
             };
-            used_at.set(self.http.core.cached_now());
+            used_at.set(self.core.cached_now());
             // Backpressure: under overload, clients wait here at little cost.
-            self.http.core.wait_for_admission(&mut AdmissionTicket::default()).await;
+            self.core.wait_for_admission(&mut AdmissionTicket::default()).await;
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
             post.head.is_last |= self.endpoint.info().drain.has_expired(self.http.opened_at);
             if !self.answer(&mut reader, post, &used_at).await? {
@@ -173,7 +174,7 @@ impl JsonRpcConnection<'_> {
     /// Completes when the connection must close or has been idle too long.
     async fn should_close(&self, used_at: &Cell<Time>) {
         let silence = async {
-            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.http.core.now().since(used_at.get())) {
+            while let Some(left) = HEAD_TIMEOUT.checked_sub(self.core.now().since(used_at.get())) {
                 sleep(left.max(Duration::from_millis(1))).await;
             }
         };
@@ -182,7 +183,7 @@ impl JsonRpcConnection<'_> {
 
     /// Answers a complete request. Returns whether the connection stays open.
     async fn answer(&self, reader: &mut Reader, post: FastRequest, used_at: &Cell<Time>) -> io::Result<bool> {
-        let (head, head_bytes, runtime) = (post.head, post.head_bytes, self.http.runtime);
+        let (head, head_bytes, runtime) = (post.head, post.head_bytes, &self.http.runtime);
         let end = head_bytes + head.body_bytes;
         let taken = self.endpoint.dispatch(
             runtime,
@@ -195,7 +196,7 @@ impl JsonRpcConnection<'_> {
         let (answer, account) = match taken {
             JsonRpcDispatch::General(answer) => {
                 // Refresh the clock, so that parsing time counts against the iteration's budget.
-                used_at.set(self.http.core.now());
+                used_at.set(self.core.now());
                 (reader.answered(answer).await.map(Ok), post.account)
             }
             JsonRpcDispatch::FastPath(call, request) => {
@@ -232,15 +233,15 @@ impl JsonRpcConnection<'_> {
             }
         };
         let is_last = head.is_last || self.http.closing.is_cancelled();
-        reader.socket.answer(self.http.core.now(), &answer, is_last).await?;
-        used_at.set(self.http.core.cached_now());
+        reader.socket.answer(self.core.now(), &answer, is_last).await?;
+        used_at.set(self.core.cached_now());
         Ok(!is_last)
     }
 
     /// Submits a request to the core. The reply goes to the shared socket.
     fn submit(&self, socket: &Rc<SharedSocket>, account: Account, call: FastPathCall, request: Request) {
         let (socket, pages, held) = (Rc::downgrade(socket), Arc::clone(self.endpoint), account.clone());
-        self.http.core.submit_timed(&account, request, move |reply, began, now| {
+        self.core.submit_timed(&account, request, move |reply, began, now| {
             drop(held);
             if let Some(socket) = socket.upgrade() {
                 socket.on_reply(now, pages, CompletedCall { call, reply, took: now.since(began) });

@@ -11,8 +11,9 @@ use http::{Request, Response};
 use http_body_util::Full;
 use http_server::body::{ClientBody, drain_request};
 use http_server::pages::unknown_method;
-use http_server::protocol::{Http1Connection, Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::protocol::{ClientConnection, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::stream::ClientStream;
+use runtime::event_loop::CoreHandle;
 use service::Api;
 use std::io;
 use std::sync::Arc;
@@ -54,10 +55,11 @@ impl Protocol for ScalarisProtocol {
 
     fn serve_http1<'a>(
         &'a self,
-        connection: Http1Connection<'a>,
+        connection: &'a ClientConnection,
+        core: &'a CoreHandle,
         stream: ClientStream,
     ) -> LocalBoxFuture<'a, io::Result<Option<ClientStream>>> {
-        Box::pin(JsonRpcConnection { endpoint: &self.0, http: connection }.serve(stream))
+        Box::pin(JsonRpcConnection { endpoint: &self.0, http: connection, core }.serve(stream))
     }
 }
 

@@ -5,12 +5,12 @@
 //!
 //! When all slots are taken, the connection that has been idle longest is evicted for a new one.
 
+use crate::protocol::OverConnectionLimit;
 use core::time::Duration;
 use parking_lot::Mutex;
 use runtime::budget::Connection;
 use rustix::process::{Resource, getrlimit};
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -62,24 +62,23 @@ const EVICTION_SCAN_INTERVAL: Duration = Duration::from_millis(20);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Hands out connection slots.
-#[derive(Clone)]
 pub(super) struct ConnectionAdmission {
     slots: Arc<Semaphore>,
     refusals: Arc<Semaphore>,
-    served: Arc<Mutex<ServedConnections>>,
+    served: Mutex<ServedConnections>,
     limit: usize,
 }
 
 /// The connections that are served.
 #[derive(Default)]
 struct ServedConnections {
-    last: u64,
-    all: BTreeMap<u64, ServedConnection>,
+    /// Those that have ended stay until the list is full.
+    all: Vec<ServedConnection>,
     scanned_at: Option<Instant>,
 }
 
 struct ServedConnection {
-    connection: Arc<Connection>,
+    connection: Weak<Connection>,
     idle_since: Instant,
     closing: CancellationToken,
 }
@@ -92,27 +91,12 @@ impl ServedConnections {
             return false;
         }
         self.scanned_at = Some(now);
-        for one in self.all.values_mut().filter(|o| o.connection.was_used()) {
+        for one in self.all.iter_mut().filter(|o| o.connection.upgrade().is_none_or(|c| c.was_used())) {
             one.idle_since = now;
         }
-        let idle = self.all.values().filter(|o| now.duration_since(o.idle_since) >= IDLE_MIN);
+        let idle = self.all.iter().filter(|o| now.duration_since(o.idle_since) >= IDLE_MIN);
         let longest = idle.filter(|o| !o.closing.is_cancelled()).min_by_key(|o| o.idle_since);
         longest.map(|o| o.closing.cancel()).is_some()
-    }
-}
-
-/// A connection's slot, released on drop.
-pub(super) struct ConnectionPermit {
-    /// Whether its calls are served. If not, they are rejected because of the connection limit.
-    pub(super) is_served: bool,
-    number: u64,
-    served: Arc<Mutex<ServedConnections>>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.served.lock().all.remove(&self.number);
     }
 }
 
@@ -122,7 +106,7 @@ impl ConnectionAdmission {
         ConnectionAdmission {
             slots,
             refusals: Arc::new(Semaphore::new(refusals)),
-            served: Arc::default(),
+            served: Mutex::default(),
             limit,
         }
     }
@@ -132,17 +116,13 @@ impl ConnectionAdmission {
         self.slots.available_permits()
     }
 
-    /// The connection limit, for error messages.
-    pub(super) fn limit(&self) -> usize {
-        self.limit
-    }
-
-    /// Returns `None` if the connection must be closed immediately. `closing` is cancelled to evict it.
+    /// The connection's slot, and why its calls are rejected if they are. `None` if it must be closed immediately.
+    /// `closing` is cancelled to evict it.
     pub(super) async fn admit(
         &self,
         connection: &Arc<Connection>,
         closing: &CancellationToken,
-    ) -> Option<ConnectionPermit> {
+    ) -> Option<(OwnedSemaphorePermit, Option<OverConnectionLimit>)> {
         let try_acquire = |s: &Arc<Semaphore>| Arc::clone(s).try_acquire_owned().ok();
         let mut permit = try_acquire(&self.slots);
         if permit.is_none() && self.served.lock().evict_idle() {
@@ -150,16 +130,17 @@ impl ConnectionAdmission {
                 timeout(EVICTION_TIMEOUT + EVICTION_SCAN_INTERVAL, Arc::clone(&self.slots).acquire_owned());
             permit = place.await.ok().and_then(Result::ok);
         }
-        let is_served = permit.is_some();
-        let permit = permit.or_else(|| try_acquire(&self.refusals))?;
-        let mut served = self.served.lock();
-        served.last += 1;
-        let number = served.last;
-        if is_served {
-            let (connection, closing) = (Arc::clone(connection), closing.clone());
-            served.all.insert(number, ServedConnection { connection, idle_since: Instant::now(), closing });
+        let Some(permit) = permit else {
+            return Some((try_acquire(&self.refusals)?, Some(OverConnectionLimit(self.limit))));
+        };
+        let all = &mut self.served.lock().all;
+        if all.len() == all.capacity() {
+            all.retain(|o| o.connection.strong_count() > 0);
+            all.reserve(all.len());
         }
-        Some(ConnectionPermit { is_served, number, served: Arc::clone(&self.served), _permit: permit })
+        let (connection, closing) = (Arc::downgrade(connection), closing.clone());
+        all.push(ServedConnection { connection, idle_since: Instant::now(), closing });
+        Some((permit, None))
     }
 }
 
@@ -186,11 +167,15 @@ mod tests {
         for i in 0..2 + REFUSALS_MAX {
             let admitted = a.admit(&connection(), &CancellationToken::new()).await;
             held.push(admitted.expect("a slot is free"));
-            assert_eq!(held[i].is_served, i < 2, "{i}");
+            assert_eq!(held[i].1.is_none(), i < 2, "{i}");
         }
         assert!(a.admit(&connection(), &CancellationToken::new()).await.is_none());
         held.clear();
-        assert!(a.admit(&connection(), &CancellationToken::new()).await.is_some_and(|p| p.is_served));
+        assert!(
+            a.admit(&connection(), &CancellationToken::new())
+                .await
+                .is_some_and(|(_, over_limit)| over_limit.is_none())
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -211,7 +196,7 @@ mod tests {
             drop(held.pop());
         };
         let (admitted, ()) = tokio::join!(a.admit(&shares[2], &closing[2]), ends);
-        assert!(admitted.is_some_and(|p| p.is_served));
+        assert!(admitted.is_some_and(|(_, over_limit)| over_limit.is_none()));
         assert!(!closing[0].is_cancelled() && !closing[1].is_cancelled());
     }
 }

@@ -5,12 +5,8 @@
 //!
 //! Source: "gRPC over HTTP2", `Timeout`: at most eight digits and a unit.
 
-use core::convert::Infallible;
 use core::time::Duration;
-use http::{HeaderMap, Response};
-use service::error::deadline_exceeded;
-use tonic::Status;
-use tonic::body::Body;
+use http::HeaderMap;
 
 /// The timeout in the headers; `None` if it is absent or malformed.
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
@@ -28,21 +24,6 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
         "u" => Some(Duration::from_micros(n)),
         "n" => Some(Duration::from_nanos(n)),
         _ => None,
-    }
-}
-
-/// Awaits the response, and after `limit` returns `late`, or else gRPC's deadline error.
-pub(super) async fn with_deadline<F>(
-    limit: Duration,
-    answer: F,
-    late: Option<Response<Body>>,
-) -> Result<Response<Body>, Infallible>
-where
-    F: Future<Output = Result<Response<Body>, Infallible>>,
-{
-    match tokio::time::timeout(limit, answer).await {
-        Ok(answer) => answer,
-        Err(_) => Ok(late.unwrap_or_else(|| Status::from(deadline_exceeded(limit)).into_http())),
     }
 }
 

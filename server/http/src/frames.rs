@@ -74,14 +74,7 @@ impl FrameScanner {
 
 /// Whether the first bytes of a connection include the start of a request.
 pub(super) fn has_request(bytes: &[u8]) -> bool {
-    let mut at = PREFACE.len();
-    while let Some(header) = bytes.get(at..).and_then(FrameHeader::parse) {
-        if header.is_headers {
-            return true;
-        }
-        at += header.frame_bytes();
-    }
-    false
+    FrameScanner::new().advance(bytes, |is_headers| !is_headers) < bytes.len()
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! HTTP/1 connections that hyper serves, on the runtime of the slow path.
 
+use super::body::{ClientBody, Source};
 use super::router::Router;
 use super::stream::ClientStream;
 use super::{HALF_CLOSED_MAX, HEAD_TIMEOUT};
@@ -12,31 +13,27 @@ use http::header::CONNECTION;
 use http::{HeaderValue, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use service::drain::Drain;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 /// The most that is read ahead, which is also the longest head of a request.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// Serves a connection until it ends. `closing` ends it after the request in flight.
-pub(super) async fn serve(
-    stream: ClientStream,
-    router: Router,
-    drain: Drain,
-    closing: CancellationToken,
-) -> io::Result<()> {
+/// Serves a connection until it ends.
+pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Result<()> {
     let (stream, is_queued) = (Mutex::new(stream), AtomicBool::new(false));
-    let service = service_fn(|request: Request<Incoming>| {
+    let service = service_fn(|mut request: Request<Incoming>| {
         is_queued.store(router.find(request.uri().path()).1.is_cancelled_by_eof, Ordering::Relaxed);
-        router.call(request).map_ok(|mut response| {
+        router.client.identity.attach_to(&mut request);
+        let request = ClientBody::wrap(request.map(Source::Http1), router.client.accounts.begin_call());
+        router.answer(request).map_ok(|mut response| {
             // Closing an idle connection instead would race with the client's next request.
-            if drain.has_expired(router.opened_at) {
+            if router.server.api.info().drain.has_expired(router.client.opened_at) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             response
@@ -65,7 +62,7 @@ pub(super) async fn serve(
             biased;
             ended = connection.as_mut() => return ended.map_err(io::Error::other),
             () = &mut abandoned => return Ok(()),
-            () = closing.cancelled(), if !is_closing => {
+            () = router.client.closing.cancelled(), if !is_closing => {
                 is_closing = true;
                 connection.as_mut().graceful_shutdown();
             }

@@ -16,9 +16,9 @@ use super::liveness::Liveness;
 use super::request_stream::{RequestPump, RequestStream};
 use super::router::{Router, uncounted_head_bytes};
 use super::stream::ClientStream;
-use super::{ClientServer, deadline, relay};
-use crate::protocol::{Draining, FastPath, StreamCall, is_grpc};
-use crate::unary::{Responder, UnaryCall};
+use super::{deadline, relay};
+use crate::protocol::{Draining, FastPath, is_grpc};
+use crate::unary::{FastCall, Responder};
 use bytes::{Bytes, BytesMut};
 use core::cell::RefCell;
 use core::future::poll_fn;
@@ -33,12 +33,11 @@ use http::{Request, Response, StatusCode, Uri};
 use proto::framing::{PREFIX_BYTES, Prefix};
 use runtime::budget::{Account, Class};
 use runtime::event_loop::{AdmissionTicket, CoreHandle};
-use runtime::task;
+use runtime::{offload, task};
 use service::drain::DrainGuard;
 use std::rc::Rc;
 use std::sync::Arc;
 use telemetry::traces::parent_from_headers;
-use tokio_util::sync::CancellationToken;
 
 /// Streams that one connection may have open.
 const STREAMS_MAX: u32 = 4096;
@@ -62,12 +61,9 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 type StreamingCall = Pin<Box<dyn Future<Output = ()>>>;
 
 /// State shared by all calls on a connection.
-pub(super) struct Http2Connection {
-    clients: Arc<ClientServer>,
-    router: Router,
+struct Http2Connection {
+    router: Arc<Router>,
     core: CoreHandle,
-    /// Cancelled to close the connection after its calls in flight.
-    closing: CancellationToken,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
     /// The request bodies that are still arriving.
@@ -78,8 +74,13 @@ pub(super) struct Http2Connection {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Result<(), h2::Error> {
-    let calls = Rc::new(calls);
+pub(super) async fn serve(
+    stream: ClientStream,
+    router: Arc<Router>,
+    core: CoreHandle,
+) -> Result<(), h2::Error> {
+    let (streaming, pumps, drain_guard) = Default::default();
+    let calls = Rc::new(Http2Connection { router, core, streaming, pumps, drain_guard });
     // Calls that wait for their message share `calls`. Dropping the pumps ends that wait.
     let _pumps = ClearOnDrop(&calls.pumps);
     let (inbound, socket) = Inbound::new(stream);
@@ -95,9 +96,9 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
         .await?;
     let mut ticket = AdmissionTicket::default();
     let mut liveness = Liveness::new(connection.ping_pong());
-    let drain = &calls.clients.api.info().drain;
-    let mut closing = task::poll_when_woken(calls.closing.cancelled());
-    let mut expired = task::poll_when_woken(drain.expired(calls.router.opened_at));
+    let drain = &calls.router.server.api.info().drain;
+    let mut closing = task::poll_when_woken(calls.router.client.closing.cancelled());
+    let mut expired = task::poll_when_woken(drain.expired(calls.router.client.opened_at));
     let (mut is_closing, mut is_expired) = (false, false);
     poll_fn(|context| {
         loop {
@@ -120,7 +121,7 @@ pub(super) async fn serve(stream: ClientStream, calls: Http2Connection) -> Resul
                 is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();
                 let is_drained = is_expired && (calls.drain_guard.borrow().is_some() || drain.is_exiting());
                 is_closing = is_drained
-                    || calls.router.accounts.is_wasteful()
+                    || calls.router.client.accounts.is_wasteful()
                     || Pin::new(&mut closing).poll(context).is_ready();
             }
             if is_closing && liveness.shut_down(&mut connection, &socket, context) {
@@ -144,8 +145,8 @@ impl Drop for ClearOnDrop<'_> {
 
 /// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
 fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize, FastPath)> {
-    let is_eligible = router.exceeded_connection_limit.is_none()
-        && router.identity != ClientIdentity::RejectedPlaintext
+    let is_eligible = router.client.over_limit.is_none()
+        && router.client.identity != ClientIdentity::RejectedPlaintext
         && request.method() == http::Method::POST
         && is_grpc(request)
         && !request.headers().contains_key("grpc-encoding");
@@ -153,7 +154,7 @@ fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize
         return None;
     }
     let path = request.uri().path();
-    router.protocols.iter().enumerate().find_map(|(i, protocol)| Some((i, protocol.fast_path(path)?)))
+    router.server.protocols.iter().enumerate().find_map(|(i, protocol)| Some((i, protocol.fast_path(path)?)))
 }
 
 /// A call without its body.
@@ -167,9 +168,9 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
     let fast_path = fast_path_of(&calls.router, &request);
     let (head, mut body) = request.into_parts();
     let mut request = Request::from_parts(head, ());
-    calls.router.identity.attach_to(&mut request);
-    let mut call = Call { request, respond, account: calls.router.accounts.begin_call() };
-    if let Err(report) = calls.router.accounts.admit_calls() {
+    calls.router.client.identity.attach_to(&mut request);
+    let mut call = Call { request, respond, account: calls.router.client.accounts.begin_call() };
+    if let Err(report) = calls.router.client.accounts.admit_calls() {
         return calls.refuse(call, report);
     }
     let mut reader = MessageReader::default();
@@ -181,7 +182,7 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
         if let Some(message) = reader.read_arrived(&mut body) {
             return calls.serve_unary(protocol, call, message);
         }
-        calls.router.protocols[protocol].identify(&call.request, &call.account);
+        calls.router.server.protocols[protocol].identify(&call.request, &call.account);
     }
     if let Err(report) = call.account.hold(Class::Waiters, CALL_OVERHEAD_BYTES) {
         return calls.refuse(call, report);
@@ -209,28 +210,11 @@ fn detach_uri(uri: &mut Uri) {
 }
 
 impl Http2Connection {
-    pub(super) fn new(
-        clients: Arc<ClientServer>,
-        router: Router,
-        core: CoreHandle,
-        closing: CancellationToken,
-    ) -> Http2Connection {
-        Http2Connection {
-            pumps: RefCell::default(),
-            clients,
-            router,
-            core,
-            closing,
-            streaming: RefCell::default(),
-            drain_guard: RefCell::default(),
-        }
-    }
-
     /// Decides from a call whether draining applies to the connection.
     fn note_draining(&self, draining: Draining) {
         let guard = &mut *self.drain_guard.borrow_mut();
         match draining {
-            Draining::Move if guard.is_none() => *guard = Some(self.clients.api.info().drain.guard()),
+            Draining::Move if guard.is_none() => *guard = Some(self.router.server.api.info().drain.guard()),
             Draining::Keep => *guard = None,
             Draining::Move | Draining::Ignore => {}
         }
@@ -243,32 +227,24 @@ impl Http2Connection {
         body
     }
 
-    fn serve_unary(&self, protocol: usize, Call { request, respond, account }: Call, message: Bytes) {
-        let api = &self.clients.api;
-        let parent = if api.info().is_tracing() { parent_from_headers(request.headers()) } else { None };
-        self.router.protocols[protocol].serve_unary(UnaryCall {
-            core: &self.core,
-            request: &request,
-            message,
-            parent,
-            timeout: deadline::from_headers(request.headers()),
-            responder: self.responder(respond, account),
-        });
+    fn serve_unary(&self, protocol: usize, Call { request, respond, account }: Call, body: Bytes) {
+        let (server, mut responder) = (&self.router.server, self.responder(respond, account));
+        responder.timeout = deadline::from_headers(request.headers());
+        if server.api.info().is_tracing() {
+            responder.parent = parent_from_headers(request.headers());
+        }
+        let call = FastCall { core: &self.core, request: &request, body, responder };
+        server.protocols[protocol].serve_unary(call);
     }
 
     fn serve_stream(&self, protocol: usize, Call { request, respond, account }: Call, body: RecvStream) {
-        self.router.protocols[protocol].serve_stream(StreamCall {
-            core: &self.core,
-            request: &request,
-            body: self.buffer(body, &account),
-            account,
-            respond,
-            runtime: &self.clients.runtime,
-        });
+        let (body, responder) = (self.buffer(body, &account), self.responder(respond, account));
+        let call = FastCall { core: &self.core, request: &request, body, responder };
+        self.router.server.protocols[protocol].serve_stream(call);
     }
 
     fn responder(&self, respond: SendResponse<Bytes>, account: Account) -> Responder {
-        Responder::new(respond, self.clients.runtime.clone(), account)
+        Responder::new(respond, self.router.server.runtime.clone(), account)
     }
 
     /// Refuses a call with headers alone, which do not wait for flow control.
@@ -289,12 +265,14 @@ impl Http2Connection {
         let (_, route) = self.router.find(request.uri().path());
         self.note_draining(route.draining);
         let request = ClientBody::wrap(request.map(|()| Source::Http2(first, rest)), account);
-        let (router, runtime) = (self.router.clone(), &self.clients.runtime);
+        let (router, is_head) = (Arc::clone(&self.router), request.method() == http::Method::HEAD);
+        let answer = Box::pin(async move { router.answer(request).await });
         if route.is_cheap_stream {
-            let answer = relay::answer_from(runtime.clone(), router, request, respond);
-            self.streaming.borrow_mut().push(Box::pin(answer));
+            // Only the handler runs on the other runtime.
+            let answer = Box::pin(offload::join(self.router.client.runtime.spawn(answer)));
+            self.streaming.borrow_mut().push(Box::pin(relay::deliver(answer, false, respond)));
         } else {
-            task::spawn_on(runtime, relay::answer(router, request, respond));
+            task::spawn_on(&self.router.client.runtime, relay::deliver(answer, is_head, respond));
         }
     }
 }

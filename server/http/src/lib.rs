@@ -28,13 +28,12 @@ pub mod stream;
 pub mod transcoder;
 pub mod unary;
 
-use admission::{ConnectionAdmission, ConnectionLimits, ConnectionPermit, REFUSAL_TIME};
+use admission::{ConnectionAdmission, ConnectionLimits, REFUSAL_TIME};
 use client_identity::{ClientAddress, ClientIdentity, ListenerBinding};
 use core::pin::pin;
 use futures_util::future::select_all;
-use http2::Http2Connection;
 use idle_connections::IdleConnections;
-use protocol::{Constructor, Http1Connection, ProtocolSetup};
+use protocol::{ClientConnection, Constructor, Protocol, ProtocolSetup};
 use router::Router;
 use runtime::budget::Connection;
 use runtime::event_loop::{ClientListener, ClientThreads, CoreHandle};
@@ -79,8 +78,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(6);
 /// The server for the client port, before it is given its listener.
 pub struct ClientServer {
     api: Api,
-    router: Router,
-    /// The runtime on which `router` runs.
+    /// The first that claims a path serves it.
+    protocols: Vec<Box<dyn Protocol>>,
+    /// The runtime of the slow path.
     runtime: Handle,
     admission: ConnectionAdmission,
     /// Connections that have not sent anything yet.
@@ -120,20 +120,17 @@ impl ClientServer {
         let setup =
             ProtocolSetup { api: api.clone(), readiness: readiness.clone(), shutdown: shutdown.clone() };
         let protocols = protocols.iter().map(|create| create(&setup)).collect::<io::Result<_>>()?;
-        let router = Router::new(protocols, api.clone(), readiness.clone());
-        let served = CancellationToken::new();
-        let (runtime, silent) = (Handle::current(), IdleConnections::new(limits.idle));
         Ok(ClientServer {
             api,
-            router,
-            runtime,
+            protocols,
+            runtime: Handle::current(),
             admission,
-            idle: silent,
+            idle: IdleConnections::new(limits.idle),
             etcd_listeners: Vec::new(),
             opened: None,
             readiness,
             shutdown,
-            served,
+            served: CancellationToken::new(),
         })
     }
 
@@ -251,56 +248,33 @@ impl ClientServer {
             _ = evicted => None,
             detected_stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream, key_space)) => detected_stream.ok().flatten(),
         };
-        let Some((detected_stream, identity)) = detected_stream else { return };
+        let Some(((version, stream), identity)) = detected_stream else { return };
         // Only a connection that has sent something takes a slot.
-        let (accounts, closing) = (
-            Arc::new(Connection::with_audit(
-                &self.api.info().budget,
-                self.api.info().access.audit_source(from),
-            )),
-            self.shutdown.child_token(),
-        );
-        let Some(admitted) = self.admission.admit(&accounts, &closing).await else {
-            let limit = self.admission.limit();
-            return tracing::debug!(limit, "closed a client connection: connection limit reached");
+        let (info, closing) = (self.api.info(), self.shutdown.child_token());
+        let accounts = Arc::new(Connection::with_audit(&info.budget, info.access.audit_source(from)));
+        let Some((slot, over_limit)) = self.admission.admit(&accounts, &closing).await else {
+            return tracing::debug!("closed a client connection: connection limit reached");
         };
-        let mut router = self.router.clone();
-        router.identity = identity;
-        router.client_address = Some(ClientAddress(from.ip().to_canonical()));
-        router.accounts = accounts;
-        router.opened_at = opened_at;
-        router.exceeded_connection_limit = (!admitted.is_served).then(|| self.admission.limit());
-        let ended = match detected_stream {
-            (HttpVersion::Http1, stream) => {
-                let claimed =
-                    self.router.protocols.iter().find(|protocol| protocol.claims_http1(stream.first()));
-                let Some(protocol) = claimed.filter(|_| router.identity != ClientIdentity::RejectedPlaintext)
-                else {
-                    return self.spawn_http1(stream, router, closing, (admitted, served));
-                };
-                let connection = Http1Connection {
-                    core: &core,
-                    runtime: &self.runtime,
-                    identity: &router.identity,
-                    accounts: &router.accounts,
-                    opened_at,
-                    closing: &closing,
-                };
-                let fast_path = protocol.serve_http1(connection, stream);
-                match with_close_deadline(&admitted, &self.shutdown, &closing, fast_path).await {
-                    Ok(Some(stream)) => return self.spawn_http1(stream, router, closing, (admitted, served)),
-                    ended => ended.map(drop),
-                }
-            }
-            (HttpVersion::Http2, stream) => {
-                let calls = Http2Connection::new(Arc::clone(&self), router, core, closing.clone());
-                let connection = async { http2::serve(stream, calls).await.map_err(io::Error::other) };
-                with_close_deadline(&admitted, &self.shutdown, &closing, connection).await
-            }
-        };
-        if let Err(e) = ended {
-            tracing::debug!(error = %e, "client connection closed");
+        let (runtime, address) = (self.runtime.clone(), ClientAddress(from.ip().to_canonical()));
+        let client =
+            ClientConnection { runtime, identity, address, accounts, over_limit, opened_at, closing };
+        let router = Arc::new(Router { server: Arc::clone(&self), client });
+        if version == HttpVersion::Http2 {
+            return with_close_deadline(&router, http2::serve(stream, Arc::clone(&router), core)).await;
         }
+        let claimed = self.protocols.iter().find(|protocol| protocol.claims_http1(stream.first()));
+        let rest = match claimed.filter(|_| router.client.identity != ClientIdentity::RejectedPlaintext) {
+            Some(protocol) => {
+                with_close_deadline(&router, protocol.serve_http1(&router.client, &core, stream)).await
+            }
+            None => Some(stream),
+        };
+        let Some(stream) = rest.map(ClientStream::move_to_runtime) else { return };
+        task::spawn_on(&self.runtime, async move {
+            let connection = async { http1::serve(stream.await?, Arc::clone(&router)).await };
+            with_close_deadline(&router, connection).await;
+            drop((slot, served));
+        });
     }
 
     /// Performs the TLS handshake if the client starts one, then detects the protocol.
@@ -321,43 +295,17 @@ impl ClientServer {
         }
         Some(((protocol, stream), identity))
     }
-
-    /// Moves an HTTP/1.1 connection off its client thread.
-    fn spawn_http1(
-        &self,
-        stream: ClientStream,
-        router: Router,
-        closing: CancellationToken,
-        held: (ConnectionPermit, Arc<DropGuard>),
-    ) {
-        let stream = match stream.into_parts() {
-            Ok(parts) => parts,
-            Err(e) => return tracing::debug!(error = %e, "cannot move a client connection to another thread"),
-        };
-        let (shutdown, drain) = (self.shutdown.clone(), self.api.info().drain.clone());
-        task::spawn_on(&self.runtime, async move {
-            let connection = async {
-                http1::serve(ClientStream::from_parts(stream)?, router, drain, closing.clone()).await
-            };
-            if let Err(e) = with_close_deadline(&held.0, &shutdown, &closing, connection).await {
-                tracing::debug!(error = %e, "client connection closed");
-            }
-            drop(held);
-        });
-    }
 }
 
 /// Runs a connection. One that is over the limit or was evicted is closed after [`REFUSAL_TIME`].
 async fn with_close_deadline<T: Default>(
-    admitted: &ConnectionPermit,
-    shutdown: &CancellationToken,
-    closing: &CancellationToken,
-    connection: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
+    router: &Router,
+    connection: impl Future<Output = Result<T, impl std::error::Error>>,
+) -> T {
     let too_late = async {
-        if admitted.is_served {
-            closing.cancelled().await;
-            if shutdown.is_cancelled() {
+        if router.client.over_limit.is_none() {
+            router.client.closing.cancelled().await;
+            if router.server.shutdown.is_cancelled() {
                 // During shutdown, calls get the full drain timeout instead.
                 core::future::pending::<()>().await;
             }
@@ -366,8 +314,8 @@ async fn with_close_deadline<T: Default>(
     };
     tokio::select! {
         biased;
-        () = task::poll_when_woken(too_late) => Ok(T::default()),
-        ended = connection => ended,
+        () = task::poll_when_woken(too_late) => T::default(),
+        ended = connection => ended.inspect_err(|error| tracing::debug!(%error, "client connection closed")).unwrap_or_default(),
     }
 }
 

@@ -4,22 +4,22 @@
 //! that it needs. It may also serve its most frequent calls on the connection's thread, where nothing may block.
 
 use crate::body::ClientBody;
-use crate::client_identity::ClientIdentity;
+use crate::client_identity::{ClientAddress, ClientIdentity};
 use crate::pages;
 use crate::request_stream::RequestStream;
 use crate::stream::ClientStream;
-use crate::unary::{Responder, UnaryCall};
+use crate::unary::FastCall;
 use bytes::Bytes;
 use core::convert::Infallible;
 use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use h2::server::SendResponse;
 use http::{Request, Response};
 use runtime::budget::{Account, Connection};
 use runtime::event_loop::CoreHandle;
 use service::Api;
 use service::readiness::Readiness;
 use std::io;
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -64,14 +64,13 @@ pub trait Protocol: Send + Sync {
     fn identify(&self, _request: &Request<()>, _account: &Account) {}
 
     /// Authenticates and answers a call for which [`Protocol::fast_path`] returned [`FastPath::Unary`].
-    fn serve_unary(&self, call: UnaryCall<'_>) {
+    fn serve_unary(&self, call: FastCall<'_, Bytes>) {
         call.responder.send_status(tonic::Status::unimplemented(call.request.uri().path()));
     }
 
     /// Authenticates and answers a call for which [`Protocol::fast_path`] returned [`FastPath::Stream`].
-    fn serve_stream(&self, call: StreamCall<'_>) {
-        let status = tonic::Status::unimplemented(call.request.uri().path());
-        call.into_responder().send_status(status);
+    fn serve_stream(&self, call: FastCall<'_, RequestStream>) {
+        call.responder.send_status(tonic::Status::unimplemented(call.request.uri().path()));
     }
 
     /// Whether [`Protocol::serve_http1`] should get an HTTP/1 connection that begins with these bytes, at most 24.
@@ -82,7 +81,8 @@ pub trait Protocol: Send + Sync {
     /// Serves a connection on its thread until it ends, or returns it at the first request for the slow path.
     fn serve_http1<'a>(
         &'a self,
-        _connection: Http1Connection<'a>,
+        _connection: &'a ClientConnection,
+        _core: &'a CoreHandle,
         stream: ClientStream,
     ) -> LocalBoxFuture<'a, io::Result<Option<ClientStream>>> {
         Box::pin(core::future::ready(Ok(Some(stream))))
@@ -132,42 +132,21 @@ pub enum FastPath {
     Stream,
 }
 
-/// A streaming gRPC call on the fast path.
-pub struct StreamCall<'a> {
-    /// Submits requests.
-    pub core: &'a CoreHandle,
-    /// The path, headers and client certificate.
-    pub request: &'a Request<()>,
-    /// The client's messages.
-    pub body: RequestStream,
-    /// Pays for the call. Each frame of the response must be attached to it.
-    pub account: Account,
-    /// Sends the response.
-    pub respond: SendResponse<Bytes>,
-    pub(crate) runtime: &'a Handle,
-}
-
-impl StreamCall<'_> {
-    /// A responder with which to refuse the call.
-    pub fn into_responder(self) -> Responder {
-        Responder::new(self.respond, self.runtime.clone(), self.account)
-    }
-}
-
-/// An HTTP/1 connection on the fast path.
-pub struct Http1Connection<'a> {
-    /// Submits requests.
-    pub core: &'a CoreHandle,
-    /// The runtime for expensive work.
-    pub runtime: &'a Handle,
+/// What the calls of a connection share.
+pub struct ClientConnection {
+    /// The runtime of the slow path, and for expensive work.
+    pub runtime: Handle,
     /// The client's certificate, if it presented one.
-    pub identity: &'a ClientIdentity,
+    pub identity: ClientIdentity,
+    pub(crate) address: ClientAddress,
     /// Opens the account of each call.
-    pub accounts: &'a Connection,
+    pub accounts: Arc<Connection>,
+    /// Set if the connection exceeds the limit. Its calls are then rejected.
+    pub(crate) over_limit: Option<OverConnectionLimit>,
     /// When the connection was accepted.
     pub opened_at: Instant,
-    /// Cancelled to close the connection after the call in flight.
-    pub closing: &'a CancellationToken,
+    /// Cancelled to close the connection after its calls in flight.
+    pub closing: CancellationToken,
 }
 
 /// Marks a call on a connection beyond the limit, which is refused. Holds the limit.

@@ -1,45 +1,20 @@
 //! Relays HTTP/2 calls between the thread that owns the connection and the slow-path runtime.
 
-use super::router::Router;
 use crate::BoxError;
-use crate::body::ClientBody;
+use crate::protocol::ResponseFuture;
 use crate::unary::wait_for_capacity;
 use bytes::Bytes;
-use core::convert::Infallible;
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Poll, ready};
 use h2::server::SendResponse;
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderValue, Method, Request, Response};
+use http::{HeaderValue, Response};
 use hyper::body::Body as HttpBody;
-use runtime::offload;
-use tokio::runtime::Handle;
 use tonic::body::Body;
 
-/// Serves a request. Completes when the whole response is queued, or the client has reset the stream.
-pub(super) async fn answer(router: Router, request: Request<ClientBody>, respond: SendResponse<Bytes>) {
-    let is_head = request.method() == Method::HEAD;
-    deliver(router.answer(request), is_head, respond).await;
-}
-
-/// Like [`answer`], but only the handler runs on `runtime`. The response body must be cheap to poll.
-pub(super) async fn answer_from(
-    runtime: Handle,
-    router: Router,
-    request: Request<ClientBody>,
-    respond: SendResponse<Bytes>,
-) {
-    let answer = router.answer(request);
-    // The stream may be long-lived, so keep nothing else in memory.
-    drop(router);
-    deliver(Box::pin(async move { offload::join(runtime.spawn(answer)).await }), false, respond).await;
-}
-
-async fn deliver<F>(mut answer: Pin<Box<F>>, is_head: bool, mut respond: SendResponse<Bytes>)
-where
-    F: Future<Output = Result<Response<Body>, Infallible>> + ?Sized,
-{
+/// Sends the response to a request. Completes when all of it is queued, or the client has reset the stream.
+pub(super) async fn deliver(mut answer: ResponseFuture, is_head: bool, mut respond: SendResponse<Bytes>) {
     let response = poll_fn(|context| {
         if respond.poll_reset(context).is_ready() {
             return Poll::Ready(None);

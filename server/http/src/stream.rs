@@ -2,8 +2,10 @@
 
 use super::frames::{self, PREFACE};
 use bytes::{Buf, Bytes, BytesMut};
+use core::future::ready;
 use core::pin::Pin;
 use core::task::{Context, Poll};
+use futures_util::future::BoxFuture;
 use std::io::{self, IoSlice};
 use tls::MaybeTlsStream as Socket;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -26,19 +28,6 @@ pub(super) enum HttpVersion {
 pub struct ClientStream {
     first: Bytes,
     socket: Socket,
-}
-
-/// A stream in transit to another runtime.
-pub(super) struct DetachedStream {
-    first: Bytes,
-    socket: DetachedSocket,
-}
-
-enum DetachedSocket {
-    Plain(std::net::TcpStream),
-    /// The TCP socket cannot be extracted from a TLS stream. It stays registered with the original runtime,
-    /// which wakes the reader.
-    Tls(Socket),
 }
 
 impl ClientStream {
@@ -101,22 +90,13 @@ impl ClientStream {
         self.socket.socket().take_error().unwrap_or_else(Some)
     }
 
-    /// Detaches the stream from the current runtime.
-    pub(super) fn into_parts(self) -> io::Result<DetachedStream> {
-        let socket = match self.socket {
-            Socket::Plain(socket) => DetachedSocket::Plain(socket.into_std()?),
-            secure @ Socket::Tls(_) => DetachedSocket::Tls(secure),
-        };
-        Ok(DetachedStream { first: self.first, socket })
-    }
-
-    /// Attaches the stream to the current runtime, for HTTP/1.1.
-    pub(super) fn from_parts(DetachedStream { first, socket }: DetachedStream) -> io::Result<ClientStream> {
-        let socket = match socket {
-            DetachedSocket::Plain(socket) => Socket::Plain(TcpStream::from_std(socket)?),
-            DetachedSocket::Tls(secure) => secure,
-        };
-        Ok(ClientStream { first, socket })
+    /// Detaches the stream from the current runtime. The future attaches it to the one that polls it.
+    pub(super) fn move_to_runtime(self) -> BoxFuture<'static, io::Result<ClientStream>> {
+        // The TCP socket cannot be extracted from a TLS stream. It stays registered with the original runtime,
+        // which wakes the reader.
+        let Socket::Plain(socket) = self.socket else { return Box::pin(ready(Ok(self))) };
+        let (first, socket) = (self.first, socket.into_std());
+        Box::pin(async { Ok(ClientStream { first, socket: Socket::Plain(TcpStream::from_std(socket?)?) }) })
     }
 }
 

@@ -1,7 +1,6 @@
 //! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream.
 
 use crate::BoxError;
-use auth::Caller;
 use bytes::Bytes;
 use core::future::poll_fn;
 use core::task::{Context, Waker};
@@ -27,29 +26,14 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const OK: HeaderValue = HeaderValue::from_static("0");
 
-/// What a call's headers say about it.
-#[derive(Clone, Debug)]
-pub struct RequestContext {
-    /// The authenticated caller.
-    pub caller: Caller,
-    /// The client's trace span.
-    pub parent: Option<TraceParent>,
-    /// The client's timeout.
-    pub timeout: Option<Duration>,
-}
-
-/// A unary gRPC call on the fast path, whose message has arrived.
-pub struct UnaryCall<'a> {
+/// A gRPC call on the fast path.
+pub struct FastCall<'a, B> {
     /// Submits requests.
     pub core: &'a CoreHandle,
     /// The path, headers and client certificate.
     pub request: &'a Request<()>,
-    /// The encoded message, without its frame prefix.
-    pub message: Bytes,
-    /// The client's trace span.
-    pub parent: Option<TraceParent>,
-    /// The client's timeout.
-    pub timeout: Option<Duration>,
+    /// The encoded message of a unary call, without its frame prefix, or the bytes of a stream.
+    pub body: B,
     /// Sends the response.
     pub responder: Responder,
 }
@@ -62,11 +46,16 @@ pub struct Responder {
     account: Account,
     /// The memory for the response.
     grant: Grant,
+    /// The client's trace span.
+    pub parent: Option<TraceParent>,
+    /// The client's timeout.
+    pub timeout: Option<Duration>,
 }
 
 impl Responder {
     pub(super) fn new(respond: SendResponse<Bytes>, runtime: Handle, account: Account) -> Responder {
-        Responder { respond, runtime, grant: account.grant(Class::Responses), account }
+        let grant = account.grant(Class::Responses);
+        Responder { respond, runtime, grant, account, parent: None, timeout: None }
     }
 
     /// The account of the call.
@@ -75,26 +64,19 @@ impl Responder {
         &self.account
     }
 
-    /// Holds the memory of the request until it is answered.
-    #[inline]
-    pub fn hold_request(&self, bytes: usize) -> Result<(), Status> {
-        self.account.hold(Class::Requests, bytes).map_err(|report| ApiError::from(report).into())
-    }
-
     /// Submits an authorized request. `answer` gets the reply, unless the client's deadline passes.
     pub fn submit(
         self,
         core: &CoreHandle,
-        context: &RequestContext,
         request: messages::Request,
         answer: impl FnOnce(Reply, Responder) + 'static,
     ) {
-        let (account, timeout) = (self.account.clone(), context.timeout);
+        let (account, parent, timeout) = (self.account.clone(), self.parent, self.timeout);
         let done = move |reply| match reply {
             Ok(reply) => answer(reply, self),
             Err(DeadlineExpired) => self.send_status(deadline_exceeded(timeout.unwrap_or_default()).into()),
         };
-        core.submit(&account, request, context.parent, timeout, Box::new(done));
+        core.submit(&account, request, parent, timeout, Box::new(done));
     }
 
     /// Reserves `value_bytes`, and sends a framed message that `encode` builds on another thread. It may resize the grant.
@@ -151,12 +133,10 @@ impl Responder {
         if let Some(last) = parts.iter_mut().rfind(|part| !part.is_empty()) {
             *last = self.grant.attach_to(core::mem::take(last));
         }
-        let mut head = Response::new(());
-        head.headers_mut().insert(CONTENT_TYPE, GRPC);
         let mut trailers = HeaderMap::with_capacity(1);
         trailers.insert(STATUS, OK);
         // This fails only if the client has disconnected.
-        let _ = self.respond.send_response(head, false).and_then(|mut stream| {
+        let _ = send_head(&mut self.respond).and_then(|mut stream| {
             parts.into_iter().try_for_each(|part| stream.send_data(part, false))?;
             stream.send_trailers(trailers)
         });
@@ -167,22 +147,36 @@ impl Responder {
         self.send_status(ApiError::from(report).into());
     }
 
-    /// The runtime on which large responses are built.
-    pub fn runtime(&self) -> &Handle {
-        &self.runtime
+    /// Awaits `work` off the connection's thread, and passes its result to `answer`, unless the client cancels the call.
+    pub fn answer_after<T>(
+        mut self,
+        work: impl Future<Output = T> + Send + 'static,
+        answer: impl FnOnce(T, Responder) + Send + 'static,
+    ) {
+        task::spawn_on(&self.runtime.clone(), async move {
+            tokio::select! {
+                result = work => answer(result, self),
+                // Any reset counts, and so does a closed connection.
+                _ = poll_fn(|context| self.respond.poll_reset(context)) => {}
+            }
+        });
     }
 
-    /// Waits until the client cancels the call.
-    pub async fn cancelled(&mut self) {
-        // Any reset counts, and so does a closed connection.
-        let _ = core::future::poll_fn(|context| self.respond.poll_reset(context)).await;
+    /// Begins a response of several messages, each of which must be attached to the account.
+    pub fn into_stream(mut self) -> Result<SendStream<Bytes>, h2::Error> {
+        send_head(&mut self.respond)
     }
 
     /// Ends the call with a status.
     pub fn send_status(mut self, status: Status) {
-        let (head, ()) = status.into_http::<()>().into_parts();
-        let _ = self.respond.send_response(Response::from_parts(head, ()), true);
+        let _ = self.respond.send_response(status.into_http(), true);
     }
+}
+
+fn send_head(respond: &mut SendResponse<Bytes>) -> Result<SendStream<Bytes>, h2::Error> {
+    let mut head = Response::new(());
+    head.headers_mut().insert(CONTENT_TYPE, GRPC);
+    respond.send_response(head, false)
 }
 
 /// Waits for send capacity. This is the backpressure: nothing is produced that the client does not read.
