@@ -121,12 +121,13 @@ fn a_first_request_without_a_quorum_is_answered_from_a_replica() {
 }
 
 #[test]
-fn the_index_of_a_watcher_does_not_go_backwards_at_a_node_that_has_loaded_the_catalog_earlier() {
+fn the_index_does_not_go_backwards_at_a_node_that_has_loaded_the_catalog_earlier() {
     let [early, late] = launch::ring();
     edit(&early, &["put", "web/10.2.1.7:80", ""]);
     get(&early, "/v1/health/service/web");
     edit(&early, &["put", "db/10.2.1.8:5432", ""]);
     let seen = index(&get(&late, "/v1/health/service/web"));
+    assert_eq!(index(&get(&early, "/v1/health/service/web")), seen);
     edit(&early, &["del", "db/10.2.1.8:5432"]);
     for node in [&early, &late] {
         assert_eq!(index(&get(node, &format!("/v1/health/service/web?stale&index={seen}&wait=50ms"))), seen);

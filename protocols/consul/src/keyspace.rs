@@ -7,6 +7,7 @@
 //! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, and `transact` repeats an attempt after a conflict.
 
 mod blocking;
+mod key_changes;
 pub(crate) mod range_indexes;
 pub(crate) mod reader;
 mod sessions;

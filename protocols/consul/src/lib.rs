@@ -16,6 +16,7 @@ mod definition;
 mod diagnostics;
 mod endpoint;
 mod entry;
+mod floor;
 mod heartbeat;
 mod identity;
 mod keyspace;
@@ -34,6 +35,7 @@ mod upgrade;
 use auth::Caller;
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
+use floor::Floor;
 use formats::discovery::records::REGISTRY;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -61,16 +63,21 @@ use upgrade::Upgrade;
 struct ConsulProtocol(Arc<Shared>);
 
 /// What a node keeps between requests.
-#[derive(Default)]
 struct Shared {
     upgrade: Upgrade,
     indexes: RangeIndexes,
+    catalog_floor: Floor<2>,
 }
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     task::spawn(crate::registrar::runner::run(setup.api.clone()));
-    Ok(Box::new(ConsulProtocol(Arc::default())))
+    let shared = Shared {
+        upgrade: Upgrade::default(),
+        indexes: RangeIndexes::new(&setup.api),
+        catalog_floor: Floor::new(&setup.api, "catalog"),
+    };
+    Ok(Box::new(ConsulProtocol(Arc::new(shared))))
 }
 
 impl Protocol for ConsulProtocol {
@@ -95,7 +102,7 @@ impl Protocol for ConsulProtocol {
 
 async fn answer(
     api: &Api,
-    Shared { upgrade, indexes }: &Shared,
+    shared @ Shared { upgrade, indexes, .. }: &Shared,
     head: &Parts,
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
@@ -150,7 +157,7 @@ async fn answer(
         params.near = Some(own_agent()?.name);
     }
     match endpoint {
-        Endpoint::Catalog(selection) => answer_from_catalog(api, upgrade, &caller, &selection, &params).await,
+        Endpoint::Catalog(selection) => answer_from_catalog(api, shared, &caller, &selection, &params).await,
         Endpoint::Datacenters => response::json(&[datacenter], &params),
         Endpoint::AgentSelf => response::json(&agent::describe(api, &own_agent()?.name).await?, &params),
         Endpoint::Members => agent::members(api, &caller, &params).await,
@@ -182,14 +189,15 @@ async fn answer(
 
 async fn answer_from_catalog(
     api: &Api,
-    upgrade: &Upgrade,
+    shared: &Shared,
     caller: &Caller,
     selection: &Selection,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
     selection.authorize(caller)?;
     let filter = ListFilter::compile(catalog::schema_of(selection.form), params).await?;
-    let (view, index) = read::read(api, upgrade, caller, selection, params).await?;
+    let (view, index) =
+        read::read(api, &shared.upgrade, &shared.catalog_floor, caller, selection, params).await?;
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
     read::await_turn(api, catalog::size_bytes(selection, &view)).await?;
     let mut response =

@@ -7,12 +7,15 @@ use http::HeaderMap;
 use http::header::{ACCEPT, CACHE_CONTROL};
 use percent_encoding::percent_decode_str;
 use runtime::budget::Account;
+use service::discovery::STALE_AFTER;
 
 /// Consul's default and limit for `wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// How often a waiting query checks that its caller still has access, and that the node still has a quorum if it needs one.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+const INDEX_PATIENCE: Duration = Duration::from_secs(5);
+const STALE_INDEX_PATIENCE: Duration = Duration::from_secs(1);
 /// Each `tag` is compared with every instance.
 const TAGS_MAX: usize = 64;
 
@@ -24,6 +27,21 @@ pub(crate) enum Consistency {
     Consistent,
     /// From the node's catalog, if that is no older than this.
     Stale(Duration),
+}
+
+impl Consistency {
+    pub(crate) fn is_stale(self) -> bool {
+        matches!(self, Consistency::Stale(_))
+    }
+
+    /// How long an answer of this age waits for each step that makes its index the same as at other nodes.
+    pub(crate) fn index_patience(self, age: Duration) -> Duration {
+        match self {
+            Consistency::Stale(_) if age > STALE_AFTER => Duration::ZERO,
+            Consistency::Stale(_) => STALE_INDEX_PATIENCE,
+            Consistency::Default | Consistency::Consistent => INDEX_PATIENCE,
+        }
+    }
 }
 
 #[derive(Debug, Default)]

@@ -4,6 +4,7 @@
 
 use crate::catalog::index::Indexing;
 use crate::endpoint::Selection;
+use crate::floor::Floor;
 use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
 use crate::upgrade::Upgrade;
@@ -25,12 +26,19 @@ const UNCERTAIN_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn read(
     api: &Api,
     upgrade: &Upgrade,
+    floor: &Floor<2>,
     caller: &Caller,
     selection: &Selection,
     params: &Params,
 ) -> Result<(View, u64), Error> {
     let consistency = params.catalog_consistency();
-    let mut view = view_for(api, consistency).await?;
+    let sync_floor = async {
+        if !consistency.is_stale() {
+            Box::pin(floor.sync()).await;
+        }
+        Ok(())
+    };
+    let (mut view, ()) = tokio::try_join!(view_for(api, consistency), sync_floor)?;
     // Another node may be ahead in one collection and behind in the other, so the index does not show whether this one lags.
     let may_lag = params.index > view.snapshot.revision() || params.index > 0 && view.registry.revision() > 1;
     if may_lag
@@ -56,7 +64,10 @@ pub(crate) async fn read(
         // A client would take a missing instance for one that has gone.
         return Err(Error::catalog_too_large());
     }
-    let index = indexing(&view).answer(params.index);
+    let [known_after, now] = [view.known_after(), view.revisions()].map(|at| [at.entries, at.registry]);
+    let patience = consistency.index_patience(view.age);
+    let [entries, registry] = if is_upgraded { floor.agree(known_after, now, patience).await } else { now };
+    let index = indexing(&view).answer(params.index, Revisions { entries, registry });
     Ok((view, index))
 }
 

@@ -112,7 +112,7 @@ async fn list(
     }
     sessions.retain(|session| node.is_none_or(|node| session.record.node.eq_ignore_ascii_case(node)));
     let mut response = response::json(&sessions.iter().map(render).collect::<Vec<_>>(), params)?;
-    let index = same_index.unwrap_or_else(|| reader.index_of(&span, node.unwrap_or_default(), params.index));
+    let index = if let Some(index) = same_index { index } else { reader.index_of(&span).await? };
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }

@@ -28,6 +28,11 @@ impl LastChanges {
         LastChanges { known_after: revision, by_bucket: RedBlackTreeMapSync::new_sync() }
     }
 
+    /// The revision after which all changes are noted.
+    pub fn known_after(&self) -> u64 {
+        self.known_after
+    }
+
     /// Notes a change at the latest revision.
     pub fn note(&mut self, name: &str, revision: u64) {
         if revision > self.of(name) {

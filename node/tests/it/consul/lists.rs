@@ -84,3 +84,43 @@ fn the_definition_of_an_external_check_is_returned_and_a_foreign_node_is_refused
     }
     assert_eq!(read(&node, "health/node/db")[0]["Definition"], definition);
 }
+
+#[test]
+fn all_nodes_agree_on_indexes_after_deletions_and_compactions() {
+    let nodes: [_; 3] = launch::ring();
+    let paths = ["kv/app/?recurse", "kv/app/?keys&separator=/", "session/list", "health/service/app"];
+    let indexes = |node| paths.map(|path| index(&get(node, &format!("/v1/{path}"))));
+    let call = |route: &str, body| write(&nodes[0], route, body);
+    let change_others = |round: usize| {
+        call("kv/other", json!(round));
+        call("agent/service/register", json!({ "Name": "other", "Port": round }));
+    };
+    call("kv/app/lasting", Json::Null);
+    let mut seen = indexes(&nodes[0]);
+    for (round, asked) in [1, 2, 0, 1].into_iter().enumerate() {
+        let created =
+            put(&nodes[0], "session/create", &[], &json!({ "Behavior": "delete", "LockDelay": "0s" }));
+        let session = serde_json::from_str::<Json>(&created.body).unwrap()["ID"].as_str().unwrap().to_owned();
+        call(&format!("kv/app/a/b?acquire={session}"), Json::Null);
+        call("agent/service/register", json!({ "Name": "app" }));
+        call(&format!("session/destroy/{session}"), Json::Null);
+        call("agent/service/deregister/app", Json::Null);
+        change_others(round);
+        let early = indexes(&nodes[0]);
+        if round % 2 == 1 {
+            let edit = json!({ "collection": "consul", "revision": index(&get(&nodes[0], "/v1/kv/other")) });
+            let headers = [("content-type", "application/json")];
+            let compacted =
+                nodes[0].http("POST", "/kvnode/v1/collections/compact", &headers, &edit.to_string());
+            assert_eq!(compacted.status, 200, "{}", compacted.body);
+        }
+        let late = indexes(&nodes[asked]);
+        assert!(
+            (0..paths.len()).all(|i| seen[i] < early[i] && early[i] <= late[i]),
+            "{seen:?} {early:?} {late:?}"
+        );
+        change_others(100 + round);
+        assert_eq!([indexes(&nodes[0]), indexes(&nodes[asked])], [late; 2], "round {round}");
+        seen = late;
+    }
+}

@@ -61,12 +61,17 @@ impl Indexing {
         self.now.entries > self.weight && index >= self.of(self.changed_at)
     }
 
-    /// The index for a client that has sent `index`.
-    pub(crate) fn answer(self, index: u64) -> u64 {
-        let last_change = self.of(self.changed_at);
+    /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes with this `floor`.
+    pub(crate) fn answer(self, index: u64, floor: Revisions) -> u64 {
+        let changed_at = Revisions {
+            entries: self.changed_at.entries.max(floor.entries),
+            registry: self.changed_at.registry.max(floor.registry),
+        };
+        let (agreed, last_change) = (Indexing { changed_at, ..self }, self.of(changed_at));
+        let is_new = last_change > index || index > self.of(self.now);
         if self.includes_last_change(index) {
             index
-        } else if last_change > index && self.weight > 1 && self.includes_last_change(last_change) {
+        } else if is_new && self.weight > 1 && agreed.includes_last_change(last_change) {
             last_change
         } else {
             self.of(self.now)
@@ -97,7 +102,7 @@ mod tests {
                 let is_certain = up_to(now).filter(|state| indexing.of(*state) == index).all(|state| {
                     state.entries >= changed_at.entries && state.registry >= changed_at.registry
                 });
-                let answer = indexing.answer(index);
+                let answer = indexing.answer(index, changed_at);
                 assert_eq!(indexing.blocks(index), is_certain, "{indexing:?} {index}");
                 assert!(if is_certain { answer == index } else { answer > index }, "{indexing:?} {index}");
                 assert!(indexing.blocks(answer), "{indexing:?} {index}");

@@ -1,53 +1,125 @@
-//! Keeps the index of a range while its records stay the same.
+//! The indexes of ranges: the revision of their last change, or the [`Floor`] if that is later.
 //!
-//! The records do not show when another was deleted, so a node remembers the revision at which it has first read them.
+//! The records do not show when another was deleted, so a node reads the collection's history since its last query of a range.
 //!
-//! Invariant: a range had the same records at its index as it has now. Forgetting one only raises that index.
+//! Invariants:
+//! 1. A range had the same records at its index as in the response.
+//! 2. A query reads a bounded part of the history. If there is more, the node forgets what it knew.
 
-use core::hash::BuildHasher;
+use super::key_changes::KeyChanges;
+use crate::floor::{Floor, as_node};
+use crate::params::Consistency;
+use crate::response::Error;
+use crate::upgrade::Upgrade;
+use core::time::Duration;
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::hash::RandomState;
-use store::collection::{CollectionItem, KeyRange, RangeEnd};
+use ring::RingId;
+use service::Api;
+use store::Key;
+use store::collection::KeyRange;
+use tokio::time::timeout;
 
-/// They take about 2 MiB.
-const RANGES_MAX: usize = 50_000;
+/// The most batches of history for one query. Each has about 1 MiB.
+const BATCHES_MAX: usize = 2;
 
-/// Identifies the records that a query has read: if none is newer and none is missing, they are the same.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Fingerprint {
-    pub(super) records: u64,
-    written_at: u64,
-}
-
-impl Fingerprint {
-    pub(super) fn add(&mut self, item: &CollectionItem) {
-        *self = Fingerprint { records: self.records + 1, written_at: self.written_at.max(item.mod_revision) };
-    }
-}
-
-/// By the hash of a range, and of the parameter that selects a part of it.
-#[derive(Default)]
 pub(crate) struct RangeIndexes {
-    hasher: RandomState,
-    known: Mutex<HashMap<u64, (Fingerprint, u64)>>,
+    node: Api,
+    collection: Key,
+    upgrade: Upgrade,
+    floor: Floor<1>,
+    /// The ring that the changes are from.
+    ring: Mutex<Option<RingId>>,
+    changes: Mutex<KeyChanges>,
+    reading: tokio::sync::Mutex<()>,
+}
+
+/// How a range was read.
+#[derive(Clone, Copy)]
+pub(super) struct ReadAt {
+    pub(super) revision: u64,
+    pub(super) consistency: Consistency,
+    pub(super) age: Duration,
 }
 
 impl RangeIndexes {
-    pub(super) fn get(&self, span: &KeyRange, part: &str) -> Option<(Fingerprint, u64)> {
-        self.known.lock().get(&self.hash(span, part)).copied()
-    }
-
-    pub(super) fn set(&self, span: &KeyRange, part: &str, records: Fingerprint, index: u64) {
-        let mut known = self.known.lock();
-        if known.len() == RANGES_MAX {
-            known.clear();
+    pub(crate) fn new(api: &Api) -> RangeIndexes {
+        let name = &api.info().settings.consul_collection;
+        RangeIndexes {
+            node: as_node(api),
+            collection: Key::new(name.as_bytes()),
+            upgrade: Upgrade::default(),
+            floor: Floor::new(api, &format!("keys/{name}")),
+            ring: Mutex::default(),
+            changes: Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
         }
-        known.insert(self.hash(span, part), (records, index));
     }
 
-    fn hash(&self, span: &KeyRange, part: &str) -> u64 {
-        let end = if let RangeEnd::Before(end) = &span.until { Some(end) } else { None };
-        self.hasher.hash_one((&span.from, end, part))
+    pub(super) async fn index_of(&self, span: &KeyRange, read: ReadAt) -> Result<u64, Error> {
+        // Nodes of release 0.4 answer with the latest revision.
+        if !self.upgrade.is_finished(&self.node).await? {
+            return Ok(read.revision);
+        }
+        let (known_after, changed_at) = self.last_change(span, read).await;
+        if changed_at < read.revision && !read.consistency.is_stale() {
+            self.floor.sync().await;
+        }
+        let patience = read.consistency.index_patience(read.age);
+        let [floor] = self.floor.agree([known_after], [read.revision], patience).await;
+        Ok(changed_at.max(floor))
+    }
+
+    /// Whether a record of `span` has changed after `index`. `None` if that is too long ago.
+    pub(super) async fn has_changed(&self, span: &KeyRange, index: u64, read: ReadAt) -> Option<bool> {
+        let (known_after, changed_at) = self.last_change(span, read).await;
+        (known_after <= index).then_some(changed_at > index)
+    }
+
+    /// The revision after which all changes are known, and one since which the range is as it was read.
+    async fn last_change(&self, span: &KeyRange, read: ReadAt) -> (u64, u64) {
+        let patience = read.consistency.index_patience(read.age);
+        if self.begin(read.revision) < read.revision && !patience.is_zero() {
+            // A failure shows below.
+            let _ = timeout(patience, Box::pin(self.read_history(read.revision))).await;
+        }
+        let mut changes = self.changes.lock();
+        if changes.up_to < read.revision {
+            *changes = KeyChanges::new(read.revision);
+        }
+        (changes.known_after, changes.of(span).min(read.revision))
+    }
+
+    /// The revision up to which changes are known. The first query in a ring starts at the floor, which then need not rise.
+    fn begin(&self, revision: u64) -> u64 {
+        let ring = self.node.info().peers.as_ref().and_then(|peers| peers.ring());
+        let mut changes = self.changes.lock();
+        if core::mem::replace(&mut *self.ring.lock(), ring) != ring || changes.up_to == 0 {
+            *changes =
+                KeyChanges::new(self.floor.last_known().map_or(revision, |[floor]| floor.min(revision)));
+        }
+        changes.up_to
+    }
+
+    async fn read_history(&self, revision: u64) {
+        let _turn = self.reading.lock().await;
+        for _ in 0..BATCHES_MAX {
+            let after = self.changes.lock().up_to;
+            if after >= revision {
+                return;
+            }
+            let Ok(batch) = self.node.collections().history(&self.collection, after, false).await else {
+                return;
+            };
+            let mut changes = self.changes.lock();
+            if changes.up_to == after {
+                for revision in &batch.revisions {
+                    revision
+                        .events
+                        .iter()
+                        .for_each(|event| changes.note(&event.current.key, revision.revision));
+                }
+                changes.up_to = batch.up_to;
+            }
+        }
     }
 }

@@ -5,7 +5,7 @@
 //! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
 
 use super::Keyspace;
-use super::range_indexes::Fingerprint;
+use super::range_indexes::ReadAt;
 use crate::params::Consistency;
 use crate::response::Error;
 use consul_keys::layout::{self, Kind, Records, Session};
@@ -39,7 +39,6 @@ pub(crate) struct Reader<'a> {
     kept_bytes: usize,
     reserved_bytes: usize,
     scanned_records: u64,
-    fingerprint: Fingerprint,
 }
 
 impl<'a> Reader<'a> {
@@ -53,7 +52,6 @@ impl<'a> Reader<'a> {
             kept_bytes: 0,
             reserved_bytes: 0,
             scanned_records: 0,
-            fingerprint: Fingerprint::default(),
         }
     }
 
@@ -72,20 +70,13 @@ impl<'a> Reader<'a> {
         self.revision
     }
 
-    /// The index of what it has read: all of `span`, or the part that the parameter `part` selects. It is above the index that the client
-    /// has `sent`, unless that is in the future.
-    pub(crate) fn index_of(&self, span: &KeyRange, part: &str, sent: u64) -> u64 {
-        match self.keyspace.indexes.get(span, part) {
-            Some((records, index))
-                if records == self.fingerprint && sent < index && index <= self.revision =>
-            {
-                index
-            }
-            Some(_) | None => {
-                self.keyspace.indexes.set(span, part, self.fingerprint, self.revision);
-                self.revision
-            }
-        }
+    /// The index of a range that it has read.
+    pub(crate) async fn index_of(&self, span: &KeyRange) -> Result<u64, Error> {
+        Box::pin(self.keyspace.indexes.index_of(span, self.read_at())).await
+    }
+
+    fn read_at(&self) -> ReadAt {
+        ReadAt { revision: self.revision, consistency: self.consistency, age: self.age }
     }
 
     /// The age of the oldest replica that has answered. [`Duration::MAX`] if it is unknown.
@@ -175,10 +166,13 @@ impl<'a> Reader<'a> {
         let is_large = self.chunk(span.clone(), Projection::Count, PAGE).await?.1.is_some();
         if index >= self.revision {
             return Ok(false);
+        } else if let Some(has_changed) = self.keyspace.indexes.has_changed(span, index, self.read_at()).await
+        {
+            return Ok(has_changed);
         }
         // The index is usually recent, so the history since then is shorter than a large range. Only the leader serves it.
         if is_large
-            && !matches!(self.consistency, Consistency::Stale(_))
+            && !self.consistency.is_stale()
             && let Ok(batch) = self.keyspace.collections().history(&self.keyspace.name, index, false).await
             && batch.up_to >= self.revision
         {
@@ -193,11 +187,6 @@ impl<'a> Reader<'a> {
             return Ok(true);
         }
         // Nothing was written, so any change is a deletion.
-        if let Some((before, _)) =
-            self.keyspace.indexes.get(span, "").filter(|(_, read_at)| *read_at == index)
-        {
-            return Ok(before.records != now.count);
-        }
         match self.count(&RangeQuery { revision: index, projection: Projection::Count, ..all }).await {
             Ok(before) => Ok(before.count != now.count),
             Err(CollectionError::Store(StoreError::Compacted(_))) => Ok(true),
@@ -265,7 +254,6 @@ impl<'a> Reader<'a> {
         if self.revision == 0 {
             self.revision = page.revision;
         }
-        page.items.iter().for_each(|item| self.fingerprint.add(item));
         Ok((page.items, page.next.map(|from| KeyRange { from, until })))
     }
 

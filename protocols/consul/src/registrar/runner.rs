@@ -115,7 +115,7 @@ impl Runner {
 
     /// One runner ends the sessions whose checks have failed. With the last check the runners go too, so then every node does.
     async fn end_sessions(&self) -> Infallible {
-        let (caller, indexes) = (Caller::default(), RangeIndexes::default());
+        let (caller, indexes) = (Caller::default(), RangeIndexes::new(&self.api));
         let keyspace = Keyspace::new(&self.api, &caller, &indexes);
         let (mut seen, mut done) = (1, None);
         loop {

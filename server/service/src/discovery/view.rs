@@ -47,6 +47,14 @@ impl View {
         Revisions { entries: self.snapshot.revision(), registry: self.registry.revision() }
     }
 
+    /// The revisions at which this node has loaded its copies. It cannot date earlier changes.
+    pub fn known_after(&self) -> Revisions {
+        Revisions {
+            entries: self.snapshot.node_changes.known_after(),
+            registry: self.registry.node_changes.known_after(),
+        }
+    }
+
     /// Revisions since which a service has not changed, or without a name, no service. They are later at a node that has loaded its copy later.
     pub fn changed_at(&self, name: Option<&str>) -> Revisions {
         let Some(name) = name else {
@@ -54,7 +62,7 @@ impl View {
         };
         let lowercase = name.to_ascii_lowercase();
         Revisions {
-            entries: self.snapshot.index_of(self.stored_name(name, &lowercase)),
+            entries: self.snapshot.index_of(name).max(self.snapshot.index_of(&lowercase)),
             registry: self.registry.index_of(&lowercase),
         }
     }

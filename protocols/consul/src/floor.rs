@@ -1,0 +1,120 @@
+//! Makes the nodes agree on indexes, although each knows only the changes after some revision (`docs/design/registry.md`, "The index").
+//!
+//! A *floor* is a record of the ring's own collection: the revisions below which no node gives an index.
+//!
+//! Invariants:
+//! 1. A node answers only with a floor after which it knows all changes, and raises the floor if it has to. So the later of the floor and a
+//!    result's last change is the same at every node.
+//! 2. A floor never falls, and a linearizable request reads it after it has begun.
+//! 3. No request fails for it. While the record is unavailable, a node answers from what it knows itself.
+
+use auth::Caller;
+use core::time::Duration;
+use proto::error::ApiError;
+use runtime::budget::Account;
+use service::Api;
+use service::ring_collection::{RecordWrite, RingCollection, RingRecords};
+use store::Key;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tracing::debug;
+
+/// A copy of this age shows that the record is unavailable, so requests no longer wait for it.
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
+
+/// The floor of the results that come from `N` collections.
+pub(crate) struct Floor<const N: usize> {
+    /// It is no client's doing that a floor is raised.
+    node: Api,
+    key: Key,
+    raising: Mutex<()>,
+}
+
+fn decode<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
+    serde_json::from_slice::<Vec<u64>>(bytes).ok()?.try_into().ok()
+}
+
+fn encode(revisions: &[u64]) -> Vec<u8> {
+    serde_json::Value::from(revisions).to_string().into_bytes()
+}
+
+/// The API with the node's own permissions and account.
+pub(crate) fn as_node(api: &Api) -> Api {
+    api.for_call(Account::of_node(&api.info().budget), Caller::default())
+}
+
+impl<const N: usize> Floor<N> {
+    pub(crate) fn new(api: &Api, name: &str) -> Floor<N> {
+        let key = Key::new(format!("consul/floor/{name}").as_bytes());
+        Floor { node: as_node(api), key, raising: Mutex::default() }
+    }
+
+    fn read(&self, records: &RingRecords) -> Option<[u64; N]> {
+        decode(records.get(self.key.as_bytes())?.bytes())
+    }
+
+    /// The floor in this node's copy.
+    pub(crate) fn last_known(&self) -> Option<[u64; N]> {
+        self.read(&self.node.ring_collection().last_known()?.0)
+    }
+
+    fn is_available(&self) -> bool {
+        self.node.ring_collection().last_known().is_none_or(|(_, age)| age < UNAVAILABLE_AFTER)
+    }
+
+    /// Brings that copy up to date.
+    pub(crate) async fn sync(&self) {
+        if self.is_available()
+            && let Err(error) = self.node.ring_collection().sync().await
+        {
+            debug!(?error, "cannot read the floor of Consul's indexes");
+        }
+    }
+
+    /// The floor for a result at the revisions `now`, from a node that knows the changes after `known_after`.
+    pub(crate) async fn agree(&self, known_after: [u64; N], now: [u64; N], patience: Duration) -> [u64; N] {
+        // A record would count as data in a ring that has none.
+        let is_unused = now == [1; N];
+        if !is_unused && !covers(self.last_known(), known_after) && !patience.is_zero() && self.is_available()
+        {
+            let result = timeout(patience, Box::pin(self.raise(known_after, now))).await;
+            debug!(?result, ?now, "raised the floor of Consul's indexes");
+        }
+        let floor = self.last_known().unwrap_or(known_after);
+        core::array::from_fn(|i| floor[i].max(known_after[i]).min(now[i]))
+    }
+
+    /// It goes up to `now`, which also covers the nodes that have started since, and the indexes that release 0.4 has given.
+    async fn raise(&self, known_after: [u64; N], now: [u64; N]) -> Result<(), ApiError> {
+        let _turn = self.raising.lock().await;
+        while !covers(self.last_known(), known_after) {
+            let records = self.node.ring_collection().sync().await?;
+            let old = self.read(&records);
+            if covers(old, known_after) {
+                break;
+            }
+            let new: [u64; N] =
+                core::array::from_fn(|i| old.unwrap_or(now)[i].max(now[i]).max(known_after[i]));
+            let write = RecordWrite { key: self.key.clone(), bytes: Some(encode(&new)) };
+            let unchanged = core::slice::from_ref(&self.key);
+            RingCollection::write_if_unchanged(self.node.collections(), &records, unchanged, vec![write])
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn covers<const N: usize>(floor: Option<[u64; N]>, known_after: [u64; N]) -> bool {
+    floor.is_some_and(|floor| floor.into_iter().zip(known_after).all(|(floor, known)| floor >= known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_does_not_change() {
+        let golden = include_bytes!("golden/floor.json").trim_ascii_end();
+        assert_eq!((decode(golden), encode(&[7, 300])), (Some([7, 300]), golden.to_vec()));
+    }
+}
