@@ -99,16 +99,13 @@ async fn simulate(settings: Settings, ring: &Ring, target: SocketAddr) -> Res<Ve
         };
         let (host, [high, low]) =
             (Host::new(number.into(), client()?, client()?, None), number.to_be_bytes());
+        let secret = host.secret.as_ref().and_then(|secret| secret.to_str().ok()).unwrap_or_default();
+        let headers = format!("X-Kvnode-Agent: {number}\r\nX-Kvnode-Agent-Secret: {secret}\r\n");
         let alive = async move { host.run([127, 1, high, low].into(), BTreeMap::new(), |_, _| {}).await };
         hosts.push(tokio::spawn(alive).abort_handle());
         let services =
             (number..).take(settings.instances.into()).map(|service| service % settings.agents).collect();
-        starting.spawn(register(
-            node.client_addr(),
-            format!("X-Kvnode-Agent: {number}\r\n"),
-            services,
-            (target, 10),
-        ));
+        starting.spawn(register(node.client_addr(), headers, services, (target, 10)));
         if starting.len() >= STARTING_MAX
             && let Some(registered) = starting.join_next().await
         {

@@ -129,7 +129,8 @@ impl Register {
                 docker::guess_host(&engine, host_address::of_nodes(&target.endpoints(), &client).await).await
             }
         };
-        docker::run(engine, (host, self.network), &client, self.ttl, self.keep_failing).await
+        let (_, is_in_service) = tokio::sync::watch::channel(None);
+        docker::run(engine, (host, self.network), &client, self.ttl, self.keep_failing, is_in_service).await
     }
 
     fn details(&self) -> Details {

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// A longer timeout of a check is cut to this.
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The most requests of one run, as in Consul.
 const REQUESTS_MAX: usize = 10;
 /// How long the trusted CAs are used before their files are read again.

@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! 1. A result is part of every heartbeat until a reply shows that the ring has it, so a lost heartbeat loses nothing.
-//! 2. Only a check that was registered from this host calls its loopback addresses.
+//! 2. Only a check that was registered through this agent calls its loopback addresses.
 
+use crate::check::Outcome;
 use crate::dialer::Dialer;
+use crate::script;
 use crate::streak::{OUTPUT_INTERVAL, Streak};
 use formats::discovery::host::{CheckResult, Heartbeat, HeartbeatReply, HostCheck, RESULTS_MAX};
 use formats::discovery::records::{ProbeDefinition, Status};
@@ -20,6 +22,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 const THIS_HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The most concurrent runs of critical checks, and of the others. Targets that never answer then delay no healthy ones.
 const RUNS_MAX: usize = 256;
+/// The most concurrent scripts of each of those groups.
+const SCRIPTS_MAX: usize = 16;
 /// The most concurrent name lookups. Each occupies a thread.
 const LOOKUPS_MAX: usize = 16;
 
@@ -35,6 +39,8 @@ struct Shared {
     dialer: Dialer,
     critical_runs: Semaphore,
     other_runs: Semaphore,
+    critical_scripts: Semaphore,
+    other_scripts: Semaphore,
     lookups: Arc<Semaphore>,
     due: Notify,
 }
@@ -53,15 +59,18 @@ struct Running {
     check: HostCheck,
     changed_at: Instant,
     result: watch::Receiver<Option<(Status, String)>>,
-    task: JoinHandle<()>,
+    task: Option<JoinHandle<()>>,
 }
 
 impl Running {
     fn start(shared: &Arc<Shared>, check: HostCheck) -> Running {
-        let (sender, result) = watch::channel(None);
+        let (sender, result) = watch::channel(check.refusal.clone().map(|cause| (Status::Critical, cause)));
         let agent_address = check.is_local.then_some(THIS_HOST);
         let definition = ProbeDefinition { agent_address, ..check.definition.clone() };
-        let task = tokio::spawn(Arc::clone(shared).repeat(definition, check.status, sender));
+        let task = check
+            .refusal
+            .is_none()
+            .then(|| tokio::spawn(Arc::clone(shared).repeat(definition, check.status, sender)));
         Running { check, changed_at: Instant::now(), result, task }
     }
 
@@ -70,6 +79,7 @@ impl Running {
         old.create_revision == new.create_revision
             && old.definition == new.definition
             && old.is_local == new.is_local
+            && old.refusal == new.refusal
     }
 
     fn unreported(&self) -> Option<CheckResult> {
@@ -89,7 +99,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.task.abort();
+        self.task.iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -100,6 +110,8 @@ impl HostChecks {
             dialer: Dialer::new(THIS_HOST, ca_file),
             critical_runs: Semaphore::new(RUNS_MAX),
             other_runs: Semaphore::new(RUNS_MAX),
+            critical_scripts: Semaphore::new(SCRIPTS_MAX),
+            other_scripts: Semaphore::new(SCRIPTS_MAX),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             due: Notify::new(),
         };
@@ -113,7 +125,7 @@ impl HostChecks {
             state.version = 0;
         }
         let results = state.running.values().filter_map(Running::unreported).take(RESULTS_MAX).collect();
-        Heartbeat { address, meta, version: state.version, results }
+        Heartbeat { address, meta, version: state.version, results, is_leaving: false }
     }
 
     /// Starts and stops checks, so that they match the reply to the last heartbeat.
@@ -151,6 +163,19 @@ impl HostChecks {
 }
 
 impl Shared {
+    /// The runs are boxed, because a waiting task is then small.
+    async fn run(&self, definition: &ProbeDefinition, status: Status) -> Outcome {
+        let is_critical = status == Status::Critical;
+        if definition.command.is_empty() {
+            let _permit = if is_critical { &self.critical_runs } else { &self.other_runs }.acquire().await;
+            Box::pin(self.dialer.run(definition, &self.lookups)).await
+        } else {
+            let _permit =
+                if is_critical { &self.critical_scripts } else { &self.other_scripts }.acquire().await;
+            Box::pin(script::run(definition)).await
+        }
+    }
+
     async fn repeat(
         self: Arc<Self>,
         definition: ProbeDefinition,
@@ -161,10 +186,7 @@ impl Shared {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let runs = if status == Status::Critical { &self.critical_runs } else { &self.other_runs };
-            let _permit = runs.acquire().await;
-            // Boxed, because a waiting task is then small.
-            let outcome = Box::pin(self.dialer.run(&definition, &self.lookups)).await;
+            let outcome = self.run(&definition, status).await;
             if let Some(new) =
                 streak.record(outcome.status, status, definition.thresholds.unwrap_or_default())
             {
@@ -190,11 +212,19 @@ mod tests {
         let results = || checks.heartbeat(THIS_HOST, BTreeMap::new()).results;
         for (is_local, status) in [(true, Status::Passing), (false, Status::Critical)] {
             let check = HostCheck { definition: definition.clone(), is_local, ..HostCheck::default() };
-            checks.accept(HeartbeatReply { version: 1, checks: Some(vec![check.clone()]) });
+            checks.accept(HeartbeatReply {
+                version: 1,
+                checks: Some(vec![check.clone()]),
+                is_out_of_service: false,
+            });
             checks.due().await;
             assert_eq!(results()[0].status, status);
             let written = HostCheck { revision: 2, status, output: results().remove(0).output, ..check };
-            checks.accept(HeartbeatReply { version: 2, checks: Some(vec![written]) });
+            checks.accept(HeartbeatReply {
+                version: 2,
+                checks: Some(vec![written]),
+                is_out_of_service: false,
+            });
             assert_eq!(results(), []);
         }
     }

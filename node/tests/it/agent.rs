@@ -10,7 +10,7 @@ use harness::http::{self, Headers, Response};
 use harness::poll::block_on;
 use harness::process::Node;
 use serde_json::{Value as Json, json};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +56,15 @@ impl Agent {
         let response = self.http(method, &format!("/v1/{path}"), &[], &body.to_string());
         assert_eq!(response.status, 200, "{path}: {}", response.body);
         serde_json::from_str(&response.body).unwrap_or_default()
+    }
+
+    /// Waits until a check has this state, and an output with this text.
+    fn wait_check(&self, id: &str, status: &str, text: &str) {
+        launch::wait_for(id, || {
+            let check = &self.call("GET", "agent/checks", &Json::Null)[id];
+            let is_reached = check["Status"] == status && check["Output"].to_string().contains(text);
+            is_reached.then_some(()).ok_or_else(|| check.to_string())
+        });
     }
 
     fn look_up(&self, name: &str) -> (u8, u8) {
@@ -141,15 +150,18 @@ fn callers_get_neither_the_token_nor_the_certificate_of_the_agent() {
 }
 
 #[test]
-fn an_agent_reports_its_memory_and_leaves_without_removing_its_services() {
+fn an_agent_reports_its_memory_and_leaves_with_its_services() {
     let (folder, node) = (Folder::new("agent"), launch::node());
     let mut agent = Agent::start(&folder, &node.endpoint(), "");
     let gauges = agent.call("GET", "agent/metrics", &Json::Null)["Gauges"].to_string();
     assert!(gauges.contains("kvnode_agent_buffered_bytes"), "{gauges}");
     agent.call("PUT", "agent/service/register", &json!({ "Name": "web" }));
+    agent.call("PUT", "session/create", &json!({}));
     agent.call("PUT", "agent/leave", &Json::Null);
     wait("it exits", || agent.process.ended().is_some_and(|status| status.success()));
-    assert!(node.http("GET", "/v1/catalog/services", &[], "").body.contains("web"));
+    let read = |route| node.http("GET", &format!("/v1/{route}"), &[], "").body;
+    assert_eq!([read("catalog/services"), read("catalog/nodes")], ["{}", "[]"]);
+    wait("its session ends", || read("session/list") == "[]");
 }
 
 #[test]
@@ -269,4 +281,88 @@ fn a_host_outlives_the_only_endpoint_of_its_agent_but_not_the_agent() {
     let died = Instant::now();
     wait("its instance fails and its session ends", || counts() == [0, 0]);
     assert!(died.elapsed() < Duration::from_secs(15), "{:?}", died.elapsed());
+}
+
+fn script(name: &str, line: &str) -> Json {
+    json!({ "Name": name, "Args": ["sh", "-c", line], "Interval": "1s" })
+}
+
+#[test]
+fn the_exit_code_of_a_script_is_its_state_and_its_time_and_output_are_bounded() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent = Agent::start(&folder, &node.endpoint(), "--script-checks scripts.json");
+    let mut slow = script("slow", "(sleep 1; touch survived) & sleep 20");
+    slow["Timeout"] = json!("100ms");
+    agent.call("PUT", "agent/check/register", &slow);
+    agent.wait_check("slow", "critical", "not ended within 100ms");
+    for (name, line, status, text) in [
+        ("long", "seq 100000; sleep 1.2", "passing", r"1\n2"),
+        ("forks", "sleep 50 & echo low >&2; exit 1", "warning", "low"),
+        ("fails", "exit 2", "critical", "exit status: 2"),
+    ] {
+        agent.call("PUT", "agent/check/register", &script(name, line));
+        agent.wait_check(name, status, text);
+    }
+    assert!(!folder.path("survived").exists());
+}
+
+#[test]
+fn an_agent_runs_only_the_scripts_that_were_registered_through_it_also_after_a_restart() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let start = |flags| Agent::start(&folder, &node.endpoint(), flags);
+    let (route, foreign) = ("/v1/agent/check/register", script("foreign", "touch foreign").to_string());
+    assert_eq!(start("").http("PUT", route, &[], &foreign).status, 403);
+    assert_eq!(node.http("PUT", route, &[("X-Kvnode-Agent", "host")], &foreign).status, 501);
+    let agent = start("--script-checks scripts.json");
+    agent.call("PUT", "agent/check/register", &script("own", "cat state"));
+    agent.wait_check("own", "warning", "state");
+    drop(agent);
+    std::fs::write(folder.path("state"), "restarted").unwrap();
+    let agent = start("--script-checks scripts.json");
+    agent.wait_check("own", "passing", "restarted");
+
+    assert_eq!(agent.http("PUT", route, &[("Origin", "http://other.example")], &foreign).status, 403);
+    let edit = |args: &[&str]| node.run_cli(&[args, &["--collection", "kvnode/registry"]].concat()).1;
+    edit(&["put", "probe/host/own", &edit(&["get", "probe/host/own"]).replace("cat state", "touch foreign")]);
+    agent.call("PUT", "agent/reload", &Json::Null);
+    agent.wait_check("own", "critical", "registered through it");
+    assert!(!folder.path("foreign").exists());
+    assert_eq!(std::fs::read_to_string(folder.path("scripts.json")).unwrap(), "[]");
+}
+
+/// An engine with one healthy container of the service `web`, and no events.
+fn engine_with_one_container() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let labels = json!({ "kvnode.service": "web", "kvnode.port": "80", "kvnode.address": "10.2.1.9" });
+    let list =
+        json!([{ "Id": "1", "Names": ["/web"], "State": "running", "Status": "Up", "Labels": labels }]);
+    let address = listener.local_addr().unwrap();
+    spawn(move || {
+        let mut event_streams = Vec::new();
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
+            if head.contains("/events") {
+                event_streams.push(stream);
+            } else {
+                let _ =
+                    write!(stream, "{}", if head.contains("unhealthy") { json!([]) } else { list.clone() });
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn maintenance_and_leaving_take_the_containers_of_a_host_out_of_service() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let flags = format!("--docker --docker-host tcp://{}", engine_with_one_container());
+    let agent = Agent::start(&folder, &node.endpoint(), &flags).after("registered web");
+    for (enable, answer) in [(true, (NXDOMAIN, 0)), (false, (0, 1))] {
+        agent.call("PUT", &format!("agent/maintenance?enable={enable}"), &Json::Null);
+        wait("DNS follows", || agent.look_up("web.service.kvnode") == answer);
+    }
+    agent.call("PUT", "agent/leave", &Json::Null);
+    wait("it does not wait for its lease", || agent.process.log().matches("deregistered web").count() == 2);
 }

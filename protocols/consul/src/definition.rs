@@ -12,8 +12,8 @@ use errors::{Diagnostic, abbreviate};
 use formats::discovery::instance::{check_type, default_check_id, default_check_name};
 use formats::discovery::parse_meta;
 use formats::discovery::records::{
-    CHECKS_MAX, CheckRecord, NodeRecord, OUTPUT_BYTES_MAX, ProbeDefinition, ProbeThresholds, ServiceRecord,
-    Status, truncate_output,
+    CHECKS_MAX, CheckRecord, NodeRecord, OUTPUT_BYTES_MAX, ProbeDefinition, ProbeRecord, ProbeThresholds,
+    ServiceRecord, Status, truncate_output,
 };
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,7 @@ const DURATION_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 /// As in Consul. A new check is critical, so a shorter time could deregister an instance that is only starting.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+const SCRIPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 const SERVICE_MEMBERS: &[&str] = &[
     "ID",
@@ -51,6 +52,8 @@ const CHECK_MEMBERS: &[&str] = &[
     "Notes",
     "Status",
     "TTL",
+    "Args",
+    "ScriptArgs",
     "HTTP",
     "TCP",
     "GRPC",
@@ -247,23 +250,30 @@ fn embedded_checks(
 
 /// A check with a TTL, or one that the ring runs. `base` has its name and its instance.
 fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Agent) -> Decoded<NewCheck> {
-    let scripts = ["Args", "ScriptArgs", "Script", "Shell", "DockerContainerID"];
-    refuse(
-        members,
-        &scripts,
-        "nodes and agents never run scripts: run it yourself, and report its result to a TTL check",
-    )?;
+    if agent.process.is_none() {
+        refuse(
+            members,
+            &["Args", "ScriptArgs"],
+            "register it through a 'kvnode agent' that has --script-checks",
+        )?;
+    }
+    refuse(members, &["Script", "Shell", "DockerContainerID"], "give the whole command as Args")?;
     let other_types = ["AliasNode", "AliasService", "H2PING", "UDP", "OSService", "TCPUseTLS"];
     refuse(members, &other_types, "use an HTTP, TCP, gRPC or TTL check")?;
     refuse_unknown(members, CHECK_MEMBERS)?;
     let (ttl, probe) = (duration(members, "TTL")?, probe(members, agent)?);
     if ttl.is_some() == probe.is_some() {
-        return Err(malformed("a check needs either a TTL, or an Interval and one of HTTP, TCP and GRPC"));
+        return Err(malformed(
+            "a check needs either a TTL, or an Interval and one of Args, HTTP, TCP and GRPC",
+        ));
     }
     let seconds = |time: Duration| time.as_secs() + u64::from(time.subsec_nanos() > 0);
     let record = CheckRecord {
         notes: notes(members)?,
-        r#type: check_type(probe.as_ref().map_or("", |probe| &probe.url)).to_owned(),
+        r#type: probe
+            .as_ref()
+            .map_or("ttl", |probe| if probe.url.is_empty() { "script" } else { check_type(&probe.url) })
+            .to_owned(),
         status: status(members)?.unwrap_or_default(),
         ttl_s: ttl.map(seconds),
         output_bytes_max: usize::try_from(members.number("OutputMaxSize")?)
@@ -273,6 +283,8 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
             .map(|time| seconds(time.max(DEREGISTER_AFTER_MIN))),
         ..base
     };
+    let agent_process = agent.process.clone();
+    let probe = probe.map(|definition| ProbeRecord { definition, agent_process, ..ProbeRecord::default() });
     Ok(NewCheck { id, record, probe })
 }
 
@@ -281,8 +293,11 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
     let url_of = |scheme, address: &str| {
         format!("{scheme}://{}{address}", if address.starts_with(':') { "localhost" } else { "" })
     };
+    let command = command(members)?;
     let url = match [members.text("HTTP")?, members.text("TCP")?, members.text("GRPC")?] {
-        ["", "", ""] => return Ok(None),
+        ["", "", ""] if command.is_empty() => return Ok(None),
+        ["", "", ""] => String::new(),
+        _ if !command.is_empty() => return Err(malformed("a check with Args can have no other target")),
         [url, "", ""] if check_type(url) == "http" => url.to_owned(),
         [_, "", ""] => return Err(malformed("HTTP does not begin with http:// or https://")),
         ["", address, ""] => url_of("tcp", address),
@@ -295,11 +310,13 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
     let thresholds = ProbeThresholds { passing: members.number("SuccessBeforePassing")?, warning, critical };
     let interval = duration(members, "Interval")?.ok_or_else(|| malformed("the check has no Interval"))?;
     let milliseconds = |time: Duration| time.as_secs() * 1000 + u64::from(time.subsec_millis());
+    let timeout_default = if command.is_empty() { TIMEOUT_DEFAULT } else { SCRIPT_TIMEOUT_DEFAULT };
     let definition = ProbeDefinition {
+        command,
         url,
         agent_address: agent.origin,
         interval_ms: milliseconds(interval),
-        timeout_ms: milliseconds(duration(members, "Timeout")?.unwrap_or(TIMEOUT_DEFAULT)),
+        timeout_ms: milliseconds(duration(members, "Timeout")?.unwrap_or(timeout_default)),
         method: members.text("Method")?.to_owned(),
         headers: headers(members)?,
         body: members.text("Body")?.to_owned(),
@@ -308,9 +325,16 @@ fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>
         refuses_redirects: members.flag("DisableRedirects")?,
         thresholds: Some(thresholds).filter(|thresholds| *thresholds != ProbeThresholds::default()),
     };
-    probe::dialer::validate(&definition)
-        .map_err(|cause| malformed(format!("the target of the check is refused: {cause}")))?;
+    if definition.command.is_empty() {
+        probe::dialer::validate(&definition)
+            .map_err(|cause| malformed(format!("the target of the check is refused: {cause}")))?;
+    }
     Ok(Some(definition))
+}
+
+fn command(members: Members<'_>) -> Decoded<Vec<String>> {
+    let args = members.list("Args")?.filter(|args| !args.is_empty()).or(members.list("ScriptArgs")?);
+    args.into_iter().flatten().map(|arg| text(arg, "Args")).collect()
 }
 
 fn headers(members: Members<'_>) -> Decoded<Vec<(String, String)>> {

@@ -3,6 +3,8 @@
 //! Invariants:
 //! 1. A heartbeat reads only the records of its host. If nothing has changed, it costs the ring one renewal of a lease.
 //! 2. A result that cannot be written does not fail the heartbeat. The agent sends it again.
+//! 3. Any client can name a host. So a check is *local* only for the agent's process through which it was registered, and for later ones
+//!    with the same user. Only they get its credentials, and may call their loopback addresses for it.
 
 use crate::body::{self, BODY_BYTES_MAX};
 use crate::definition::check_meta;
@@ -14,10 +16,10 @@ use crate::registrar::plan::{Plan, collection};
 use crate::registrar::{commit, host};
 use crate::response::{self, Error};
 use crate::upgrade::Upgrade;
-use auth::Caller;
+use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use formats::discovery::host::{HOST_CHECK, Heartbeat, HeartbeatReply, HostCheck, RESULTS_MAX};
-use formats::discovery::records::{CheckRecord, Id, Kind, NodeRecord, ProbeRecord};
+use formats::discovery::records::{CheckRecord, Id, Kind, NodeRecord, ProbeDefinition, ProbeRecord, Status};
 use formats::discovery::registry::Registry;
 use http::Response;
 use http_server::body::ClientBody;
@@ -28,6 +30,9 @@ use store::LeaseId;
 use tonic::body::Body;
 use tracing::debug;
 
+const WITHHELD: &str =
+    "it may have credentials that are not for the agent's user: register it again through the agent";
+
 pub(crate) async fn answer(
     api: &Api,
     upgrade: &Upgrade,
@@ -37,8 +42,15 @@ pub(crate) async fn answer(
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
     host::authorize(caller)?;
-    let sender = Sender { agent, heartbeat: decode(&body::read_json(body, BODY_BYTES_MAX).await?)? };
+    let sender = Sender { agent, caller, heartbeat: decode(&body::read_json(body, BODY_BYTES_MAX).await?)? };
     upgrade.require(api).await?;
+    let unchanged =
+        HeartbeatReply { version: sender.heartbeat.version, checks: None, is_out_of_service: false };
+    if sender.heartbeat.is_leaving {
+        commit::apply(api, caller, &agent.name, &RegistryChange::RemoveOwnHost(sender.node().address))
+            .await?;
+        return response::json(&unchanged, params);
+    }
     if let Some(lease) = api.catalog().current_registry().and_then(|registry| sender.lease_if_idle(&registry))
         && api
             .collections()
@@ -46,21 +58,24 @@ pub(crate) async fn answer(
             .await
             .map_err(|e| collection_error(&collection(), e))?
     {
-        return response::json(&HeartbeatReply { version: sender.heartbeat.version, checks: None }, params);
+        return response::json(&unchanged, params);
     }
     while let Some(plan) = host::reset_checks(&*api.catalog().sync_registry().await?, &agent.name) {
         plan.commit(api.collections()).await.map_err(|e| collection_error(&collection(), e))?;
     }
     let mut registry =
         commit::apply(api, caller, &agent.name, &RegistryChange::KeepHostAlive(sender.node())).await?;
-    if !sender.heartbeat.results.is_empty() {
-        let result = sender.plan_results(&registry).commit(api.collections()).await;
+    if sender.has_writes(&registry) {
+        let result = sender.plan_writes(&registry).commit(api.collections()).await;
         debug!(node = agent.name, ?result, "wrote the results of an agent's checks");
         registry = api.catalog().sync_registry().await?;
     }
     let version = sender.version(&registry);
     let checks = (version != sender.heartbeat.version).then(|| sender.checks(&registry));
-    response::json(&HeartbeatReply { version, checks }, params)
+    response::json(
+        &HeartbeatReply { version, checks, is_out_of_service: sender.is_out_of_service(&registry) },
+        params,
+    )
 }
 
 pub(crate) fn decode(body: &[u8]) -> Result<Heartbeat, Diagnostic> {
@@ -78,6 +93,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Heartbeat, Diagnostic> {
 /// The host of one heartbeat.
 struct Sender<'a> {
     agent: &'a Agent,
+    caller: &'a Caller,
     heartbeat: Heartbeat,
 }
 
@@ -101,7 +117,7 @@ impl Sender<'_> {
 
     /// The lease of the host, if neither side has anything new for the other.
     fn lease_if_idle(&self, registry: &Registry) -> Option<LeaseId> {
-        let is_idle = self.heartbeat.results.is_empty()
+        let is_idle = !self.has_writes(registry)
             && self.heartbeat.version == self.version(registry)
             && registry.nodes.get(&Id::new(&self.agent.name, ""))?.record == self.node();
         registry
@@ -111,10 +127,41 @@ impl Sender<'_> {
             .map(|marker| marker.lease)
     }
 
-    /// Any client can name this host in a header, but only those on it may make the agent call its loopback addresses.
+    fn user(&self) -> Option<&str> {
+        self.caller.is_user().then(|| self.caller.name())
+    }
+
     fn is_local(&self, probe: &ProbeRecord) -> bool {
-        probe.is_local
-            || [self.agent.origin, Some(self.heartbeat.address)].contains(&probe.definition.agent_address)
+        self.agent.process.is_some() && probe.agent_process == self.agent.process
+            || probe.is_local
+                && (probe.agent_user.is_empty() || self.user().is_none_or(|user| user == probe.agent_user))
+    }
+
+    /// The local checks whose records do not say so yet, or name another user.
+    fn unconfirmed<'r>(&'r self, registry: &'r Registry) -> impl Iterator<Item = (&'r Id, &'r ProbeRecord)> {
+        registry.probes.of_node(&self.agent.name).map(|(id, probe)| (id, &probe.record)).filter(
+            |(_, probe)| {
+                self.is_local(probe)
+                    && (!probe.is_local || self.user().is_some_and(|user| user != probe.agent_user))
+            },
+        )
+    }
+
+    fn has_writes(&self, registry: &Registry) -> bool {
+        !self.heartbeat.results.is_empty() || self.unconfirmed(registry).next().is_some()
+    }
+
+    fn is_out_of_service(&self, registry: &Registry) -> bool {
+        let checks = registry.checks_of(&Id::new(&self.agent.name, ""));
+        checks.iter().any(|check| check.id != HOST_CHECK && check.status() == Status::Critical)
+    }
+
+    /// Whether a check may have credentials that are not for this sender.
+    fn is_withheld(&self, probe: &ProbeRecord) -> bool {
+        let ProbeDefinition { url, headers, body, command, .. } = &probe.definition;
+        (url.contains('?') || !headers.is_empty() || !body.is_empty() || !command.is_empty())
+            && !self.is_local(probe)
+            && !self.caller.may(Permission::ReadIn(&collection(), Scope::All))
     }
 
     fn version(&self, registry: &Registry) -> u64 {
@@ -122,17 +169,24 @@ impl Sender<'_> {
         for (id, probe) in registry.probes.of_node(&self.agent.name) {
             (&id.local, revision(registry, id), self.is_local(&probe.record)).hash(&mut hasher);
         }
+        self.is_out_of_service(registry).hash(&mut hasher);
         hasher.finish().max(1)
     }
 
     fn checks(&self, registry: &Registry) -> Vec<HostCheck> {
         let checks = registry.probes.of_node(&self.agent.name).filter_map(|(id, probe)| {
             let check = &registry.checks.get(id)?.record;
+            let is_withheld = self.is_withheld(&probe.record);
             Some(HostCheck {
                 id: id.local.clone(),
                 create_revision: probe.create_revision,
                 revision: revision(registry, id)?,
-                definition: probe.record.definition.clone(),
+                definition: if is_withheld {
+                    ProbeDefinition::default()
+                } else {
+                    probe.record.definition.clone()
+                },
+                refusal: is_withheld.then(|| WITHHELD.to_owned()),
                 is_local: self.is_local(&probe.record),
                 status: check.status,
                 output: check.output.clone(),
@@ -141,19 +195,27 @@ impl Sender<'_> {
         checks.collect()
     }
 
-    fn plan_results<'r>(&self, registry: &'r Registry) -> Plan<'r> {
+    fn plan_writes<'r>(&self, registry: &'r Registry) -> Plan<'r> {
         let mut plan = Plan::new(registry);
         for result in &self.heartbeat.results {
             let id = Id::new(&self.agent.name, &result.id);
-            if let (Some(check), Some(probe)) = (registry.checks.get(&id), registry.probes.get(&id))
+            if let Some(check) = registry.checks.get(&id)
                 && revision(registry, &id) == Some(result.revision)
             {
                 let (status, output) = (result.status, result.output.clone());
                 plan.write_check(&id, CheckRecord { status, output, ..check.record.clone() });
-                let (definition, is_local) = (probe.record.definition.clone(), self.is_local(&probe.record));
-                let new = ProbeRecord { definition, is_local, ..ProbeRecord::default() };
-                plan.replace(Kind::Probe, &id, Some(&probe.record), &new);
+                plan.depend_on(Kind::Probe, &id);
             }
+        }
+        for (id, probe) in self.unconfirmed(registry).take(RESULTS_MAX) {
+            let confirmed = ProbeRecord {
+                definition: probe.definition.clone(),
+                is_local: true,
+                agent_user: self.user().unwrap_or_default().to_owned(),
+                agent_process: probe.agent_process.clone(),
+                ..ProbeRecord::default()
+            };
+            plan.put(Kind::Probe, id, &confirmed);
         }
         plan
     }

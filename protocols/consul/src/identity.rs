@@ -9,7 +9,7 @@ use crate::diagnostics::malformed;
 use auth::Caller;
 use config::discovery::Networks;
 use errors::{Diagnostic, abbreviate};
-use formats::discovery::host::AGENT_HEADER;
+use formats::discovery::host::{AGENT_HEADER, AGENT_SECRET_HEADER};
 use http::HeaderMap;
 use http::request::Parts;
 use http_server::client_identity::ClientAddress;
@@ -19,7 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 
 const NODE_NAME_BYTES_MAX: usize = 253;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Agent {
     /// The name of its node in the catalog.
     pub(crate) name: String,
@@ -29,6 +29,8 @@ pub(crate) struct Agent {
     pub(crate) address: Option<IpAddr>,
     /// Where the request really came from. A check may call the loopback address only of that machine.
     pub(crate) origin: Option<IpAddr>,
+    /// The hash of the secret with which a process of `kvnode agent` has marked the request.
+    pub(crate) process: Option<String>,
 }
 
 impl Agent {
@@ -49,6 +51,11 @@ impl Agent {
             origin: address,
             name,
             is_named: head.headers.contains_key(AGENT_HEADER),
+            process: head
+                .headers
+                .get(AGENT_SECRET_HEADER)
+                .and_then(|secret| secret.to_str().ok())
+                .map(node_id),
         })
     }
 }

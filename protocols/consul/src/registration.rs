@@ -169,8 +169,12 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     if bytes.len() > BODY_BYTES_MAX {
         return;
     }
-    let agent =
-        Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), origin: None, is_named: true };
+    let agent = Agent {
+        name: "agent".to_owned(),
+        address: Some([10, 2, 1, 7].into()),
+        process: Some(String::new()),
+        ..Agent::default()
+    };
     for route in [
         Route::Service,
         Route::Check,
@@ -189,12 +193,8 @@ mod tests {
 
     /// Only decodes, so no check is run.
     fn refusal(check: &str) -> (u16, String) {
-        let agent = Agent {
-            name: "agent".to_owned(),
-            address: Some([10, 2, 1, 7].into()),
-            origin: None,
-            is_named: true,
-        };
+        let agent =
+            Agent { name: "agent".to_owned(), address: Some([10, 2, 1, 7].into()), ..Agent::default() };
         let body = format!(r#"{{"Name":"web","Check":{{"Interval":"1s",{check}}}}}"#);
         let error = decode(&Route::Service, &agent, &Params::default(), body.as_bytes(), "dc1").unwrap_err();
         let text = format!("{error:?}");
@@ -207,7 +207,7 @@ mod tests {
             (r#""HTTP":"http://169.254.0.7/""#, 400, "link-local"),
             (r#""TCP":"[fe80::7]:80""#, 400, "link-local"),
             (r#""GRPC":"[::ffff:169.254.0.7]:80/a""#, 400, "link-local"),
-            (r#""Args":["true"]"#, 501, "never run scripts"),
+            (r#""Args":["true"]"#, 501, "--script-checks"),
             (r#""HTTP":"file:///etc/passwd""#, 400, "http://"),
             (r#""HTTP":"http://web/","Header":{"A":["b\r\nC: d"]}"#, 400, "header A"),
             (r#""HTTP":"http://web/","TTL":"5s""#, 400, "either a TTL"),

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use core::convert::Infallible;
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
-use formats::discovery::host::AGENT_HEADER;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{Method, Request, Response, Version};
 use http_body_util::BodyExt;
@@ -21,7 +20,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use percent_encoding::percent_decode_str;
 use runtime::budget::{Account, Budget, Class, Connection};
-use runtime::{listener, task};
+use runtime::{json_scan, listener, task};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::net::{TcpListener, TcpStream};
@@ -106,12 +105,15 @@ impl Api {
             ));
         }
         let is_about_host = path.starts_with("/v1/agent/") || path.starts_with("/v1/session/create");
-        let changes_checks =
-            head.method == Method::PUT && !path.starts_with("/v1/kv/") && path.contains("register");
+        let changes_checks = head.method == Method::PUT
+            && !path.starts_with("/v1/kv/")
+            && (path.contains("register") || path == "/v1/agent/maintenance");
+        let registers =
+            changes_checks && matches!(&*path, "/v1/agent/service/register" | "/v1/agent/check/register");
         for name in DROPPED_HEADERS {
             head.headers.remove(name);
         }
-        head.headers.insert(AGENT_HEADER, self.host.name.clone());
+        self.host.mark(&mut head.headers);
         head.extensions.clear();
         head.version = Version::HTTP_2;
         let request = Request::from_parts(head, body);
@@ -119,7 +121,7 @@ impl Api {
             let checked =
                 self.forwarder.forward(route.permission_check(request.clone(), &self.host), account).await?;
             return match checked.status().is_success() {
-                true => route.answer(request.uri(), &self.host, account.budget()),
+                true => route.answer(request.uri(), &self.host, account.budget()).await,
                 false => Ok(checked.map(whole)),
             };
         }
@@ -131,11 +133,29 @@ impl Api {
                 "start the agent with another --name",
             ));
         }
-        let response = self.forwarder.forward(request, account).await;
+        let response = if registers {
+            self.register(request, account).await
+        } else {
+            self.forwarder.forward(request, account).await
+        };
         if changes_checks {
             self.host.checks.refresh();
         }
         Ok(response?.map(whole))
+    }
+
+    async fn register(
+        &self,
+        request: Request<Bytes>,
+        account: &Account,
+    ) -> Result<Response<Bytes>, Diagnostic> {
+        account.hold(Class::Requests, json_scan::measure(request.body(), |_| false).0)?;
+        let commands = self.host.scripts.requested(request.body())?;
+        let response = self.forwarder.forward(request, account).await?;
+        if response.status().is_success() {
+            self.host.scripts.allow(commands)?;
+        }
+        Ok(response)
     }
 }
 

@@ -1,18 +1,22 @@
 //! The host's side of its lease: the heartbeats, which also fetch its checks and report their results.
 
 use crate::log::Level;
+use crate::scripts::Scripts;
 use bytes::Bytes;
 use client::{Client, Error};
 use core::convert::Infallible;
 use core::time::Duration;
-use formats::discovery::host::{AGENT_HEADER, HEARTBEAT_INTERVAL, HEARTBEAT_PATH, HeartbeatReply};
+use errors::Diagnostic;
+use formats::discovery::host::{
+    AGENT_HEADER, AGENT_SECRET_HEADER, HEARTBEAT_INTERVAL, HEARTBEAT_PATH, Heartbeat, HeartbeatReply,
+};
 use http::{HeaderValue, Request, StatusCode};
 use probe::host_checks::HostChecks;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 
 /// After this long without an answer, a heartbeat goes to one more node.
@@ -24,9 +28,29 @@ const BATCH_TIME: Duration = Duration::from_millis(50);
 const MEMBERS_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const REPLY_BYTES_MAX: usize = 32 << 20;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Starting,
+    At(IpAddr),
+    Left,
+}
+
+fn new_secret() -> Option<HeaderValue> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).ok()?;
+    format!("{:032x}", u128::from_le_bytes(bytes)).parse().ok()
+}
+
 /// A host, and its connections to the ring.
 pub struct Host {
     pub(crate) name: HeaderValue,
+    /// The value of [`AGENT_SECRET_HEADER`]. Without randomness there is none, and no check is local.
+    pub secret: Option<HeaderValue>,
+    /// The commands that it may run.
+    pub scripts: Scripts,
+    /// It is locked while a heartbeat is on its way, so that none follows the last.
+    presence: Mutex<Presence>,
+    is_in_service: watch::Sender<Option<bool>>,
     pub(crate) own: Client,
     pub(crate) for_callers: Client,
     pub(crate) checks: HostChecks,
@@ -43,6 +67,10 @@ impl Host {
     pub fn new(name: HeaderValue, own: Client, for_callers: Client, ca_file: Option<PathBuf>) -> Host {
         Host {
             name,
+            secret: new_secret(),
+            scripts: Scripts::default(),
+            presence: Mutex::new(Presence::Starting),
+            is_in_service: watch::Sender::new(None),
             own,
             for_callers,
             checks: HostChecks::new(ca_file),
@@ -50,6 +78,57 @@ impl Host {
             is_leaving: Notify::new(),
             is_name_taken: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the host's containers should be registered. It is `None` until a heartbeat has succeeded or failed.
+    pub fn is_in_service(&self) -> watch::Receiver<Option<bool>> {
+        self.is_in_service.subscribe()
+    }
+
+    fn set_in_service(&self, is_in_service: bool) {
+        self.is_in_service.send_if_modified(|state| state.replace(is_in_service) != *state);
+    }
+
+    /// Marks a request as one of this agent.
+    pub(crate) fn mark(&self, headers: &mut http::HeaderMap) {
+        headers.insert(AGENT_HEADER, self.name.clone());
+        if let Some(secret) = &self.secret {
+            headers.insert(AGENT_SECRET_HEADER, secret.clone());
+        }
+    }
+
+    async fn send(&self, heartbeat: &Heartbeat) -> Result<HeartbeatReply, Error> {
+        let body = Bytes::from(serde_json::to_vec(heartbeat).expect("it has only strings as keys"));
+        let mut request = Request::put(HEARTBEAT_PATH).body(body).expect("its path is valid");
+        self.mark(request.headers_mut());
+        let decode = |body: &[u8]| serde_json::from_slice::<HeartbeatReply>(body).ok();
+        self.own.send_hedged(&request, HEDGE_DELAY, REPLY_BYTES_MAX, decode).await
+    }
+
+    /// Removes the host with its instances, and ends the agent.
+    pub(crate) async fn leave(&self) -> Result<(), Diagnostic> {
+        let mut presence = self.presence.lock().await;
+        if let Presence::At(address) = *presence {
+            let last = Heartbeat { is_leaving: true, ..self.checks.heartbeat(address, BTreeMap::new()) };
+            self.send(&last).await.map_err(|e| {
+                let message = "the agent keeps running; its instances may have been deregistered";
+                Diagnostic::new(errors::OUTCOME_UNKNOWN, message, e.to_string(), "retry")
+            })?;
+        }
+        *presence = Presence::Left;
+        self.set_in_service(false);
+        self.is_leaving.notify_one();
+        Ok(())
+    }
+
+    fn accept(&self, mut reply: HeartbeatReply, log: fn(Level, String)) {
+        if let Some(checks) = &mut reply.checks {
+            self.set_in_service(!reply.is_out_of_service);
+            if let Err(e) = self.scripts.judge(checks) {
+                log(Level::Error, format!("cannot write the file of --script-checks: {e}"));
+            }
+        }
+        self.checks.accept(reply);
     }
 
     /// Keeps the host alive and runs its checks, until this is dropped. `log` gets a line for each change.
@@ -73,13 +152,19 @@ impl Host {
     ) -> Infallible {
         let (name, mut logged) = (String::from_utf8_lossy(self.name.as_bytes()), None);
         loop {
-            let body = serde_json::to_vec(&self.checks.heartbeat(address, meta.clone()))
-                .expect("it has only strings as keys");
-            let request =
-                Request::put(HEARTBEAT_PATH).header(AGENT_HEADER, &self.name).body(Bytes::from(body));
-            let request = request.expect("its path and header are valid");
-            let decode = |body: &[u8]| serde_json::from_slice::<HeartbeatReply>(body).ok();
-            let reply = self.own.send_hedged(&request, HEDGE_DELAY, REPLY_BYTES_MAX, decode).await;
+            let mut presence = self.presence.lock().await;
+            if *presence == Presence::Left {
+                drop(presence);
+                return core::future::pending().await;
+            }
+            *presence = Presence::At(address);
+            self.scripts.begin_heartbeat();
+            let reply = self.send(&self.checks.heartbeat(address, meta.clone())).await;
+            let reply = reply.map(|reply| self.accept(reply, log));
+            if self.is_in_service.borrow().is_none() {
+                self.set_in_service(true);
+            }
+            drop(presence);
             let is_conflict =
                 kind_of_failure(&reply).is_some_and(|kind| kind.ends_with(&StatusCode::CONFLICT.to_string()));
             if reply.is_ok() || is_conflict {
@@ -91,7 +176,7 @@ impl Host {
                     log(Level::Error, format!("cannot report the host {name} as alive, retrying: {cause}"))
                 };
                 match &reply {
-                    Ok(_) => log(Level::Info, format!("the host {name} is alive at {address}")),
+                    Ok(()) => log(Level::Info, format!("the host {name} is alive at {address}")),
                     Err(Error::Unknown(_)) => failed("no node with a quorum answers"),
                     Err(Error::Unavailable(answer)) => {
                         failed(&format!("{}: {}", answer.message, answer.cause))
@@ -99,11 +184,10 @@ impl Host {
                     Err(e) => failed(&e.to_string()),
                 }
             }
-            let Ok(reply) = reply else {
+            if reply.is_err() {
                 sleep(RETRY_INTERVAL).await;
                 continue;
-            };
-            self.checks.accept(reply);
+            }
             sleep(BATCH_TIME).await;
             let _ = timeout(HEARTBEAT_INTERVAL - BATCH_TIME, self.checks.due()).await;
         }

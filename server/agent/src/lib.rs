@@ -1,7 +1,7 @@
 //! `kvnode agent`: what runs on each host in the place of Consul's client agent (`docs/guide/discovery.md`).
 //!
 //! Invariants:
-//! 1. It stores nothing. Registrations, sessions and the host's health are in the ring, so a restart loses none of them.
+//! 1. It stores nothing but the commands that `scripts` allows. Registrations, sessions and the host's health are in the ring, so a restart loses none of them.
 //! 2. Its own token and certificate serve the heartbeat, DNS and the list of members. Callers' requests have other connections.
 //!
 //! `api` is the HTTP port, whose requests `forward` takes to a node. `dns` asks the nodes about the zone. `host` sends the heartbeats.
@@ -12,6 +12,7 @@ mod forward;
 mod host;
 pub mod log;
 mod process_routes;
+pub mod scripts;
 
 pub use host::Host;
 
@@ -26,8 +27,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long callers wait for the first heartbeat. Until then the host may count as dead, and get no session.
 const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(3);
-/// The time in which the response to `agent/leave` is sent.
-const LEAVE_DELAY: Duration = Duration::from_millis(250);
+/// The time in which the response to `agent/leave` is sent, and the containers are deregistered.
+const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// The ports of an agent.
 pub struct Ports {

@@ -58,14 +58,14 @@ impl ProcessRoute {
         request
     }
 
-    pub(crate) fn answer(
+    pub(crate) async fn answer(
         self,
         uri: &Uri,
         host: &Host,
         budget: &Budget,
     ) -> Result<Response<Body>, Diagnostic> {
         match self {
-            ProcessRoute::Leave => host.is_leaving.notify_one(),
+            ProcessRoute::Leave => host.leave().await?,
             // The token file and the certificates are read again whenever they are used.
             ProcessRoute::Reload => host.checks.refresh(),
             ProcessRoute::Metrics => return Ok(metrics(uri, budget)),

@@ -7,6 +7,7 @@ use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::options::ClientOptions;
 use agent::log::Level;
+use agent::scripts::Scripts;
 use agent::{Host, Ports};
 use clap::Args;
 use client::{Client, Error, Files};
@@ -30,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Run a host's agent: Consul's API, DNS, checks and containers.
 #[derive(Debug, Args)]
-#[command(after_help = "The agent stores nothing. It learns the other nodes from those in --endpoint.\n\
+#[command(after_help = "The agent holds no data. It learns the other nodes from those in --endpoint.\n\
     Ten seconds after it stops, the host's instances fail and its sessions end.\n\n\
     Examples:\n  kvnode agent --endpoint 10.2.1.3\n  \
     kvnode agent --endpoint 10.2.1.3 --docker --dns-listen 172.17.0.1")]
@@ -71,6 +72,9 @@ pub(crate) struct Agent {
     /// Keep an unhealthy container listed as critical, but not in DNS
     #[arg(long, requires = "docker")]
     keep_failing: bool,
+    /// Run the script checks that are registered through this agent, and remember their commands in this file
+    #[arg(long, value_name = "FILE")]
+    script_checks: Option<PathBuf>,
     /// The certificate for callers' requests to a ring with '--tls mutual'; it should belong to no user
     #[arg(long, value_name = "FILE", requires = "callers_key_file")]
     callers_cert_file: Option<PathBuf>,
@@ -92,7 +96,9 @@ impl Agent {
         let mut signals = crate::process::stop_signals()?;
         let engine = self.docker.then(|| docker::engine(self.docker_host.clone())).transpose()?;
         let [own, for_callers] = self.clients(target)?;
-        let host = Arc::new(Host::new(self.name()?, own.clone(), for_callers, target.files.ca.clone()));
+        let mut host = Host::new(self.name()?, own.clone(), for_callers, target.files.ca.clone());
+        host.scripts = self.script_checks.clone().map(Scripts::open).transpose()?.unwrap_or_default();
+        let host = Arc::new(host);
         let ports = self.bind(target).await?;
         let registered = async {
             let address = self.address(target, &own).await;
@@ -100,7 +106,7 @@ impl Agent {
                 let Some(engine) = engine else { return std::future::pending().await };
                 let is_alone = self.advertise.is_none() && address.is_loopback();
                 let place = if is_alone { docker::Host::Alone } else { docker::Host::Advertised(address) };
-                Ok(self.register_containers(&engine, place, &own).await)
+                Ok(self.register_containers(&engine, place, &own, &host).await)
             };
             tokio::select! {
                 never = host.run(address, self.meta.iter().cloned().collect(), log) => match never {},
@@ -117,7 +123,15 @@ impl Agent {
     }
 
     /// Runs until a signal. No failure ends the agent, because the host's sessions and DNS would end with it.
-    async fn register_containers(&self, engine: &Engine, place: docker::Host, client: &Client) -> Exit {
+    async fn register_containers(
+        &self,
+        engine: &Engine,
+        place: docker::Host,
+        client: &Client,
+        host: &Host,
+    ) -> Exit {
+        // It cannot fail: the host has the sender.
+        let _ = host.is_in_service().wait_for(Option::is_some).await;
         let mut logged = None;
         loop {
             let Diagnostic { message, cause, fix, .. } = match docker::run(
@@ -126,6 +140,7 @@ impl Agent {
                 client,
                 HOST_TTL,
                 self.keep_failing,
+                host.is_in_service(),
             )
             .await
             {

@@ -76,12 +76,14 @@ pub(super) async fn run(
     client: &Client,
     ttl: Duration,
     keeps_failing: bool,
+    is_in_service: watch::Receiver<Option<bool>>,
 ) -> Result<Exit, Diagnostic> {
     let mut signals = crate::process::stop_signals()?;
     let mut follower = Follower {
         engine,
         site: Site { host, network, is_overlay: BTreeMap::new() },
         keeps_failing,
+        is_in_service,
         unlisted_ports: BTreeMap::new(),
         stopping: BTreeMap::new(),
         problems: BTreeSet::new(),
@@ -113,6 +115,8 @@ struct Follower {
     engine: Engine,
     site: Site,
     keeps_failing: bool,
+    /// While the host's agent says that it is not, all containers count as failing.
+    is_in_service: watch::Receiver<Option<bool>>,
     /// The ports of the containers for which the list shows none, by id.
     unlisted_ports: BTreeMap<String, BTreeSet<u16>>,
     /// The containers that have received their stop signal, by id, and when.
@@ -152,7 +156,11 @@ impl Follower {
         loop {
             publish(instances, self.list().await?);
             *listed_at = Instant::now();
-            pause = match timeout(pause, events.next()).await {
+            let event = tokio::select! {
+                event = timeout(pause, events.next()) => event,
+                Ok(()) = self.is_in_service.changed() => continue,
+            };
+            pause = match event {
                 Ok(event) => {
                     self.handle_batch(event?, &mut events).await?;
                     SETTLE_TIME
@@ -191,7 +199,8 @@ impl Follower {
     async fn list(&mut self) -> io::Result<[Instances; 2]> {
         // They are ordered by id, so of two containers that claim one address, the same one always gets it.
         let mut containers = self.engine.containers().await?;
-        containers.retain(|(_, is_healthy)| *is_healthy || self.keeps_failing);
+        let is_in_service = *self.is_in_service.borrow_and_update() != Some(false);
+        containers.retain(|(_, is_healthy)| *is_healthy && is_in_service || self.keeps_failing);
         self.stopping.retain(|_, since| since.elapsed() < DRAIN_TIME_MAX);
         containers.retain(|(container, _)| !self.stopping.contains_key(&container.id));
         self.add_unlisted_ports(containers.iter_mut().map(|(container, _)| container)).await?;
@@ -209,9 +218,13 @@ impl Follower {
             problems
                 .extend(warnings.iter().map(|cause| format!("warning about the container {name}: {cause}")));
             match entry {
-                Ok((key, value)) if *is_healthy => drop(entries.entry(key).or_insert(value)),
+                Ok((key, value)) if *is_healthy && is_in_service => drop(entries.entry(key).or_insert(value)),
                 Ok((key, value)) => {
-                    let output = format!("the HEALTHCHECK of the container {name} does not pass");
+                    let output = if *is_healthy {
+                        format!("the host of the container {name} is out of service")
+                    } else {
+                        format!("the HEALTHCHECK of the container {name} does not pass")
+                    };
                     let value = report(
                         &Details::from_value(&value),
                         vec![ReportedCheck { output, ..ReportedCheck::default() }],

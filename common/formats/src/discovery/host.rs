@@ -12,6 +12,8 @@ use std::net::IpAddr;
 pub const HEARTBEAT_PATH: &str = "/v1/kvnode/heartbeat";
 /// The header with the name of the host.
 pub const AGENT_HEADER: &str = "x-kvnode-agent";
+/// The header with a random number that only one agent's process knows. It shows which requests have come through that agent.
+pub const AGENT_SECRET_HEADER: &str = "x-kvnode-agent-secret";
 /// The time between two heartbeats of an idle agent.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// A host is dead after this time without a heartbeat.
@@ -35,6 +37,9 @@ pub struct Heartbeat {
     /// The results that differ from the ring's states.
     #[serde(default)]
     pub results: Vec<CheckResult>,
+    /// Whether this last heartbeat removes the host with its instances.
+    #[serde(default)]
+    pub is_leaving: bool,
 }
 
 /// The new state of a check.
@@ -57,6 +62,9 @@ pub struct HeartbeatReply {
     pub version: u64,
     /// All checks that the agent is to run, unless it has sent this version.
     pub checks: Option<Vec<HostCheck>>,
+    /// Whether a check of the host itself is critical, such as maintenance mode. It is valid only with `checks`.
+    #[serde(default)]
+    pub is_out_of_service: bool,
 }
 
 /// A check that an agent runs.
@@ -70,8 +78,11 @@ pub struct HostCheck {
     pub revision: u64,
     /// What to run.
     pub definition: ProbeDefinition,
-    /// Whether it was registered from the host itself, and so may call its loopback addresses.
+    /// Whether it was registered through the host's agent, and so may call its loopback addresses.
     pub is_local: bool,
+    /// Why the agent must report it as critical instead of running it.
+    #[serde(default)]
+    pub refusal: Option<String>,
     /// Its state in the ring.
     pub status: Status,
     /// Its output in the ring. It is empty before the first result.

@@ -167,7 +167,7 @@ pub struct CheckRecord {
     pub name: String,
     /// A description for people.
     pub notes: String,
-    /// `http`, `tcp`, `grpc`, `ttl` or `maintenance`. It is empty if only clients set the state, and for the health of a host.
+    /// `http`, `tcp`, `grpc`, `script`, `ttl` or `maintenance`. It is empty if only clients set the state, and for the health of a host.
     pub r#type: String,
     /// The state as last written.
     pub status: Status,
@@ -201,7 +201,7 @@ impl CheckRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeDefinition {
-    /// The target, with the scheme `http`, `https`, `tcp`, `grpc` or `grpcs`.
+    /// The target, with the scheme `http`, `https`, `tcp`, `grpc` or `grpcs`. It is empty for a script.
     pub url: String,
     /// The machine that a loopback address in the URL refers to.
     pub agent_address: Option<IpAddr>,
@@ -230,6 +230,9 @@ pub struct ProbeDefinition {
     /// Whether a redirect is a failure, instead of being followed.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub refuses_redirects: bool,
+    /// The program and arguments of a script, which only an agent runs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
 }
 
 impl ProbeDefinition {
@@ -265,9 +268,15 @@ pub struct ProbeRecord {
     /// The state that the failing runner found, until the next has confirmed or refuted it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspected: Option<Status>,
-    /// Whether it is known to have been registered from its agent's host, whatever address that has now.
+    /// Whether it is known to have been registered through its host's agent, whichever process that is now.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub is_local: bool,
+    /// The user of that agent. It is empty if the ring had no users.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent_user: String,
+    /// The hash of the secret of the agent's process through which it was last registered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent_process: Option<String>,
 }
 
 /// The health of an instance as `kvnode register --keep-failing` reports it.

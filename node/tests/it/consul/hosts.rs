@@ -1,7 +1,9 @@
 //! The health of hosts, and sessions that end with a check. The tests send the heartbeats of the agent.
 
 use super::registration::{put, read, wait_states, write};
+use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, wait};
+use harness::address::address;
 use harness::http::Response;
 use harness::process::Node;
 use serde_json::{Value as Json, json};
@@ -9,7 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 fn from_host(node: &Node, route: &str, body: Json) -> Response {
-    put(node, route, &[("x-kvnode-agent", "host")], &body)
+    put(node, route, &[("x-kvnode-agent", "host"), ("x-kvnode-agent-secret", "7")], &body)
 }
 
 fn accepted(response: Response) -> Json {
@@ -137,5 +139,36 @@ fn a_dead_host_is_removed_on_request_or_after_its_time() {
             edit(&["put", key, &edit(&["get", key]).1.replace("259200", "1")]);
         }
         wait("it is removed", || read(&node, "catalog/nodes") == json!([]));
+    }
+}
+
+#[test]
+fn only_the_agent_through_which_a_check_came_gets_its_headers_and_may_call_loopback() {
+    let (folder, ip) = (Folder::new("hosts"), address());
+    let [own, other] = ["own", "other"].map(|name| {
+        let printed = folder.user(&["add", name, "--collection", "services", "--write", "", "--checks"]);
+        printed.lines().next().unwrap().to_owned()
+    });
+    let node = folder.spawn(ip, ip, None, &["--users", "users.toml"]);
+    let call = |token: &str, secret, route, body| {
+        let headers =
+            [("x-kvnode-agent", "host"), ("x-kvnode-agent-secret", secret), ("x-consul-token", token)];
+        put(&node, route, &headers, &body)
+    };
+    let beat = |token, secret| call(token, secret, "kvnode/heartbeat", json!({ "address": "127.0.0.1" }));
+    wait("it listens", || node.http_get("/v1/status/leader").is_some());
+    wait("the host is alive", || beat(&own, "1").status == 200);
+    // All requests come from one address, as behind a NAT.
+    for (name, secret) in [("a", "1"), ("b", "2")] {
+        let url = format!("http://{}/", node.client_addr());
+        let check = json!({ "Name": name, "HTTP": url, "Interval": "1h", "Header": { "Key": ["hidden"] } });
+        accepted(call(&other, secret, "agent/check/register", check));
+    }
+    for (token, secret, expected) in
+        [(&own, "1", [true, false]), (&other, "2", [false, true]), (&own, "restarted", [true, false])]
+    {
+        let checks = &accepted(beat(token, secret))["checks"];
+        assert_eq!([0, 1].map(|i| checks[i]["is_local"] == true), expected, "{secret}");
+        assert_eq!([0, 1].map(|i| checks[i].to_string().contains("hidden")), expected, "{secret}");
     }
 }

@@ -13,7 +13,7 @@ use auth::{Caller, Permission};
 use errors::{Diagnostic, abbreviate};
 use formats::discovery::host::HOST_CHECK;
 use formats::discovery::records::{
-    CHECKS_MAX, CheckRecord, Id, Kind, NodeRecord, ProbeDefinition, ProbeRecord, ServiceRecord, Status,
+    CHECKS_MAX, CheckRecord, Id, Kind, NodeRecord, ProbeRecord, ServiceRecord, Status,
 };
 use http::StatusCode;
 use service::discovery::access::{authorize_change, authorize_write};
@@ -41,7 +41,7 @@ pub(crate) struct NewCheck {
     /// Its record. If it exists and has a TTL or a probe, it keeps its state.
     pub(crate) record: CheckRecord,
     /// How the ring runs it, if it does.
-    pub(crate) probe: Option<ProbeDefinition>,
+    pub(crate) probe: Option<ProbeRecord>,
 }
 
 /// Things to register on one node, all or none.
@@ -86,6 +86,8 @@ pub(crate) enum RegistryChange {
     KeepHostAlive(NodeRecord),
     /// Removes the node and everything on it, if its agent is dead.
     RemoveDeadHost,
+    /// Removes the node and everything on it, if it is the host with this address.
+    RemoveOwnHost(String),
 }
 
 type Planned = Result<(), Error>;
@@ -130,6 +132,12 @@ impl Planner<'_, '_> {
             RegistryChange::KeepHostAlive(record) => {
                 host::authorize(self.caller)?;
                 host::keep_alive(self.plan, self.node, record)?;
+            }
+            RegistryChange::RemoveOwnHost(address) => {
+                host::authorize(self.caller)?;
+                if registry.nodes.get(&self.id("")).is_some_and(|node| node.record.address == *address) {
+                    self.plan.remove_host(self.node);
+                }
             }
             RegistryChange::RemoveDeadHost => {
                 authorize_write(self.caller, None)?;
@@ -238,11 +246,18 @@ impl Planner<'_, '_> {
             }
         }
         match &new.probe {
-            Some(definition) => {
+            Some(probe) => {
                 self.caller.authorize(Permission::Checks)?;
-                if registry.probes.get(&id).is_none_or(|old| old.record.definition != *definition) {
-                    let record = ProbeRecord { definition: definition.clone(), ..ProbeRecord::default() };
-                    self.plan.put(Kind::Probe, &id, &record);
+                let old = registry.probes.get(&id).map(|old| &old.record);
+                match old.filter(|old| old.definition == probe.definition) {
+                    Some(old)
+                        if probe.agent_process.is_none() || probe.agent_process == old.agent_process => {}
+                    Some(old) => {
+                        let record =
+                            ProbeRecord { agent_process: probe.agent_process.clone(), ..old.clone() };
+                        self.plan.put(Kind::Probe, &id, &record);
+                    }
+                    None => self.plan.put(Kind::Probe, &id, probe),
                 }
             }
             None => self.plan.delete(Kind::Probe, &id),

@@ -67,7 +67,7 @@ pub(super) fn kept_by_agent(node: &str) -> Error {
         errors::REMOVE_REFUSED,
         format!("the host \"{}\" has an agent; nothing was applied", abbreviate(node)),
         format!("its {HOST_CHECK} is removed only with the host, and the host only when it is dead"),
-        format!("stop the agent, and deregister the node {HOST_TTL_S} s later"),
+        format!("call agent/leave at the agent, or stop it and deregister the node {HOST_TTL_S} s later"),
     );
     Error::from(report).with_status(StatusCode::CONFLICT)
 }
