@@ -366,3 +366,33 @@ fn maintenance_and_leaving_take_the_containers_of_a_host_out_of_service() {
     agent.call("PUT", "agent/leave", &Json::Null);
     wait("it does not wait for its lease", || agent.process.log().matches("deregistered web").count() == 2);
 }
+
+#[test]
+fn only_the_callers_of_an_agent_see_the_nodes_as_the_service_consul() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent = Agent::start(&folder, &node.endpoint(), "");
+    wait("it is listed", || agent.call("GET", "catalog/services", &Json::Null) == json!({ "consul": [] }));
+    let server = &agent.call("GET", "health/service/consul?passing", &Json::Null)[0]["Service"];
+    let address = format!("{}:{}", server["Address"].as_str().unwrap(), server["Port"]);
+    assert_eq!(agent.call("GET", "status/peers", &Json::Null), json!([address]));
+    assert_eq!(node.http("GET", "/v1/catalog/services", &[], "").body, "{}");
+}
+
+#[test]
+fn a_ttl_below_a_second_ends_on_time_after_the_last_heartbeat() {
+    let (folder, node) = (Folder::new("agent"), launch::node());
+    let agent = Agent::start(&folder, &node.endpoint(), "");
+    agent.call("PUT", "agent/check/register", &json!({ "Name": "beat", "TTL": "300ms" }));
+    // A busy machine can delay a round, but a lease alone never ends this early.
+    wait("it expires before its lease", || {
+        let first = Instant::now();
+        agent.call("PUT", "agent/check/pass/beat", &Json::Null);
+        sleep(Duration::from_millis(150));
+        let last = Instant::now();
+        agent.call("PUT", "agent/check/pass/beat", &Json::Null);
+        let was_in_time = first.elapsed() < Duration::from_millis(300);
+        agent.wait_check("beat", "critical", "TTL expired");
+        assert!(!was_in_time || last.elapsed() >= Duration::from_millis(299));
+        was_in_time && last.elapsed() < Duration::from_millis(900)
+    });
+}

@@ -1,6 +1,7 @@
 //! `agent/self`, `agent/members`, `status` and `operator`. The partition of the collection `services` stands for Consul's Raft cluster.
 
 use crate::catalog::schema;
+use crate::diagnostics::not_supported;
 use crate::list_filter::ListFilter;
 use crate::params::Params;
 use crate::response::{self, Error};
@@ -70,6 +71,11 @@ fn host<'a>(api: &Api, registry: &'a Registry, name: &str) -> Option<(&'a NodeRe
 
 /// The members of the ring as Consul servers, and the hosts with an agent as its clients. It needs no quorum.
 pub(crate) async fn members(api: &Api, caller: &Caller, params: &Params) -> Result<Response<Body>, Error> {
+    if params.names_segment {
+        return Err(
+            not_supported("the parameter segment", "leave it out: a ring has no network segments").into()
+        );
+    }
     let reply = request(api, Request::Members).await?;
     let Reply::Members(members) = reply else { return Err(unexpected(&reply).into()) };
     let suffix =

@@ -4,7 +4,7 @@ pub(crate) mod index;
 pub(crate) mod json;
 pub(crate) mod schema;
 
-use crate::endpoint::{Form, Scope, Selection};
+use crate::endpoint::{Form, SERVERS, Scope, Selection};
 use crate::list_filter::ListFilter;
 use crate::params::Params;
 use crate::response::{self, Error};
@@ -59,7 +59,9 @@ pub(crate) async fn render(
         // Every watcher of the catalog asks for this after each change, so it builds no instances.
         let entries =
             view.snapshot.one_per_tags.iter().map(|entry| (&entry.service, &entry.stored.record.tags));
-        let registered = view.registry.one_per_tags.iter().map(|instance| name_and_tags(instance));
+        let servers = servers(selection, view);
+        let registered =
+            view.registry.one_per_tags.iter().chain(&servers).map(|instance| name_and_tags(instance));
         return response::json(&tags_by_service(entries.chain(registered)), params);
     }
     let (instances, machines) =
@@ -147,6 +149,10 @@ fn has_node_meta(machine: &Machine, params: &Params) -> bool {
     params.node_meta.iter().all(|(name, value)| meta.and_then(|meta| meta.get(name)) == Some(value))
 }
 
+fn servers(selection: &Selection, view: &View) -> Vec<Arc<Instance>> {
+    if selection.has_servers { view.registry.runners_as(SERVERS) } else { Vec::new() }
+}
+
 /// The instances that the path and the filters select.
 fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Instance>> {
     let mut instances = match &selection.scope {
@@ -157,6 +163,7 @@ fn instances(selection: &Selection, view: &View, params: &Params) -> Vec<Arc<Ins
         Scope::Service(name) => view.instances_of(name),
         Scope::Nothing => Vec::new(),
     };
+    instances.extend(servers(selection, view));
     instances.retain(|instance| has_node_meta(&instance.machine, params));
     if matches!(selection.form, Form::CatalogEntries | Form::HealthEntries) {
         instances.retain(|instance| params.tags.iter().all(|tag| instance.has_tag(tag.as_bytes())));

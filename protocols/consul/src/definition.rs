@@ -35,6 +35,8 @@ const SERVICE_MEMBERS: &[&str] = &[
     "Address",
     "TaggedAddresses",
     "Port",
+    "Ports",
+    "SocketPath",
     "Meta",
     "Weights",
     "EnableTagOverride",
@@ -179,8 +181,7 @@ pub(crate) fn status(members: Members<'_>) -> Decoded<Option<Status>> {
 
 fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceRecord)> {
     let fix = "register the service without the service mesh";
-    refuse(members, &["Kind", "Proxy", "Connect", "SocketPath"], fix)?;
-    refuse(members, &["Ports"], "register a service for each port")?;
+    refuse(members, &["Kind", "Proxy", "Connect"], fix)?;
     refuse_other_catalog(members)?;
     // An empty object asks for a sidecar with the default settings.
     if members.object("Connect")?.is_some_and(|connect| connect.get("SidecarService").is_some()) {
@@ -197,10 +198,15 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
         Ok((name.clone(), (address.text("Address")?.to_owned(), short(address, "Port")?)))
     };
     let weights = |weights| -> Decoded<_> { Ok((short(weights, "Passing")?, short(weights, "Warning")?)) };
+    let ports: Vec<_> =
+        members.list("Ports")?.into_iter().flatten().map(named_port).collect::<Decoded<_>>()?;
+    let default_port = ports.iter().find_map(|(_, port, is_default)| is_default.then_some(*port));
     let record = ServiceRecord {
         name: required(members, &[name_member])?,
         address: address.to_owned(),
-        port: short(members, "Port")?,
+        port: Some(short(members, "Port")?).filter(|port| *port > 0).or(default_port).unwrap_or(0),
+        ports,
+        socket_path: members.text("SocketPath")?.to_owned(),
         agent_address: None,
         tags: members
             .list("Tags")?
@@ -217,6 +223,11 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
         return Err(malformed("the weight for Passing is 0, but must be at least 1"));
     }
     Ok((required(members, &["ID", name_member])?, record))
+}
+
+fn named_port(json: &Json) -> Decoded<(String, u16, bool)> {
+    let members = Members::of(json, "an element of Ports")?;
+    Ok((members.text("Name")?.to_owned(), short(members, "Port")?, members.flag("Default")?))
 }
 
 pub(crate) fn check_meta(meta: &BTreeMap<String, String>) -> Decoded<()> {
@@ -276,6 +287,9 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
             .to_owned(),
         status: status(members)?.unwrap_or_default(),
         ttl_s: ttl.map(seconds),
+        short_ttl_ms: ttl
+            .filter(|ttl| ttl.as_secs() == 0 && agent.process.is_some())
+            .map(|ttl| ttl.subsec_millis()),
         output_bytes_max: usize::try_from(members.number("OutputMaxSize")?)
             .ok()
             .filter(|bytes| (1..OUTPUT_BYTES_MAX).contains(bytes)),

@@ -13,6 +13,9 @@ use service::discovery::{Revisions, View};
 use std::net::IpAddr;
 use store::Key;
 
+/// The service under which Consul lists its servers.
+pub(crate) const SERVERS: &str = "consul";
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
     /// A read of the catalog, which may block.
@@ -24,6 +27,7 @@ pub(crate) enum Endpoint {
     HostHeartbeat,
     RaftConfiguration,
     AutopilotHealth,
+    AutopilotConfiguration,
     Local(LocalRoute),
     Registration(RegistrationRoute),
     Leader,
@@ -77,6 +81,8 @@ pub(crate) enum SessionRoute {
 pub(crate) struct Selection {
     pub(crate) scope: Scope,
     pub(crate) form: Form,
+    /// Whether it has the nodes of the ring as the service [`SERVERS`].
+    pub(crate) has_servers: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -137,6 +143,7 @@ impl Endpoint {
             ["status", "peers"] => return Ok(Endpoint::Peers),
             ["operator", "raft", "configuration"] => return Ok(Endpoint::RaftConfiguration),
             ["operator", "autopilot", "health"] => return Ok(Endpoint::AutopilotHealth),
+            ["operator", "autopilot", "configuration"] => return Ok(Endpoint::AutopilotConfiguration),
             _ if path == HEARTBEAT_PATH => return Ok(Endpoint::HostHeartbeat),
             ["txn"] => return Ok(Endpoint::Txn),
             ["session", "renew" | "destroy" | "info" | "node", ""] => return unnamed(),
@@ -168,7 +175,7 @@ impl Endpoint {
         if segments.last() == Some(&"") {
             return unnamed();
         }
-        Ok(Endpoint::Catalog(Selection { scope, form }))
+        Ok(Endpoint::Catalog(Selection { scope, form, has_servers: false }))
     }
 
     /// Its methods, as the value of `Allow`.
@@ -176,6 +183,8 @@ impl Endpoint {
         use SessionRoute::{Create, Destroy, Renew};
         if matches!(self, Endpoint::Kv(_)) {
             "GET, HEAD, PUT, DELETE, OPTIONS"
+        } else if *self == Endpoint::AutopilotConfiguration {
+            "GET, HEAD, PUT, OPTIONS"
         } else if matches!(
             self,
             Endpoint::Txn
@@ -187,6 +196,20 @@ impl Endpoint {
         } else {
             "GET, HEAD, OPTIONS"
         }
+    }
+
+    pub(crate) fn describes_ring(&self) -> bool {
+        matches!(
+            self,
+            Endpoint::Datacenters
+                | Endpoint::AgentSelf
+                | Endpoint::Leader
+                | Endpoint::Peers
+                | Endpoint::Members
+                | Endpoint::RaftConfiguration
+                | Endpoint::AutopilotHealth
+                | Endpoint::AutopilotConfiguration
+        )
     }
 
     pub(crate) fn allows(&self, method: &Method) -> bool {
@@ -226,6 +249,13 @@ fn parse_agent_route(route: &str) -> Option<Endpoint> {
 }
 
 impl Selection {
+    /// Only the callers of an agent see the servers, because those of release 0.4 expect no such service.
+    pub(crate) fn for_caller(self, has_agent: bool) -> Selection {
+        let is_asked = self.form == Form::ServiceTags
+            || self.service().is_some_and(|name| name.eq_ignore_ascii_case(SERVERS));
+        Selection { has_servers: has_agent && is_asked, ..self }
+    }
+
     /// The one service that it is about, if any.
     pub(crate) fn service(&self) -> Option<&str> {
         if let Scope::Service(name) = &self.scope { Some(name) } else { None }
@@ -233,11 +263,15 @@ impl Selection {
 
     /// Revisions since which its result has not changed.
     pub(crate) fn changed_at(&self, view: &View) -> Revisions {
-        match (&self.scope, self.form) {
+        let mut at = match (&self.scope, self.form) {
             (Scope::Node(name), _) => view.node_changed_at(name),
             (_, Form::ServiceTags | Form::Nodes) => view.listed_at(),
             _ => view.changed_at(self.service()),
+        };
+        if self.has_servers {
+            at.registry = at.registry.max(view.registry.runners_changed_at);
         }
+        at
     }
 
     pub(crate) fn authorize(&self, caller: &Caller) -> Result<(), Diagnostic> {
@@ -251,7 +285,11 @@ mod tests {
 
     #[test]
     fn names_in_paths_are_percent_decoded() {
-        let selection = Selection { scope: Scope::Node("fd00::7".parse().unwrap()), form: Form::Checks };
+        let selection = Selection {
+            scope: Scope::Node("fd00::7".parse().unwrap()),
+            form: Form::Checks,
+            has_servers: false,
+        };
         assert_eq!(Endpoint::parse("/v1/health/node/fd00%3A%3A7"), Ok(Endpoint::Catalog(selection)));
     }
 

@@ -10,6 +10,7 @@
 //! `kv`, `session` and `txn` serve their routes from `keyspace`, which keeps keys and sessions in a collection.
 
 mod agent;
+mod autopilot;
 mod body;
 mod catalog;
 mod definition;
@@ -36,6 +37,7 @@ use auth::Caller;
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
 use floor::Floor;
+use formats::discovery::host::AGENT_SECRET_HEADER;
 use formats::discovery::records::REGISTRY;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -135,17 +137,7 @@ async fn answer(
         return Err(Error::unknown_datacenter(other, datacenter));
     }
     // The clients of keys ask for these too.
-    if matches!(
-        endpoint,
-        Endpoint::Datacenters
-            | Endpoint::AgentSelf
-            | Endpoint::Leader
-            | Endpoint::Peers
-            | Endpoint::Members
-            | Endpoint::RaftConfiguration
-            | Endpoint::AutopilotHealth
-    ) && !keyspace.may_read_any()
-    {
+    if endpoint.describes_ring() && !keyspace.may_read_any() {
         authorize_any_read(&caller)?;
     }
     if matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_)) && caller.token().is_none() {
@@ -157,7 +149,10 @@ async fn answer(
         params.near = Some(own_agent()?.name);
     }
     match endpoint {
-        Endpoint::Catalog(selection) => answer_from_catalog(api, shared, &caller, &selection, &params).await,
+        Endpoint::Catalog(selection) => {
+            let selection = selection.for_caller(head.headers.contains_key(AGENT_SECRET_HEADER));
+            answer_from_catalog(api, shared, &caller, &selection, &params).await
+        }
         Endpoint::Datacenters => response::json(&[datacenter], &params),
         Endpoint::AgentSelf => response::json(&agent::describe(api, &own_agent()?.name).await?, &params),
         Endpoint::Members => agent::members(api, &caller, &params).await,
@@ -169,6 +164,10 @@ async fn answer(
             response::json(&json!({ "Servers": servers, "Index": 0 }), &params)
         }
         Endpoint::AutopilotHealth => agent::autopilot_health(api, &params).await,
+        Endpoint::AutopilotConfiguration if head.method == Method::PUT => {
+            autopilot::put(api, &caller, &params, body).await
+        }
+        Endpoint::AutopilotConfiguration => autopilot::get(api, &params).await,
         Endpoint::Local(route) => local::answer(api, &caller, &own_agent()?.name, &route, &params).await,
         Endpoint::Registration(route) => {
             registration::answer(api, &caller, &own_agent()?, &route, &params, body).await
@@ -211,6 +210,7 @@ async fn answer_from_catalog(
 pub fn fuzz(account: &Account, bytes: &[u8]) {
     if body::hold_tree(account, bytes).is_ok() {
         registration::fuzz(bytes);
+        let _ = autopilot::decode(bytes);
         let _ = txn::decode(bytes);
         let _ = heartbeat::decode(bytes);
         let _ = session::decode(bytes, "");

@@ -64,6 +64,8 @@ pub(crate) struct Params {
     pub(crate) near: Option<String>,
     /// Only the servers are members, named with their datacenter.
     pub(crate) is_wan: bool,
+    /// Only the members of a named network segment are asked for.
+    pub(crate) names_segment: bool,
     /// The health of a service is one word instead of JSON.
     pub(crate) is_text: bool,
     pub(crate) replaces_checks: bool,
@@ -145,14 +147,8 @@ impl Params {
                 ("near", _) => params.near = Some(value),
                 ("wan", _) => params.is_wan = true,
                 ("format", _) => params.is_text = value == "text",
-                ("hash", _) => {
-                    return Err(not_supported(
-                        "the parameter hash",
-                        "wait with the parameter index on health/service/NAME",
-                    ));
-                }
-                ("segment", "_all") => {}
-                ("ns" | "partition" | "peer" | "sameness-group" | "segment", _) => {
+                ("segment", _) => params.names_segment = value != "_all",
+                ("ns" | "partition" | "peer" | "sameness-group", _) => {
                     return Err(not_supported(
                         &format!("the parameter {name}"),
                         "leave it out: a ring has one catalog and one key space",
@@ -283,7 +279,7 @@ mod tests {
         ] {
             assert_eq!(status(query), 400, "{query}");
         }
-        for query in ["hash=1", "ns=team", "peer=other"] {
+        for query in ["ns=team", "peer=other"] {
             assert_eq!(status(query), 501, "{query}");
         }
     }

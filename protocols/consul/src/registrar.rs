@@ -13,4 +13,5 @@ mod mirror;
 pub(crate) mod plan;
 mod reaper;
 pub(crate) mod runner;
+pub(crate) mod short_ttl;
 mod verdict;

@@ -41,6 +41,7 @@ pub(crate) async fn answer(
     }
     let (node, change) = decode(route, &agent, params, &body, &api.info().settings.discovery.datacenter)?;
     let before = crate::registrar::commit::apply(api, caller, &node, &change).await?;
+    crate::registrar::short_ttl::start_timers(api, &before, &node, &change);
     if let Route::RemoveService(local) | Route::RemoveCheck(local) = route {
         refuse_foreign_id(&before, caller, route, &Id::new(&node, local))?;
     }

@@ -155,6 +155,12 @@ pub struct ServiceRecord {
     /// Consul's `EnableTagOverride`, which is only reported back.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub tag_override: bool,
+    /// The path of its Unix socket, for clients.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub socket_path: String,
+    /// Its named ports, for clients, and whether each is the default.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<(String, u16, bool)>,
 }
 
 /// A check and its state.
@@ -176,6 +182,9 @@ pub struct CheckRecord {
     /// If set, the check is critical while it has no heartbeat.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_s: Option<u64>,
+    /// The exact TTL, if it is below a second and was registered through an agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub short_ttl_ms: Option<u32>,
     /// Its instance is deregistered when the check has been critical for this long.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deregister_after_s: Option<u64>,

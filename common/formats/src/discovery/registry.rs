@@ -8,7 +8,6 @@
 //! A clone takes constant time.
 
 use super::changes::{LastChanges, RecentChanges};
-use super::check_name;
 use super::host::HOST_CHECK;
 use super::instance::{Check, Instance, Machine, Origin};
 use super::records::{
@@ -18,6 +17,7 @@ use super::records::{
 use super::representatives::Representatives;
 use super::table::{Space, Table, record_bytes};
 use super::usage::Usage;
+use super::{Details, check_name, key_of};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,6 +62,8 @@ pub struct Registry {
     pub probes: Table<ProbeRecord>,
     /// The processes that run them.
     pub runners: Table<Marker>,
+    /// A revision since which those have not changed.
+    pub runners_changed_at: u64,
     /// The size of the instances that were registered over HTTP, with their checks.
     pub instance_usage: Usage,
     /// The size of all keys with the prefix of reports, valid or not.
@@ -102,6 +104,7 @@ impl Registry {
             heartbeats: Table::new(),
             probes: Table::new(),
             runners: Table::new(),
+            runners_changed_at: revision,
             instance_usage: Usage::default(),
             report_usage: Usage::default(),
             one_per_tags: Representatives::default(),
@@ -166,6 +169,19 @@ impl Registry {
     /// All instances, in the order of their names.
     pub fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
         self.groups.values().flat_map(|group| group.instances.values())
+    }
+
+    /// The running nodes of the ring as instances of the service `name`, at their peer addresses.
+    pub fn runners_as(&self, name: &str) -> Vec<Arc<Instance>> {
+        let instances = self.runners.iter().filter_map(|(id, marker)| {
+            let address = id.node.parse().ok()?;
+            Some(Instance::of_entry(
+                &key_of(name, address),
+                (name, address),
+                &marker.derive(Details::default()),
+            ))
+        });
+        instances.map(Arc::new).collect()
     }
 
     /// The instances with a facet, in the order of their names.
@@ -302,7 +318,10 @@ impl Registry {
                 self.probes.apply(&id, item, &mut self.space);
                 return self.owner_of(&id).iter().for_each(|owner| self.charge(owner));
             }
-            Kind::Runner => return drop(self.runners.apply(&id, item, &mut self.space)),
+            Kind::Runner => {
+                self.runners_changed_at = self.revision;
+                return drop(self.runners.apply(&id, item, &mut self.space));
+            }
             Kind::Check => self.apply_check(&id, item, owners),
             Kind::Report => self.apply_report(&id, item),
             Kind::Heartbeat => {
@@ -477,8 +496,8 @@ pub fn fuzz(bytes: &[u8]) {
 mod tests {
     use super::*;
     use crate::discovery::instance::merge;
+    use crate::discovery::instance_of;
     use crate::discovery::table::Stored;
-    use crate::discovery::{Details, instance_of};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 

@@ -135,8 +135,17 @@ fn a_dead_host_is_removed_on_request_or_after_its_time() {
         if is_requested {
             write(&node, "agent/force-leave/host", Json::Null);
         } else {
+            let route = "operator/autopilot/configuration";
+            let defaults = read(&node, route);
+            write(&node, route, json!({ "CleanupDeadServers": false }));
             let key = "catalog/check/host/serfHealth";
             edit(&["put", key, &edit(&["get", key]).1.replace("259200", "1")]);
+            let outdated = format!("{route}?cas={}", defaults["ModifyIndex"]);
+            assert_eq!(put(&node, &outdated, &[], &defaults).body, "false");
+            assert_eq!(put(&node, route, &[], &json!({ "MinQuorum": 3 })).status, 501);
+            sleep(Duration::from_secs(4));
+            assert_eq!(read(&node, "catalog/nodes")[0]["Node"], "host");
+            write(&node, &format!("{route}?cas={}", read(&node, route)["ModifyIndex"]), defaults);
         }
         wait("it is removed", || read(&node, "catalog/nodes") == json!([]));
     }

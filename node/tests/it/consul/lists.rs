@@ -124,3 +124,14 @@ fn all_nodes_agree_on_indexes_after_deletions_and_compactions() {
         seen = late;
     }
 }
+
+#[test]
+fn sockets_and_named_ports_are_returned_and_parameters_without_effect_are_accepted() {
+    let (node, ports) = (launch::node(), json!([{ "Name": "sql", "Port": 5432, "Default": true }]));
+    let service = json!({ "Service": "db", "SocketPath": "/run/db", "Ports": ports });
+    write(&node, "catalog/register", json!({ "Node": "n", "Address": "10.2.1.7", "Service": service }));
+    let found = &read(&node, "catalog/service/db?hash=1&segment=a")[0];
+    assert_eq!([&found["ServicePort"], &found["ServicePorts"]], [&json!(5432), &ports]);
+    assert_eq!(found["ServiceSocketPath"], "/run/db");
+    assert_eq!(get(&node, "/v1/agent/members?segment=a").status, 501);
+}

@@ -203,6 +203,7 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
         ),
         (&db_user, "kvnode/heartbeat", json!({ "address": "10.2.1.9" }), 403),
         (&writer, "kvnode/heartbeat", json!({ "address": "10.2.1.9" }), 403),
+        (&writer, "operator/autopilot/configuration", json!({}), 403),
         (&db_user, "agent/force-leave/host", Json::Null, 403),
         (&reader, "agent/service/deregister/none", Json::Null, 403),
     ] {

@@ -38,6 +38,14 @@ struct TaggedAddress<'a> {
     port: u16,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NamedPort<'a> {
+    name: &'a str,
+    port: u16,
+    default: bool,
+}
+
 /// The members that a node has in every form.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -72,6 +80,10 @@ pub(crate) struct AgentService<'a> {
     tagged_addresses: BTreeMap<&'a str, TaggedAddress<'a>>,
     meta: &'a BTreeMap<String, String>,
     port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<NamedPort<'a>>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    socket_path: &'a str,
     weights: Weights,
     enable_tag_override: bool,
 }
@@ -124,6 +136,10 @@ pub(super) struct CatalogEntry<'a> {
     service_weights: Weights,
     service_meta: &'a BTreeMap<String, String>,
     service_port: u16,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    service_ports: Vec<NamedPort<'a>>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    service_socket_path: &'a str,
     service_enable_tag_override: bool,
     service_proxy: Empty,
     service_connect: Empty,
@@ -180,7 +196,8 @@ fn tagged_addresses(instance: &Instance) -> BTreeMap<&str, TaggedAddress<'_>> {
 }
 
 pub(crate) fn agent_service(instance: &Instance) -> AgentService<'_> {
-    let ServiceRecord { name, address, port, tags, meta, weights, tag_override, .. } = instance.service();
+    let ServiceRecord { name, address, port, ports, socket_path, tags, meta, weights, tag_override, .. } =
+        instance.service();
     let (passing, warning) = weights.unwrap_or((1, 1));
     AgentService {
         id: &instance.id,
@@ -190,6 +207,11 @@ pub(crate) fn agent_service(instance: &Instance) -> AgentService<'_> {
         tagged_addresses: tagged_addresses(instance),
         meta,
         port: *port,
+        ports: ports
+            .iter()
+            .map(|(name, port, default)| NamedPort { name, port: *port, default: *default })
+            .collect(),
+        socket_path,
         weights: Weights { passing, warning },
         enable_tag_override: *tag_override,
     }
@@ -255,6 +277,8 @@ pub(super) fn catalog_entry<'a>(instance: &'a Instance, datacenter: &'a str) -> 
         service_weights: service.weights,
         service_meta: service.meta,
         service_port: service.port,
+        service_ports: service.ports,
+        service_socket_path: service.socket_path,
         service_enable_tag_override: service.enable_tag_override,
         service_proxy: Empty {},
         service_connect: Empty {},

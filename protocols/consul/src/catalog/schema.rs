@@ -19,7 +19,7 @@ pub(crate) fn service(path: &[&str]) -> Option<Place> {
         | ["Meta", _]
         | ["TaggedAddresses", _, "Address" | "Port"]
         | ["Weights", "Passing" | "Warning"] => Some(Direct),
-        ["Kind" | "SocketPath" | "PeerName"] | ["Proxy" | "Connect", _, ..] => Some(Omitted),
+        ["Kind" | "PeerName"] | ["Proxy" | "Connect", _, ..] => Some(Omitted),
         _ => None,
     }
 }

@@ -3,13 +3,14 @@
 //! Invariant: it is never early. The time starts again when the check moves to another runner, and after an outage.
 //! It does not run while a recovery could not be seen or written.
 
+use crate::autopilot;
 use crate::registrar::assignment::Assignment;
 use crate::registrar::plan::{Plan, collection};
 use formats::discovery::records::{Id, Status};
 use formats::discovery::registry::Registry;
 use futures_util::future::join_all;
 use probe::dialer::local_to;
-use service::collections::Collections;
+use service::Api;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use tracing::info;
@@ -54,10 +55,18 @@ impl Reaper {
     }
 
     /// Deregisters what is due in the registry that was last observed.
-    pub(crate) async fn reap(&mut self, registry: &Registry, collections: &Collections) {
+    pub(crate) async fn reap(&mut self, registry: &Registry, api: &Api) {
+        let collections = api.collections();
+        let removes_hosts = api
+            .ring_collection()
+            .last_known()
+            .is_some_and(|(records, _)| autopilot::removes_dead_hosts(&records));
         let due = self.0.iter().filter(|(_, since)| since.at.elapsed().as_secs() >= since.deregister_after_s);
-        let instances: Vec<Id> =
-            due.filter_map(|(check, _)| registry.owner_of(check)).take(BATCH_MAX).collect();
+        let instances: Vec<Id> = due
+            .filter_map(|(check, _)| registry.owner_of(check))
+            .filter(|id| removes_hosts || !id.local.is_empty())
+            .take(BATCH_MAX)
+            .collect();
         // A ring that is full still deletes, but refuses a lease, as it refuses the write of a check that has recovered.
         if !instances.is_empty() && collections.grant(&collection(), None, 1).await.is_err() {
             return self.0.values_mut().for_each(|since| since.at = Instant::now());

@@ -107,7 +107,7 @@ impl Runner {
                 checker.reconcile(&registry, &assignment);
                 reaper.observe(&registry, &assignment);
             }
-            tokio::join!(rest(began), reaper.reap(&registry, self.api.collections()));
+            tokio::join!(rest(began), reaper.reap(&registry, &self.api));
             let _ =
                 timeout(TICK, self.api.catalog().wait_for(|view| view.registry.revision() != revision)).await;
         }
