@@ -16,6 +16,7 @@
 //! Source: Lee et al. 2015 (RIFL); `docs/design/protocol.md`, on client sessions.
 
 mod acks;
+mod handover;
 pub(crate) mod limits;
 mod operation;
 mod pending;

@@ -230,6 +230,7 @@ impl Rebalancer {
         };
         if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
+            self.leadership.on_reconfiguration(ctx);
             replicas.begin_handover(ctx, id);
             replicas.mark_unsent(id);
         }

@@ -54,6 +54,8 @@ pub(crate) enum PartitionNotice {
     NeedsSnapshot(PartitionId, NodeRef),
     /// The partition's membership or leader has changed.
     Changed(PartitionId),
+    /// A distant member takes over from a live leader.
+    Successor(PartitionId, NodeRef),
     /// A partition that this node leads holds transaction state.
     Transactions(PartitionId),
 }
@@ -406,6 +408,8 @@ impl Replicas {
     ) {
         if matches!(message.body, paxos::PaxosBody::TransferLeadership) {
             self.begin_handover(ctx, id);
+        } else if let paxos::PaxosBody::Prepare { ballot, .. } = message.body {
+            self.note_successor(ctx, id, from, ballot);
         }
         let mut out = take_outbox(&mut self.out, ctx);
         match self.all.get_mut(id) {

@@ -305,6 +305,7 @@ impl DhtNode {
                 self.gateway.on_partition_changed(ctx, &self.replicas, partition);
                 self.freshness.on_partition_changed(ctx, &self.replicas, partition);
             }
+            PartitionNotice::Successor(partition, node) => self.gateway.on_successor(ctx, partition, node),
             PartitionNotice::Transactions(partition) => self.tx_recovery.enqueue(ctx, partition),
         }
     }

@@ -13,9 +13,11 @@ use std::collections::BTreeMap;
 /// How long to wait for a leadership transfer before trying it again.
 const LEADERSHIP_TRANSFER_WAIT: Duration = Duration::from_millis(500);
 
-/// A transfer delays its partition's writes for two round trips. Those that only spread the leaders start at this rate, so
-/// that few writes meet one.
+/// A transfer delays its partition's writes for a round trip, and the successor's own for two. Those that only spread
+/// the leaders start at this rate, so that few writes meet one.
 const SPREADING_TRANSFERS_PER_ROUND_TRIP: u32 = 2;
+/// They are paced on a LAN too, where hundreds of elections at once would delay all partitions.
+const PACED_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
 
 /// The leadership transfers that this node has started.
 #[derive(Debug, Default)]
@@ -28,6 +30,12 @@ pub(super) struct LeaderBalancer {
 }
 
 impl LeaderBalancer {
+    /// Puts off the transfers that only spread the leaders, so that their pauses do not add to those of new memberships.
+    pub(super) fn on_reconfiguration(&mut self, ctx: &Context) {
+        self.paced_until =
+            self.paced_until.max(ctx.now + 2 * ctx.config.rebalance_interval + ctx.round_trip_max() * 2);
+    }
+
     /// Hands over before the target placement is reached, if this node is outranked or impaired, or has to stop soon.
     pub(super) fn hand_over_early(
         &mut self,
@@ -93,7 +101,8 @@ impl LeaderBalancer {
         if self.paced_until >= ctx.now + ctx.config.rebalance_interval {
             return false;
         }
-        let round_trip = ctx.members.get(to).and_then(Member::distance).unwrap_or_default();
+        let distance = ctx.members.get(to).and_then(Member::distance);
+        let round_trip = distance.unwrap_or_default().max(PACED_ROUND_TRIP_MIN);
         self.paced_until = self.paced_until.max(ctx.now) + round_trip / SPREADING_TRANSFERS_PER_ROUND_TRIP;
         self.turns.insert(id, ctx.now);
         true

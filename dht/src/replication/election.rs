@@ -8,7 +8,7 @@ use crate::context::fitness::LeaderRank;
 use crate::partition::Partition;
 use core::time::Duration;
 use messages::counters::RoundKind;
-use paxos::{ElectionDelay, Outbox};
+use paxos::{Ballot, ElectionDelay, Outbox};
 use ring::members::{Member, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
@@ -55,7 +55,10 @@ impl Replicas {
             // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.snapshot_timeout
         } else if wait == ElectionDelay::None
-            || wait == ElectionDelay::RandomUnlessFirst && is_first(ctx, p) && !goes_last
+            || wait == ElectionDelay::RandomUnlessFirst
+                && is_first(ctx, p)
+                && !goes_last
+                && !is_newcomer(ctx, p)
         {
             ctx.now
         } else {
@@ -277,6 +280,11 @@ fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
 /// Whether this node is the first of the members that would lead best, counting from the preferred leader.
 fn is_first(ctx: &Context, p: &Partition) -> bool {
     ctx.best_leader(p.id, &p.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
+}
+
+/// Whether a node that is still being filled has just become a member. It has not heard from the leader yet, and would depose it.
+fn is_newcomer(ctx: &Context, p: &Partition) -> bool {
+    ctx.is_catching_up(ctx.me.id) && p.log.members().index > 0 && p.log.promised() == Ballot::default()
 }
 
 /// Whether this node is outranked or catching up, and a member that is neither can lead.

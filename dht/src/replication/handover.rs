@@ -5,13 +5,14 @@
 //! Invariants:
 //! 1. A held attempt has had no effect. It is handled as if it had just arrived, when the change ends or is overdue.
 
-use super::Replicas;
+use super::{PartitionNotice, Replicas};
 use crate::context::Context;
 use crate::partition::{Caller, Partition};
 use core::time::Duration;
 use messages::link::SMALL_BYTES_MAX;
 use messages::message::PartitionOp;
-use ring::{PartitionId, Time};
+use paxos::Ballot;
+use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
 /// Below this round trip, a gateway finds a new leader quickly by itself.
@@ -51,6 +52,24 @@ impl Replicas {
                 self.handovers.all.insert(id, Handover { until, held: Vec::new() });
             }
             self.handovers.next_timeout = Some(self.handovers.next_timeout.map_or(until, |at| at.min(until)));
+        }
+    }
+
+    /// Tells the gateway if a candidate's ballot is about to depose a live leader, as that of a transfer does.
+    pub(super) fn note_successor(
+        &mut self,
+        ctx: &Context,
+        id: PartitionId,
+        candidate: NodeRef,
+        ballot: Ballot,
+    ) {
+        let is_deposed = |p: &Partition| {
+            ballot > p.log.promised()
+                && p.log.members().contains(candidate.id)
+                && p.log.leader().is_some_and(|leader| ctx.is_live(leader.id))
+        };
+        if ctx.round_trip(candidate.id) >= ROUND_TRIP_MIN && self.all.get(id).is_some_and(is_deposed) {
+            self.notices.push(PartitionNotice::Successor(id, candidate));
         }
     }
 

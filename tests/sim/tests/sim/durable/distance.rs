@@ -10,6 +10,7 @@ use ring::Zone;
 use ring::members::Handicap;
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::layout::Layout;
+use sim::network::NetworkConditions;
 use sim::process::Release;
 use store::{Change, Condition, Key, Value};
 
@@ -208,4 +209,68 @@ fn a_member_that_receives_slowly_learns_from_its_peers_that_it_should_not_lead()
         h.advance_ms(100);
     }
     assert!(led(&h, 3) == 0 && led(&h, 1) > 0 && led(&h, 2) > 0, "{:?}", ALL.map(|host| led(&h, host)));
+}
+
+/// Hosts that are 80 ms apart, with hardly any other delay.
+fn steady_hosts(seed: u64, config: Config) -> Hosts {
+    let jitter = Duration::from_micros(20);
+    let mut h = Hosts::with_sync_latency(seed, config, jitter);
+    h.cluster.network().set_conditions(NetworkConditions::reliable(jitter));
+    h.delay(&ALL, Duration::from_millis(40));
+    h
+}
+
+#[test]
+fn a_new_member_that_should_lead_waits_until_it_is_asked() {
+    let leader_zone = Zone::try_from("zone-0".to_owned()).ok();
+    let mut h = steady_hosts(1, Config { partitions: PARTITIONS, leader_zone, ..Config::default() });
+    h.cluster.set_layout(Layout { zones: vec![Some(0), Some(1), None], sizes: Vec::new() });
+    let mut h = h.formed_durable(2);
+    h.advance_ms(5000);
+    let transfers = h.mute(&[1, 2], &[3], "TransferLeadership");
+    h.start_durable(3, &[1]);
+    h.advance_ms(3000);
+    assert!(h.is_fully_replicated(3) && led(&h, 3) == 0);
+    h.reconnect(transfers);
+    h.until("it leads", |h| led(h, 3) == 16);
+}
+
+#[test]
+fn a_join_delays_a_write_by_at_most_one_round_trip_or_two_at_a_successor() {
+    let mut takeovers = 0;
+    for seed in 1..=8 {
+        let mut h = steady_hosts(seed, Config { partitions: 1, ..Config::default() }).formed_durable(2);
+        h.advance_ms(5000);
+        [1, 2].into_iter().for_each(|host| h.write(host, "key"));
+        let (before, has_led) = (slowest_writes_ms(&mut h, 200), [1, 2].map(|host| h.leads(host)));
+        h.start_durable(3, &[1]);
+        let during = slowest_writes_ms(&mut h, 2500);
+        assert!(h.is_fully_replicated(3));
+        takeovers += u32::from(h.leads(3));
+        for (i, host) in [(0, 1), (1, 2)] {
+            let round_trips = if h.leads(host) && !has_led[i] { 3 } else { 2 };
+            assert!(before[i] < 85 && during[i] <= round_trips * before[i], "{seed}: {before:?}, {during:?}");
+        }
+    }
+    assert!(takeovers > 0);
+}
+
+/// Starts a write at host 1 or 2 every 5 ms, and returns the longest latency at each.
+fn slowest_writes_ms(h: &mut Hosts, for_ms: u16) -> [u16; 2] {
+    let (mut pending, mut slowest_ms, mut now_ms) = (Vec::new(), [0; 2], 0);
+    while now_ms < for_ms || !pending.is_empty() {
+        if now_ms < for_ms && now_ms.is_multiple_of(5) {
+            pending.push((now_ms, h.put(1 + now_ms % 2, "key")));
+        }
+        h.advance_ms(1);
+        now_ms += 1;
+        pending.retain(|(began_ms, id)| {
+            let Some(reply) = h.take(*id) else { return true };
+            assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+            let slowest_ms = &mut slowest_ms[usize::from(began_ms % 2)];
+            *slowest_ms = (now_ms - began_ms).max(*slowest_ms);
+            false
+        });
+    }
+    slowest_ms
 }
