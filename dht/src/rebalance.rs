@@ -35,6 +35,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How often leader hints are repeated, since a hint can be lost and the leader can change.
 const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
+/// A periodic sweep checks this many partitions at a time. All at once would take longer than a write on a LAN.
+const SWEEP_SLICE_PARTITIONS: usize = 64;
+const SWEEP_SLICE_PAUSE: Duration = Duration::from_millis(2);
 
 /// Tracks the partitions led by this node that may need rebalancing.
 #[derive(Debug, Default)]
@@ -42,6 +45,8 @@ pub(crate) struct Rebalancer {
     pending: BTreeSet<PartitionId>,
     /// The pending partitions that have changed since their last check. The others wait for `next_sweep`.
     changed: BTreeSet<PartitionId>,
+    /// The rest of the sweep that is under way.
+    unswept: Vec<PartitionId>,
     next_sweep: Time,
     next_check: Option<Time>,
     /// The latest placement version for which a check was scheduled.
@@ -124,14 +129,17 @@ impl Rebalancer {
         if self.checked_version != ctx.placement.version() {
             self.checked_version = ctx.placement.version();
             self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
-            (self.next_hint, self.next_sweep) = (ctx.now, ctx.now);
+            self.changed.clone_from(&self.pending);
+            (self.next_hint, self.next_sweep) = (ctx.now, ctx.now + ctx.config.rebalance_interval);
             // There may be a new node, which knows none.
             self.has_new_override = true;
         }
-        if self.next_sweep <= ctx.now {
+        if self.next_sweep <= ctx.now && self.unswept.is_empty() {
             self.next_sweep = ctx.now + ctx.config.rebalance_interval;
-            self.changed.clone_from(&self.pending);
+            self.unswept.extend(self.pending.iter().rev());
         }
+        let slice = self.unswept.drain(self.unswept.len().saturating_sub(SWEEP_SLICE_PARTITIONS)..);
+        self.changed.extend(slice.filter(|id| self.pending.contains(id)));
         for id in core::mem::take(&mut self.changed) {
             self.unplaced.remove(&id);
             if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Done {
@@ -143,7 +151,11 @@ impl Rebalancer {
         }
         if !self.pending.is_empty() {
             self.send_leader_hints(ctx, replicas);
-            self.schedule(self.next_sweep);
+            self.schedule(if self.unswept.is_empty() {
+                self.next_sweep.max(ctx.now)
+            } else {
+                ctx.now + SWEEP_SLICE_PAUSE
+            });
         }
     }
 
