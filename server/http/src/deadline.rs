@@ -7,6 +7,8 @@
 
 use core::time::Duration;
 use http::HeaderMap;
+use proto::error::ApiError;
+use service::error::deadline_exceeded;
 
 /// The timeout in the headers; `None` if it is absent or malformed.
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
@@ -25,6 +27,15 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
         "n" => Some(Duration::from_nanos(n)),
         _ => None,
     }
+}
+
+/// Awaits the answer for at most `limit`.
+pub(super) async fn with_deadline<T>(
+    limit: Option<Duration>,
+    answer: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let Some(limit) = limit else { return answer.await };
+    tokio::time::timeout(limit, answer).await.map_err(|_| deadline_exceeded(limit))?
 }
 
 #[cfg(test)]
@@ -52,8 +63,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_expired_deadline_reports_deadline_exceeded() {
         let never = core::future::pending();
-        let Ok(answer) = with_deadline(Duration::from_millis(20), never, None).await;
-        let status = Status::from_header_map(answer.headers()).expect("a status");
+        let answer = with_deadline::<()>(Some(Duration::from_millis(20)), never).await;
+        let status = tonic::Status::from(answer.expect_err("it is late"));
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
         assert!(status.message().contains("20"), "{status:?}");
     }

@@ -12,9 +12,7 @@ use http::{Method, Request, Response};
 use proto::error::ApiError;
 use runtime::budget::Class;
 use runtime::offload;
-use service::error::deadline_exceeded;
 use std::sync::Arc;
-use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -79,10 +77,7 @@ impl Router {
         });
         let call = offload::run_call(account, self.client.runtime.clone(), offload::LARGE_BYTES, call);
         Box::pin(async move {
-            let answer = match limit {
-                Some(limit) => timeout(limit, call).await.unwrap_or_else(|_| Err(deadline_exceeded(limit))),
-                None => call.await,
-            };
+            let answer = deadline::with_deadline(limit, call).await;
             Ok(answer.unwrap_or_else(|error| router.error_response(uri.path(), is_grpc, error)))
         })
     }
