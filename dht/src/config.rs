@@ -11,7 +11,7 @@ const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
 const HEADER_BYTES: usize = 1 << 10;
 /// The change logs of a node with much memory. They hold between a quarter and half a million changes.
-const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
+pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
 /// This much of them does not give way to data, so that a full node still serves the watchers that keep up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
 
@@ -159,11 +159,6 @@ impl Config {
     /// The most work that finds do in one loop iteration.
     pub(crate) fn find_slice_bytes(&self) -> usize {
         (self.slice_work_bytes / 16).max(1)
-    }
-
-    /// The limit on the change logs of all replicas together.
-    pub(crate) fn change_log_bytes_max(&self) -> usize {
-        (self.memory_bytes_max / 64).min(CHANGE_LOG_BYTES_MAX)
     }
 
     /// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.

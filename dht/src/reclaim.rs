@@ -37,7 +37,7 @@ pub(crate) struct Reclaim {
 impl Reclaim {
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let is_over = replicas.reclaimable_bytes() > replicas.reclaimable_bytes_max(ctx)
-            || replicas.change_log_bytes() > ctx.config.change_log_bytes_max();
+            || replicas.change_log_bytes() > ctx.change_log_bytes_max();
         (is_over && matches!(ctx.phase, Phase::Member | Phase::Leaving)).then(|| self.next_pass.max(ctx.now))
     }
 
@@ -53,11 +53,7 @@ impl Reclaim {
         self.next_pass = ctx.now + PASS_INTERVAL;
         let bytes_max = replicas.reclaimable_bytes_max(ctx);
         replicas.deferred_bytes = 0;
-        trim_change_logs(
-            ctx,
-            replicas,
-            ctx.config.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4),
-        );
+        trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4));
         if replicas.reclaimable_bytes() <= bytes_max {
             return;
         }

@@ -1,6 +1,7 @@
 //! The memory that this node uses outside its replicas, and the writes that were refused for lack of memory.
 
 use super::Context;
+use crate::config::{CHANGE_LOG_BYTES_MAX, CHANGE_LOG_BYTES_MIN};
 use ring::Time;
 use std::collections::VecDeque;
 
@@ -34,6 +35,8 @@ pub(crate) struct MemoryState {
     reserve_bytes: usize,
     /// What the process holds outside the core at the moment.
     granted_bytes: usize,
+    /// Whether any gateway has asked this node for changed keys.
+    pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,
 }
@@ -78,6 +81,15 @@ impl MemoryState {
 }
 
 impl Context {
+    /// The limit on the change logs of all replicas together. Without watches, they only have to bridge a change of leaders.
+    pub(crate) fn change_log_bytes_max(&self) -> usize {
+        (self.config.memory_bytes_max / 64).min(if self.memory.is_watched {
+            CHANGE_LOG_BYTES_MAX
+        } else {
+            CHANGE_LOG_BYTES_MIN
+        })
+    }
+
     /// The part of this node's memory limit that is available for data.
     pub(crate) fn data_bytes_max(&self) -> usize {
         self.config.memory_bytes_max.saturating_sub(self.memory.reserve_bytes)

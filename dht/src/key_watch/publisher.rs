@@ -64,6 +64,7 @@ impl Publisher {
         if self.polls.get(&gateway.id).is_some_and(|parked| parked.id >= poll.id) {
             return;
         }
+        ctx.memory.is_watched = true;
         self.polls.remove(&gateway.id);
         let cursor = |is_led| move |(partition, asked)| Cursor { partition, is_led, asked, reached: asked };
         let all = poll.led.into_iter().map(cursor(true)).chain(poll.sought.into_iter().map(cursor(false)));
