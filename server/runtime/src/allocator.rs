@@ -1,4 +1,6 @@
-//! Makes mimalloc return freed memory at once when the process is near its limit. It otherwise keeps it for at least a second.
+//! Makes mimalloc return freed memory: at once when the process is near its limit, and otherwise every few seconds.
+//!
+//! By itself it does that only when it frees further pages, so a node would keep the memory of a mass deletion.
 
 use core::cell::Cell;
 use core::hint::black_box;
@@ -11,6 +13,8 @@ use std::time::Instant;
 const MARGIN_BYTES_MAX: usize = 32 << 20;
 /// How often at most a thread reads the resident size, except around large blocks.
 const TRIM_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a thread returns free memory in any case.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// A trim takes longer in a larger heap. So a thread pauses for a nanosecond for so many resident bytes: around large blocks, and otherwise.
 const BYTES_PER_PAUSE_NS: [u64; 2] = [1024, 64];
 
@@ -20,6 +24,7 @@ static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// The earliest times for the next trim: around a large block, and otherwise.
     static NEXT_TRIM: Cell<[Option<Instant>; 2]> = const { Cell::new([None; 2]) };
+    static NEXT_RELEASE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Sets the memory limit of the process.
@@ -27,7 +32,7 @@ pub fn set_limit(bytes: usize) {
     TRIM_ABOVE_BYTES.store(ring::to_u64(bytes - MARGIN_BYTES_MAX.min(bytes / 8)), Ordering::Relaxed);
 }
 
-/// Returns free memory to the system, if the process is near its limit.
+/// Returns free memory to the system, if the process is near its limit or has not done so for a while.
 pub(crate) fn trim() {
     trim_after(NEXT_TRIM.get()[1]);
 }
@@ -38,16 +43,17 @@ pub(crate) fn trim_soon() {
 }
 
 fn trim_after(earliest: Option<Instant>) {
-    let threshold = TRIM_ABOVE_BYTES.load(Ordering::Relaxed);
-    if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(Instant::now()) < earliest {
+    let (threshold, now) = (TRIM_ABOVE_BYTES.load(Ordering::Relaxed), Instant::now());
+    if Some(now) >= NEXT_RELEASE.get() {
+        NEXT_RELEASE.set(Some(now + RELEASE_INTERVAL));
+        release();
+    }
+    if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(now) < earliest {
         return;
     }
     let mut bytes = resident_bytes().unwrap_or(0);
     if bytes >= threshold {
-        // `mi_collect` has no safe binding, but mimalloc calls it before it lets an allocation fail.
-        let mut block = Vec::<u8>::new();
-        _ = block.try_reserve_exact(usize::MAX / 2);
-        black_box(block);
+        release();
         bytes = resident_bytes().unwrap_or(0);
     }
     // A node hardly grows faster than a byte in a nanosecond.
@@ -55,4 +61,11 @@ fn trim_after(earliest: Option<Instant>) {
     let [short, long] = BYTES_PER_PAUSE_NS.map(|rate| Duration::from_nanos(bytes / rate));
     let pauses = [short, long.max(TRIM_INTERVAL)];
     NEXT_TRIM.set(pauses.map(|pause| Instant::now().checked_add(pause.max(safe_for))));
+}
+
+/// `mi_collect` has no safe binding, but mimalloc calls it before it lets an allocation fail.
+fn release() {
+    let mut block = Vec::<u8>::new();
+    _ = block.try_reserve_exact(usize::MAX / 2);
+    black_box(block);
 }
