@@ -15,6 +15,7 @@ mod commands {
     pub(crate) mod echo;
     pub(crate) mod etcd;
     pub(crate) mod key_spaces;
+    pub(crate) mod memory;
     pub(crate) mod network;
     pub(crate) mod noisy_neighbour;
     pub(crate) mod overload;
@@ -25,7 +26,7 @@ mod commands {
 use clap::Parser;
 use commands::{
     agents, backup, compare, consul, consul_checks, contention, dns, documents, durability, echo, etcd,
-    key_spaces, network, noisy_neighbour, overload, scale, threads,
+    key_spaces, memory, network, noisy_neighbour, overload, scale, threads,
 };
 use std::process::ExitCode;
 
@@ -40,6 +41,8 @@ enum Command {
     Durability(durability::Settings),
     /// CPU time of a durable ring and of its busiest thread, with and without IO threads; needs `ulimit -n 20000`
     Threads(threads::Settings),
+    /// Resident memory for each key, also after overwrites and deletes, compared with etcd and Redis
+    Memory(memory::Settings),
     /// A hundred etcd key spaces on a ring that grows from three nodes to nine, and their idle cost compared with etcd's
     KeySpaces(key_spaces::Settings),
     /// A quiet tenant's latency while another saturates the ring, compared with an etcd cluster that both share
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
         Command::Etcd(settings) => etcd::run(&settings),
         Command::Durability(settings) => durability::run(settings),
         Command::Threads(settings) => threads::run(&settings),
+        Command::Memory(settings) => memory::run(&settings),
         Command::KeySpaces(settings) => key_spaces::run(&settings),
         Command::NoisyNeighbour(settings) => noisy_neighbour::run(&settings),
         Command::Network(settings) => network::run(&settings),

@@ -21,7 +21,7 @@ use tokio::task::{JoinSet, block_in_place};
 
 const KEYS: u32 = 10_000;
 /// The last octets of the addresses of all rings.
-const NODES: Range<u8> = 30..48;
+const NODES: Range<u8> = 30..54;
 const ECHO: &str = "gRPC echo";
 /// One for each of four IO threads in three nodes.
 const FEW_CONNECTIONS: usize = 12;
@@ -51,7 +51,7 @@ const ROWS: [(&str, Load, usize); 11] = [
     ("etcd get, 3 clients beside 16 writers", Load::ReadBesideWrites, 3),
     ("etcd put, 64 clients", Load::Etcd(EtcdWorkload::Put), 64),
     ("native write, 64 clients", Load::Native(BenchWorkload::Write), 64),
-    ("native write in a Batch of 100, 64 clients", Load::Native(BenchWorkload::Batch), 64),
+    ("native write in a Batch of 100, 8 clients", Load::Native(BenchWorkload::Batch), 8),
 ];
 
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ pub(crate) struct Settings {
     /// The IO threads of each node in the ring that has them
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u8).range(1..))]
     io_threads: u8,
-    /// Another kvnode binary, which is measured with its default settings
+    /// Another kvnode binary, of 0.4 or later, which is measured in the same ways
     #[arg(long)]
     baseline: Option<PathBuf>,
     /// Only the workloads whose names contain this
@@ -141,9 +141,10 @@ async fn start_rings(settings: &Settings, loads: &[Load], data: &Path) -> Res<(V
     let names: Vec<String> = NODES.map(|last| loopback(last).to_string()).collect();
     let files = secure::make(&scratch("certificates")?, &names)?;
     let configurations = [
-        ("baseline", settings.baseline.as_deref(), None),
-        ("no IO threads", Some(kvnode()?), Some(0)),
-        ("IO threads", Some(kvnode()?), Some(settings.io_threads)),
+        ("baseline", settings.baseline.as_deref(), 0),
+        ("baseline, IO threads", settings.baseline.as_deref(), settings.io_threads),
+        ("no IO threads", Some(kvnode()?), 0),
+        ("IO threads", Some(kvnode()?), settings.io_threads),
     ];
     let (mut systems, mut rings, mut first) = (Vec::new(), Vec::new(), NODES.start);
     for tls in [None, Some(&files)] {
@@ -151,7 +152,7 @@ async fn start_rings(settings: &Settings, loads: &[Load], data: &Path) -> Res<(V
         for (name, program, io_threads) in configurations {
             let Some(program) = program.filter(|_| is_used) else { continue };
             let mut env = tls.map(secure::environment).unwrap_or_default();
-            env.extend(io_threads.map(|count| ("KVNODE_IO_THREADS", count.to_string())));
+            env.push(("KVNODE_IO_THREADS", io_threads.to_string()));
             let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
             let ring = block_in_place(|| {
                 Ring::processes_from(first, 3).program(program).env(&env).start_durable(data)
