@@ -193,6 +193,11 @@ impl Change {
         }
     }
 
+    /// Whether it succeeds, and has the same effect, whatever the key's record is.
+    pub(crate) fn is_blind_write(&self, value_max_bytes: usize) -> bool {
+        matches!(self, Change::Put { value, condition: Condition::Always } if value.as_bytes().len() <= value_max_bytes)
+    }
+
     /// Bytes of the values that it carries.
     pub fn size_bytes(&self) -> usize {
         let len = |v: &Value| v.as_bytes().len();

@@ -11,6 +11,7 @@
 //! Source: etcd's data model.
 
 mod backup;
+mod changed_keys;
 mod history;
 mod item;
 mod query;
@@ -23,8 +24,9 @@ mod update;
 mod versions;
 mod work;
 
-use history::KeyHistory;
-pub use history::KeyVersion;
+use changed_keys::ChangedKeys;
+use history::{Histories, KeyHistory};
+pub use history::{KeyVersion, VersionRef};
 pub use item::{CollectionItem, KeyEvent, KeyRange, LeaseId, RangeEnd, RevisionEvents};
 pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
 pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
@@ -37,23 +39,16 @@ pub use versions::VersionPage;
 use crate::change::ChangeRefusal;
 use crate::key::Key;
 use crate::record::Index;
-use crate::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use txn::PendingRevision;
 
-/// Approximate memory overhead of a key, excluding its own bytes and its versions.
+/// What a key counts, excluding its own bytes and its versions. Quotas depend on it, so it never changes.
 const KEY_BYTES: usize = 100;
 /// Approximate memory of one key in the change log.
 const CHANGE_BYTES: usize = 48;
 /// Key changes that one log entry purges, rounded up to a whole revision. Purging blocks the event loop.
 const PURGE_BATCH_MAX: usize = 2000;
-
-/// The bytes by which values are compared and sorted. Strings and bytes are compared without their type tag.
-fn comparable_bytes(value: &Value) -> &[u8] {
-    let is_plain = matches!(value.type_name(), "string" | "bytes");
-    value.as_bytes().get(usize::from(is_plain)..).unwrap_or_default()
-}
 
 /// Why a read or an edit of a collection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -183,9 +178,9 @@ pub struct HistoryLimits {
 /// The keys of one collection with their history, and its leases.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collection {
-    histories: BTreeMap<Key, KeyHistory>,
+    histories: Histories,
     /// The change log: the keys that each revision changed, in order.
-    changes: VecDeque<(Index, Box<[Key]>)>,
+    changes: VecDeque<(Index, ChangedKeys)>,
     leases: BTreeMap<LeaseId, Lease>,
     revision: Index,
     /// The compaction revision. Earlier revisions are not readable.
@@ -230,11 +225,16 @@ impl Collection {
     }
 
     /// Approximate memory use, including history.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.live_bytes + KEY_BYTES * self.live) + self.histories.live_bytes()
+    }
+
+    /// Its size as clients see it: [`Collection::data_bytes`] and the history.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Approximate memory of the live keys and the leases, without history. It is the same at every replica.
+    /// The size of the live keys and the leases, without history. It is the same at every replica.
     pub fn data_bytes(&self) -> usize {
         self.live_bytes + KEY_BYTES * (self.live + self.leases.len())
     }
@@ -356,7 +356,7 @@ impl Collection {
         &mut self,
         pending: &mut PendingRevision,
         key: &Key,
-        build: impl FnOnce(KeyVersion, Option<&KeyVersion>) -> KeyVersion,
+        build: impl FnOnce(KeyVersion, Option<VersionRef<'_>>) -> KeyVersion,
     ) {
         let tombstone = KeyVersion {
             mod_revision: pending.index,
@@ -367,38 +367,39 @@ impl Collection {
             value: None,
         };
         pending.keys.push(key.clone());
-        let history = self.histories.entry(key.clone()).or_insert_with(|| {
-            self.bytes += KEY_BYTES + key.as_bytes().len();
-            Default::default()
+        self.histories.push(key, |last| {
+            let live = last.filter(|last| last.value.is_some());
+            let version = build(tombstone, live);
+            let (size, lease) = (version.borrowed().size_bytes(), version.lease);
+            self.bytes += size + if last.is_none() { KEY_BYTES + key.as_bytes().len() } else { 0 };
+            if last.is_some_and(|last| last.mod_revision >= pending.index) {
+                self.violation.get_or_insert("a key changed twice in one revision");
+            }
+            if let Some(before) = live {
+                let live_bytes = self.live_bytes.checked_sub(key.as_bytes().len() + before.size_bytes());
+                match self.live.checked_sub(1).zip(live_bytes) {
+                    Some(left) => (self.live, self.live_bytes) = left,
+                    None => {
+                        _ = self.violation.get_or_insert("a collection has more live keys than it counted")
+                    }
+                }
+                if before.lease != lease
+                    && let Some(l) = self.leases.get_mut(&before.lease)
+                {
+                    l.keys.remove(key);
+                }
+            }
+            if version.value.is_some() {
+                self.live += 1;
+                self.live_bytes += key.as_bytes().len() + size;
+                if let Some(l) = self.leases.get_mut(&lease) {
+                    l.keys.insert(key.clone());
+                } else if lease != LeaseId::NONE {
+                    self.violation.get_or_insert("a key was attached to a lease that does not exist");
+                }
+            }
+            version
         });
-        let version = build(tombstone, history.live());
-        let (size, lease) = (version.size_bytes(), version.lease);
-        self.bytes += size;
-        if history.last().is_some_and(|last| last.mod_revision >= pending.index) {
-            self.violation.get_or_insert("a key changed twice in one revision");
-        }
-        if let Some(before) = history.live() {
-            let live_bytes = self.live_bytes.checked_sub(key.as_bytes().len() + before.size_bytes());
-            match self.live.checked_sub(1).zip(live_bytes) {
-                Some(left) => (self.live, self.live_bytes) = left,
-                None => _ = self.violation.get_or_insert("a collection has more live keys than it counted"),
-            }
-            if before.lease != lease
-                && let Some(l) = self.leases.get_mut(&before.lease)
-            {
-                l.keys.remove(key);
-            }
-        }
-        if version.value.is_some() {
-            self.live += 1;
-            self.live_bytes += key.as_bytes().len() + size;
-            if let Some(l) = self.leases.get_mut(&lease) {
-                l.keys.insert(key.clone());
-            } else if lease != LeaseId::NONE {
-                self.violation.get_or_insert("a key was attached to a lease that does not exist");
-            }
-        }
-        history.push(version);
     }
 
     fn delete(&mut self, pending: &mut PendingRevision, key: Key) -> Option<CollectionItem> {
@@ -426,7 +427,7 @@ impl Collection {
             }
             let event = |key: &Key| {
                 let (version, before) = self.histories.get(key)?.at(*revision)?;
-                let is_live = |v: &&KeyVersion| include_previous && v.value.is_some();
+                let is_live = |v: &VersionRef<'_>| include_previous && v.value.is_some();
                 Some(KeyEvent {
                     current: version.item(key),
                     previous: before.filter(is_live).map(|v| v.item(key)),
@@ -469,16 +470,18 @@ impl Collection {
         {
             left = left.saturating_sub(keys.len());
             let mut freed = CHANGE_BYTES * keys.len();
-            for key in keys {
-                let Some(history) = self.histories.get_mut(&key) else { continue };
-                freed += history.purge(self.compacted);
-                if history.is_empty() {
+            for key in &*keys {
+                let (versions_bytes, is_gone) = self.histories.purge(key, self.compacted);
+                freed += versions_bytes;
+                if is_gone {
                     freed += KEY_BYTES + key.as_bytes().len();
-                    self.histories.remove(&key);
-                    gone.push(key);
+                    gone.push(key.clone());
                 }
             }
             self.release_bytes(freed);
+        }
+        if self.changes.len() < self.changes.capacity() / 4 {
+            self.changes.shrink_to_fit();
         }
         gone
     }

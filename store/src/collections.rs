@@ -39,7 +39,7 @@ impl Totals {
             self.keys += collection.len();
             self.leases += collection.lease_count();
         }
-        self.bytes += collection.bytes();
+        self.bytes += collection.memory_bytes();
         self.history_bytes += collection.history_bytes();
     }
 
@@ -48,7 +48,7 @@ impl Totals {
             self.keys -= collection.len();
             self.leases -= collection.lease_count();
         }
-        self.bytes -= collection.bytes();
+        self.bytes -= collection.memory_bytes();
         self.history_bytes -= collection.history_bytes();
     }
 }
@@ -218,7 +218,7 @@ impl Collections {
     /// Installs one key's history from a snapshot.
     pub(crate) fn install_history(&mut self, chunk: KeyHistoryChunk) {
         let KeyHistoryChunk { collection, key, since, versions } = chunk;
-        self.all.entry(collection).or_default().install_history(key, since, versions);
+        self.all.entry(collection).or_default().install_history(&key, since, versions);
     }
 
     /// Installs the metadata from the last chunk of a snapshot.

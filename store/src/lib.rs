@@ -14,6 +14,7 @@ pub mod expiry;
 #[cfg(test)]
 mod golden;
 pub mod key;
+mod packed_map;
 pub mod patch;
 mod payload;
 pub mod record;
@@ -35,8 +36,8 @@ pub use collection::{Collection, CollectionEdit, EditResult, LeaseId, StoreError
 pub use collections::Collections;
 pub use command::{Action, Command, CommandResult, SessionSeq};
 pub use key::Key;
-pub use record::{Index, Record};
+pub use record::{Index, Record, RecordRef};
 pub use records::{KeyView, Records, TxnStatus};
 pub use snapshot::{IncomingSnapshot, SnapshotChunk};
 pub use transaction::{CommitId, CommitSessionId, Decision, Intent, Lock, ObservedState, TxId};
-pub use value::{Data, Value, ValueError};
+pub use value::{Data, Value, ValueError, ValueRef};

@@ -1,6 +1,7 @@
 //! The state of one key.
 
-use crate::value::Value;
+use crate::packed_map::Stored;
+use crate::value::{Value, ValueRef};
 use serde::{Deserialize, Serialize};
 
 /// The index of an entry in its partition's log; a record's version is the index of the entry that wrote it.
@@ -13,4 +14,30 @@ pub struct Record {
     pub version: Index,
     /// The value, if the key exists.
     pub value: Option<Value>,
+}
+
+/// A record whose value is borrowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordRef<'a> {
+    /// See [`Record::version`].
+    pub version: Index,
+    /// See [`Record::value`].
+    pub value: Option<ValueRef<'a>>,
+}
+
+impl<'a> RecordRef<'a> {
+    #[inline]
+    pub(crate) fn of(stored: Stored<'a, Index>) -> RecordRef<'a> {
+        RecordRef { version: *stored.fields, value: stored.value }
+    }
+
+    /// The owned value.
+    pub fn to_value(self) -> Option<Value> {
+        self.value.map(ValueRef::to_value)
+    }
+
+    /// The owned record.
+    pub fn to_record(self) -> Record {
+        Record { version: self.version, value: self.to_value() }
+    }
 }

@@ -28,7 +28,8 @@ use crate::change_log::ChangeLog;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::key::Key;
-use crate::record::{Index, Record};
+use crate::packed_map::PackedMap;
+use crate::record::{Index, Record, RecordRef};
 use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
@@ -40,8 +41,8 @@ use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Approximate memory overhead of a record: its tree slot, two reference counts and allocator overhead.
-const RECORD_BYTES: usize = 100;
+/// Approximate memory overhead of a lock: its tree slot, two reference counts and allocator overhead.
+const LOCK_BYTES: usize = 100;
 /// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
 const TTL_BYTES: usize = 200;
 /// Approximate memory of a decision or a commit ID.
@@ -52,7 +53,8 @@ const IDLE_BYTES: usize = 4 << 10;
 /// The state of one partition.
 #[derive(Debug, Default)]
 pub struct Records {
-    pub(crate) records: BTreeMap<Key, Record>,
+    /// The plain keys, with their versions.
+    pub(crate) records: PackedMap<Index>,
     pub(crate) sessions: ClientSessions,
     pub(crate) locks: BTreeMap<Key, Lock>,
     /// The transaction decisions recorded here, by session and sequence number.
@@ -66,7 +68,7 @@ pub struct Records {
     /// The last logged ages of those keys. Empty if there are no such keys.
     pub(crate) key_ages: Vec<KeyAge>,
     pub(crate) collections: Collections,
-    bytes: usize,
+    locks_bytes: usize,
     pub(crate) versioning: Versioning,
     pub(crate) placement_override: Vec<NodeId>,
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
@@ -84,7 +86,7 @@ pub struct Records {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyView<'a> {
     /// The key's record, if it exists.
-    pub record: Option<&'a Record>,
+    pub record: Option<RecordRef<'a>>,
     /// A transaction's lock on the key. If that transaction has committed, `record` is stale.
     pub lock: Option<&'a Lock>,
     /// The index of the last removal in this partition.
@@ -114,7 +116,18 @@ impl Records {
     pub fn lookup(&self, key: &Key) -> KeyView<'_> {
         // Transactions are rare compared to reads, so most partitions have no locks.
         let lock = if self.locks.is_empty() { None } else { self.locks.get(key) };
-        KeyView { record: self.records.get(key), lock, removed: self.removed }
+        KeyView { record: self.record(key), lock, removed: self.removed }
+    }
+
+    pub(crate) fn record(&self, key: &Key) -> Option<RecordRef<'_>> {
+        self.records.get(key).map(RecordRef::of)
+    }
+
+    pub(crate) fn records_from(
+        &self,
+        start: Bound<&Key>,
+    ) -> impl Iterator<Item = (&Key, RecordRef<'_>)> + use<'_> {
+        self.records.iter_from(start).map(|stored| (stored.key, RecordRef::of(stored)))
     }
 
     /// The status of a transaction whose decision is recorded in this partition.
@@ -184,7 +197,8 @@ impl Records {
     pub fn bytes(&self) -> usize {
         let for_retries =
             self.sessions.results_bytes() + OUTCOME_BYTES * (self.decisions.len() + self.commits.len());
-        self.bytes
+        self.records.live_bytes()
+            + self.locks_bytes
             + self.collections.bytes()
             + TTL_BYTES * self.expiring.len()
             + for_retries.saturating_sub(IDLE_BYTES)
@@ -195,8 +209,8 @@ impl Records {
     }
 
     /// The plain keys in order, without those of collections.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Record)> {
-        self.records.iter()
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, RecordRef<'_>)> {
+        self.records_from(Bound::Unbounded)
     }
 
     /// The plain keys from `start` on, in order, with those that a transaction has locked in order to create them.
@@ -205,19 +219,14 @@ impl Records {
         start: Bound<&Key>,
     ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> + use<'a> {
         let range = (start, Bound::Unbounded);
-        let mut stored = self.records.range::<Key, _>(range).peekable();
+        let mut stored = self.records_from(start).peekable();
         let mut locked = self.locks.range::<Key, _>(range).peekable();
         let merged = core::iter::from_fn(move || {
-            let next = stored
-                .peek()
-                .map(|(key, _)| *key)
-                .into_iter()
-                .chain(locked.peek().map(|(key, _)| *key))
-                .min()?;
-            let is_next = |key: &Key| core::ptr::eq(key, next) || key == next;
-            let record = stored.next_if(|(key, _)| is_next(key)).map(|(_, record)| record);
-            let lock = locked.next_if(|(key, _)| is_next(key)).map(|(_, lock)| lock);
-            Some((next, KeyView { record, lock, removed: self.removed }))
+            let lock = locked.next_if(|(key, _)| stored.peek().is_none_or(|(next, _)| key <= next));
+            let (stored_key, record) =
+                stored.next_if(|(key, _)| lock.is_none_or(|(locked, _)| locked == *key)).unzip();
+            let (locked_key, lock) = lock.unzip();
+            Some((stored_key.or(locked_key)?, KeyView { record, lock, removed: self.removed }))
         });
         merged.filter(|(_, view)| {
             view.record.is_some() || view.lock.is_some_and(|l| matches!(l.intent, Intent::Put(_)))
@@ -370,12 +379,12 @@ impl Records {
                 if let Some(lock) = self.locks.get(key) {
                     return CommandResult::Locked(lock.tx);
                 }
-                let absent = Record::default();
-                let record = self.records.get(key).unwrap_or(&absent);
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
-                match change.apply(record, limit) {
+                let current = if change.is_blind_write(limit) { None } else { self.record(key) };
+                let record = current.map_or_else(Record::default, RecordRef::to_record);
+                match change.apply(&record, limit) {
                     ChangeOutcome::Write(new) => {
-                        let value = new.clone().filter(|_| change.returns_value());
+                        let value = new.as_ref().filter(|_| change.returns_value()).cloned();
                         let ttl_ms = self.ttl_after(key, change);
                         self.write(index, key, new);
                         if let Some(ttl_ms) = ttl_ms {
@@ -384,14 +393,12 @@ impl Records {
                         CommandResult::Done { version: index, value }
                     }
                     ChangeOutcome::Unchanged => {
-                        let value = record.value.clone().filter(|_| change.returns_value());
+                        let value = record.value.filter(|_| change.returns_value());
                         CommandResult::Done { version: record.version, value }
                     }
-                    ChangeOutcome::Refused(refusal) => CommandResult::Refused {
-                        refusal,
-                        version: record.version,
-                        value: record.value.clone(),
-                    },
+                    ChangeOutcome::Refused(refusal) => {
+                        CommandResult::Refused { refusal, version: record.version, value: record.value }
+                    }
                 }
             }
             Action::Edit { collection, edit } => {
@@ -407,7 +414,7 @@ impl Records {
                 }
                 for (key, _, intent) in keys {
                     let lock = Lock { tx: *tx, version: index, intent: intent.clone() };
-                    self.bytes += lock_bytes(key, &lock);
+                    self.locks_bytes += lock_bytes(key, &lock);
                     if let Some(before) = self.locks.insert(key.clone(), lock) {
                         self.release_bytes(lock_bytes(key, &before));
                     }
@@ -492,7 +499,7 @@ impl Records {
         if let Some(lock) = keys.iter().find_map(|(k, _, _)| of_another(k)) {
             return Some(CommandResult::Locked(lock.tx));
         }
-        let differs = |(k, seen, _): &&(Key, ObservedState, Intent)| !seen.matches(self.records.get(k));
+        let differs = |(k, seen, _): &&(Key, ObservedState, Intent)| !seen.matches(self.record(k));
         let changed: Vec<Key> = keys.iter().filter(differs).map(|(k, _, _)| k.clone()).collect();
         (!changed.is_empty()).then_some(CommandResult::Conflict(changed))
     }
@@ -531,33 +538,22 @@ impl Records {
         if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
             self.key_ages = Vec::new();
         }
-        let old = match value {
-            Some(_) => {
-                let record = Record { version, value };
-                self.bytes += record_bytes(key, &record);
-                self.records.insert(key.clone(), record)
-            }
-            None => {
-                self.removed = self.removed.max(version);
-                self.records.remove(key)
-            }
-        };
-        if let Some(old) = &old {
-            self.release_bytes(record_bytes(key, old));
+        if let Some(replaced) = &mut self.replaced {
+            let previous = self.records.get(key).and_then(|stored| RecordRef::of(stored).to_value());
+            replaced.push(Replaced { collection: None, key: key.clone(), previous });
+        }
+        if value.is_some() {
+            self.records.update(key, |_| (version, value));
+        } else {
+            self.removed = self.removed.max(version);
+            self.records.remove(key);
         }
         self.change_log.record(self.applied, key);
-        if let Some(replaced) = &mut self.replaced {
-            replaced.push(Replaced {
-                collection: None,
-                key: key.clone(),
-                previous: old.and_then(|old| old.value),
-            });
-        }
     }
 
     fn release_bytes(&mut self, bytes: usize) {
-        match self.bytes.checked_sub(bytes) {
-            Some(left) => self.bytes = left,
+        match self.locks_bytes.checked_sub(bytes) {
+            Some(left) => self.locks_bytes = left,
             None => self.violate("more bytes were freed than counted"),
         }
     }
@@ -565,9 +561,9 @@ impl Records {
     /// Checks the keys and TTLs of a snapshot that was installed.
     pub(crate) fn check_snapshot(&mut self) {
         let has_record = |(key, (version, _)): (&Key, &(Index, u64))| {
-            self.records.get(key).is_some_and(|record| record.version == *version)
+            self.record(key).is_some_and(|record| record.version == *version)
         };
-        if self.records.values().any(|record| record.value.is_none()) {
+        if self.records.iter().any(|record| record.value.is_none()) {
             self.violate("a snapshot has a record without a value");
         } else if !self.expiring.iter().all(has_record) {
             self.violate("a snapshot has a TTL without its record");
@@ -578,8 +574,7 @@ impl Records {
 
     /// Recomputes the byte count after a snapshot was installed.
     pub(crate) fn recount_bytes(&mut self) {
-        self.bytes = self.records.iter().map(|(k, r)| record_bytes(k, r)).sum::<usize>()
-            + self.locks.iter().map(|(k, l)| lock_bytes(k, l)).sum::<usize>();
+        self.locks_bytes = self.locks.iter().map(|(k, l)| lock_bytes(k, l)).sum::<usize>();
     }
 
     /// The participants of a committed transaction whose decision is recorded here.
@@ -604,10 +599,6 @@ pub(crate) fn change_tracker<'a>(
     }
 }
 
-fn record_bytes(key: &Key, record: &Record) -> usize {
-    RECORD_BYTES + key.as_bytes().len() + record.value.as_ref().map_or(0, |v| v.as_bytes().len())
-}
-
 fn lock_bytes(key: &Key, lock: &Lock) -> usize {
-    RECORD_BYTES + key.as_bytes().len() + lock.intent.size_bytes()
+    LOCK_BYTES + key.as_bytes().len() + lock.intent.size_bytes()
 }

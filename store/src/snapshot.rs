@@ -16,11 +16,12 @@ mod tests;
 
 use crate::collection::{Collection, KeyHistoryChunk};
 use crate::key::Key;
-use crate::record::{Index, Record};
+use crate::record::{Index, Record, RecordRef};
 use crate::records::Records;
 use crate::sessions::{ClientSessions, SMALL_RESULT_BYTES};
 use crate::snapshot_metadata::{Form, PartSender, SnapshotMetadata, Table, Whole};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
+use crate::value::ValueRef;
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,8 +43,8 @@ impl ChunkBudget {
     }
 }
 
-fn record_wire_bytes(key: &Key, record: Option<&Record>) -> usize {
-    24 + key.as_bytes().len() + record.and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len())
+fn record_wire_bytes(key: &Key, value: Option<ValueRef<'_>>) -> usize {
+    24 + key.as_bytes().len() + value.map_or(0, |v| v.as_bytes().len())
 }
 
 /// One chunk of a snapshot.
@@ -63,7 +64,9 @@ pub struct SnapshotChunk {
 impl SnapshotChunk {
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        let records = self.records.iter().map(|(key, record)| record_wire_bytes(key, record.as_ref()));
+        let records = self.records.iter().map(|(key, record)| {
+            record_wire_bytes(key, record.as_ref().and_then(|r| r.value.as_ref()).map(ValueRef::from))
+        });
         let histories = self.histories.iter().map(KeyHistoryChunk::size_bytes);
         24 + records.chain(histories).chain(self.metadata.iter().map(|m| m.size_bytes())).sum::<usize>()
     }
@@ -129,28 +132,26 @@ impl Records {
     pub fn snapshot_remainder_bytes(&self, id: u64, keys_max: usize) -> Option<usize> {
         let Some(out) = self.outgoing.iter().find(|o| o.id == id) else { return Some(0) };
         let changed = out.changed.iter().map(|(cursor, since)| match cursor {
-            SnapshotCursor::Key(key) => record_wire_bytes(key, self.records.get(key)),
-            SnapshotCursor::CollectionKey(name, key) => self
-                .collections
-                .get(name)
-                .history_wire_bytes((Bound::Included(key), Bound::Included(key)), *since)
-                .sum(),
+            SnapshotCursor::Key(key) => record_wire_bytes(key, self.record(key).and_then(|r| r.value)),
+            SnapshotCursor::CollectionKey(name, key) => {
+                self.collections.get(name).history_wire_bytes(key, *since)
+            }
         });
         let (plain_from, resume_at) = match &out.sent_up_to {
             None => (Some(Bound::Unbounded), None),
-            Some(SnapshotCursor::Key(last)) => (Some(Bound::Excluded(last.clone())), None),
+            Some(SnapshotCursor::Key(last)) => (Some(Bound::Excluded(last)), None),
             Some(SnapshotCursor::CollectionKey(name, key)) => (None, Some((name, key))),
         };
-        let plain = plain_from.into_iter().flat_map(|from| self.records.range((from, Bound::Unbounded)));
+        let plain = plain_from.into_iter().flat_map(|from| self.records_from(from));
         let collections =
             self.collections.all.iter().filter(|(name, _)| resume_at.is_none_or(|at| at.0 <= *name));
         let histories = collections.flat_map(|(name, collection)| {
             let from =
                 resume_at.filter(|at| at.0 == name).map_or(Bound::Unbounded, |at| Bound::Excluded(at.1));
-            collection.history_wire_bytes((from, Bound::Unbounded), 0)
+            collection.histories_wire_bytes(from)
         });
         let mut sizes =
-            plain.map(|(key, record)| record_wire_bytes(key, Some(record))).chain(changed).chain(histories);
+            plain.map(|(key, record)| record_wire_bytes(key, record.value)).chain(changed).chain(histories);
         let bytes = sizes.by_ref().take(keys_max).sum();
         sizes.next().is_none().then_some(bytes)
     }
@@ -190,9 +191,9 @@ impl Records {
         {
             match cursor {
                 SnapshotCursor::Key(key) => {
-                    let record = self.records.get(&key).cloned();
-                    budget.spend(record_wire_bytes(&key, record.as_ref()));
-                    chunk.records.push((key, record));
+                    let record = self.record(&key);
+                    budget.spend(record_wire_bytes(&key, record.and_then(|r| r.value)));
+                    chunk.records.push((key, record.map(RecordRef::to_record)));
                 }
                 SnapshotCursor::CollectionKey(name, key) => {
                     add_history(&self.collections.get(&name), (&name, &key), since, out, chunk, budget);
@@ -210,16 +211,16 @@ impl Records {
     ) -> bool {
         let from = match &out.sent_up_to {
             None => Bound::Unbounded,
-            Some(SnapshotCursor::Key(last)) => Bound::Excluded(last.clone()),
+            Some(SnapshotCursor::Key(last)) => Bound::Excluded(last),
             Some(SnapshotCursor::CollectionKey(..)) => return true,
         };
-        for (key, record) in self.records.range((from, Bound::Unbounded)) {
+        for (key, record) in self.records_from(from) {
             if !budget.has_space() {
                 return false;
             }
-            budget.spend(record_wire_bytes(key, Some(record)));
+            budget.spend(record_wire_bytes(key, record.value));
             out.sent_up_to = Some(SnapshotCursor::Key(key.clone()));
-            chunk.records.push((key.clone(), Some(record.clone())));
+            chunk.records.push((key.clone(), Some(record.to_record())));
         }
         true
     }
@@ -323,9 +324,9 @@ impl IncomingSnapshot {
         self.next += 1;
         for (key, record) in chunk.records {
             match record {
-                Some(record) => self.records.records.insert(key, record),
+                Some(record) => self.records.records.update(&key, |_| (record.version, record.value)),
                 None => self.records.records.remove(&key),
-            };
+            }
         }
         for history in chunk.histories {
             self.records.collections.install_history(history);

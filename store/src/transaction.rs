@@ -12,7 +12,7 @@
 //! Source: Gray and Lamport 2006, Consensus on transaction commit; `docs/design/transactions.md`.
 
 use crate::key::Key;
-use crate::record::{Index, Record};
+use crate::record::{Index, RecordRef};
 use crate::value::Value;
 use core::fmt;
 use ring::PartitionId;
@@ -85,7 +85,7 @@ impl ObservedState {
     }
 
     /// Whether the key is in this state now. That is sufficient for a transaction that also locks it.
-    pub fn matches(self, record: Option<&Record>) -> bool {
+    pub fn matches(self, record: Option<RecordRef<'_>>) -> bool {
         match (self, record) {
             (ObservedState::Version(v), Some(r)) => v == r.version,
             (ObservedState::Absent(_), None) | (ObservedState::Any, _) => true,

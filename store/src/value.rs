@@ -1,6 +1,6 @@
 //! Typed values with a canonical encoding: equal values have equal bytes.
 //!
-//! The store keeps a value encoded, in one allocation whatever its shape. Only operations that need the
+//! The store keeps a value encoded, as one byte string whatever its shape. Only operations that need the
 //! contents (adding to a number, editing a list) look inside. The first byte is the type tag.
 //!
 //! Invariants:
@@ -8,8 +8,10 @@
 //!    integers use the fewest bytes, and there is a single NaN.
 //! 2. Decoding untrusted bytes never panics and never nests deeper than [`DEPTH_MAX`].
 
+mod borrowed;
 mod view;
 
+pub use borrowed::ValueRef;
 pub use view::{Elements, ObjectMembers, Shape, View};
 
 use crate::varint;
@@ -105,6 +107,7 @@ impl Value {
     }
 
     /// The encoding.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

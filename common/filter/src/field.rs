@@ -5,8 +5,7 @@ use core::cmp::Ordering;
 use num_traits::ToPrimitive;
 use serde::de::IgnoredAny;
 use std::borrow::Cow;
-use store::Value;
-use store::value::{Elements, ObjectMembers, View};
+use store::value::{Elements, ObjectMembers, ValueRef, View};
 
 /// A number. Integers beyond 128 bits are rounded to doubles.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +74,7 @@ pub(crate) enum Field<'a> {
 
 impl<'a> Field<'a> {
     /// The value as a document, if it looks like one. See [`Field::is_valid`].
-    pub(crate) fn document(value: &'a Value) -> Option<Field<'a>> {
+    pub(crate) fn document(value: ValueRef<'a>) -> Option<Field<'a>> {
         let text = match value.view() {
             View::Object(members) => return Some(Field::Object(members)),
             View::String(text) => text,

@@ -13,6 +13,7 @@ mod field;
 mod json;
 mod parse;
 mod pattern;
+mod prefilter;
 pub mod selector;
 pub mod terms;
 #[cfg(test)]
@@ -21,9 +22,10 @@ mod tests;
 use core::cmp::Ordering;
 use field::{Field, Scalar};
 use pattern::Pattern;
+use prefilter::Prefilter;
 use selector::Selector;
 use serde::{Deserialize, Serialize};
-use store::Value;
+use store::{Value, ValueRef};
 
 /// The size limit of an expression together with its parameters.
 pub const SOURCE_BYTES_MAX: usize = 16 << 10;
@@ -78,6 +80,7 @@ pub type Schema = fn(&[&str]) -> Option<Place>;
 #[derive(Debug)]
 pub struct Filter {
     root: Node,
+    prefilter: Prefilter,
     comparisons: usize,
     patterns: pattern::Cost,
 }
@@ -118,14 +121,19 @@ impl Filter {
     }
 
     /// Whether the value is a document for which the expression holds.
-    pub fn matches(&self, value: &Value) -> bool {
+    pub fn matches<'a>(&self, value: impl Into<ValueRef<'a>>) -> bool {
+        let value = value.into();
+        self.prefilter.may_match(value.as_bytes()) && self.evaluate(value)
+    }
+
+    fn evaluate(&self, value: ValueRef<'_>) -> bool {
         // Most documents do not match, so JSON text is validated last.
         Field::document(value).is_some_and(|document| self.root.holds(&document) && document.is_valid())
     }
 
     /// An upper bound of the bytes that [`Filter::matches`] reads.
-    pub fn work_bytes(&self, value: &Value) -> usize {
-        value.as_bytes().len().saturating_mul(self.comparisons)
+    pub fn work_bytes<'a>(&self, value: impl Into<ValueRef<'a>>) -> usize {
+        value.into().as_bytes().len().saturating_mul(self.comparisons)
     }
 
     /// The memory of its regular expressions.

@@ -14,6 +14,7 @@
 
 use crate::field::{Field, Number, Scalar};
 use crate::pattern::{Cost, Pattern};
+use crate::prefilter::Prefilter;
 use crate::selector::{Selector, continues_name, starts_name};
 use crate::{Filter, FilterSource, Node, Place, SOURCE_BYTES_MAX, Schema, SyntaxError, Test, json};
 use core::cmp::Ordering;
@@ -40,7 +41,12 @@ pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Fi
     if !parser.rest().is_empty() {
         return parser.expected("'and', 'or' or the end");
     }
-    Ok(Filter { root, comparisons: parser.comparisons, patterns: parser.patterns })
+    Ok(Filter {
+        prefilter: Prefilter::of(&root),
+        root,
+        comparisons: parser.comparisons,
+        patterns: parser.patterns,
+    })
 }
 
 impl FromStr for Selector {

@@ -9,7 +9,7 @@ use crate::selector::Selector;
 use crate::{Filter, Node, Test};
 use core::cmp::Ordering;
 use core::ops::RangeInclusive;
-use store::{Key, Value};
+use store::{Key, ValueRef};
 
 /// A term has only this much of a string.
 const STRING_BYTES_MAX: usize = 128;
@@ -54,8 +54,8 @@ fn only(term: Key) -> TermRange {
 
 impl Selector {
     /// The terms of this field in a value. They may repeat.
-    pub fn terms(&self, value: &Value) -> Vec<Key> {
-        match Field::document(value).and_then(|document| self.select(&document)) {
+    pub fn terms<'a>(&self, value: impl Into<ValueRef<'a>>) -> Vec<Key> {
+        match Field::document(value.into()).and_then(|document| self.select(&document)) {
             None | Some(Field::Opaque) => Vec::new(),
             Some(Field::Scalar(scalar)) => vec![term(&scalar)],
             Some(list @ (Field::List(_) | Field::JsonList(_)))

@@ -158,6 +158,11 @@ fn usual_regular_expressions_fit_the_limit() {
     }
 }
 
+#[test]
+fn a_string_matches_however_it_is_escaped() {
+    assert!(compile(r#"city == "Oslo""#).matches(&Value::string(r#"{"city":"O\u0073lo"}"#)));
+}
+
 fn scalar() -> impl Strategy<Value = Json> {
     let long = "x".repeat(128);
     prop_oneof![
@@ -206,6 +211,7 @@ proptest! {
         for [typed, text, bytes] in documents.iter().map(forms) {
             let (is_match, terms) = (filter.matches(&typed), field.terms(&typed));
             prop_assert_eq!([filter.matches(&text), filter.matches(&bytes)], [is_match; 2], "{:?}", typed);
+            prop_assert_eq!(filter.evaluate((&typed).into()), is_match, "without the prefilter");
             prop_assert!(field.terms(&text) == terms && field.terms(&bytes) == terms);
             if let Some(ranges) = filter.term_ranges(&field).filter(|_| is_match) {
                 prop_assert!(terms.iter().any(|term| ranges.iter().any(|range| range.contains(term))), "{:?}", typed);

@@ -14,10 +14,10 @@ use messages::collections::LocalCollections;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
 use std::net::SocketAddr;
-use store::{Key, Record};
+use store::{Key, RecordRef};
 
 /// A record that a scan has found, with its position and key.
-type HeldRecord<'a> = ((Position, &'a Key), &'a Partition, &'a Record);
+type HeldRecord<'a> = ((Position, &'a Key), &'a Partition, RecordRef<'a>);
 
 /// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
 fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
@@ -326,7 +326,7 @@ impl DhtNode {
         held.sort_unstable_by_key(|(sort_key, ..)| *sort_key);
         let view = |((position, key), p, r): HeldRecord<'_>| {
             let ttl = p.ttl(&self.ctx, key);
-            Some(ScannedKey { position, key: key.clone(), value: r.value.clone()?, version: r.version, ttl })
+            Some(ScannedKey { position, key: key.clone(), value: r.to_value()?, version: r.version, ttl })
         };
         (held.into_iter().filter_map(view).collect(), has_more)
     }

@@ -16,8 +16,8 @@ use messages::message::{AttemptResult, Rejection};
 use ring::{Time, to_u64};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use store::collection::{CollectionItem, KeyVersion};
-use store::{Intent, Key, KeyView, StoreError, Value};
+use store::collection::{CollectionItem, VersionRef};
+use store::{Intent, Key, KeyView, StoreError, ValueRef};
 
 /// A find replies after this time, however few matches it has, so that its gateway does not take it for lost.
 const TIME_MAX: Duration = Duration::from_millis(200);
@@ -54,13 +54,13 @@ pub(super) struct RunningFind {
 /// A key as a find sees it.
 enum Visited<'a> {
     Plain(KeyView<'a>),
-    Collection(Option<&'a KeyVersion>),
+    Collection(Option<VersionRef<'a>>),
 }
 
 impl Visited<'_> {
-    fn value(&self) -> Option<&Value> {
+    fn value(&self) -> Option<ValueRef<'_>> {
         match self {
-            Visited::Plain(state) => state.record?.value.as_ref(),
+            Visited::Plain(state) => state.record?.value,
             Visited::Collection(version) => (*version)?.value(),
         }
     }
@@ -69,7 +69,7 @@ impl Visited<'_> {
         match self {
             Visited::Collection(Some(version)) => version.item(key),
             Visited::Plain(KeyView { record: Some(record), .. }) => {
-                Found::plain_item(key.clone(), record.version, record.value.clone())
+                Found::plain_item(key.clone(), record.version, record.to_value())
             }
             Visited::Plain(_) | Visited::Collection(None) => Found::plain_item(key.clone(), 0, None),
         }
@@ -84,6 +84,7 @@ impl RunningFind {
 
     fn held_bytes(&self) -> usize {
         self.page.found.len() * size_of::<Found>()
+            + usize::try_from(self.page_bytes).unwrap_or(0)
             + self.candidates.as_ref().map_or(0, |(keys, _)| keys.capacity() * size_of::<Key>())
             + self.filter.as_ref().map_or(0, |filter| filter.pattern_bytes())
     }
@@ -258,7 +259,7 @@ impl Partition {
             Ok(find.read(ctx, keys, STEP_WORK_BYTES, work_left))
         } else {
             let keys =
-                self.records.keys_from(Bound::Included(&span.from)).take_while(|(key, _)| span.contains(key));
+                self.records.keys_from(Bound::Included(&span.from)).take_while(|(key, _)| span.reaches(key));
             let keys = keys.map(|(key, state)| (key, Visited::Plain(state)));
             let mut share_left = work_left.div_ceil(PLAIN_SCAN_WEIGHT);
             let next = find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left);

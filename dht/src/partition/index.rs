@@ -9,8 +9,8 @@ use paxos::Index;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::admin::AdminStep;
-use store::collection::KeyRange;
-use store::{Action, Command, CommandResult, Key, Records, Value};
+use store::collection::{KeyRange, VersionRef};
+use store::{Action, Command, CommandResult, Key, Records, ValueRef};
 
 /// The memory of an entry in a tree whose nodes are two thirds full.
 const ENTRY_BYTES: usize = 80;
@@ -53,7 +53,7 @@ impl FieldIndex {
             && key.as_bytes().starts_with(self.definition.prefix.as_bytes())
     }
 
-    fn replace(&mut self, key: &Key, previous: Option<&Value>, current: Option<&Value>) {
+    fn replace(&mut self, key: &Key, previous: Option<ValueRef<'_>>, current: Option<ValueRef<'_>>) {
         let [removed, added] =
             [previous, current].map(|v| v.map_or_else(Vec::new, |v| self.definition.field.terms(v)));
         for entry in
@@ -76,7 +76,7 @@ impl FieldIndex {
     /// Reads further keys, until the work that is left is used up.
     fn build(&mut self, records: &Records, work_left: &mut usize) {
         let (Some(unread), definition) = (self.unread.clone(), Arc::clone(&self.definition)) else { return };
-        let mut stops_at = |(key, value): &(&Key, Option<&Value>)| {
+        let mut stops_at = |(key, value): &(&Key, Option<ValueRef<'_>>)| {
             let is_done = *work_left == 0;
             if !is_done {
                 *work_left =
@@ -87,14 +87,14 @@ impl FieldIndex {
         };
         let next = if let Some(name) = &definition.collection {
             let collection = records.collections().get(name);
-            let mut values =
-                collection.versions_at(&unread, Index::MAX).map(|(key, v)| (key, v.and_then(|v| v.value())));
+            let mut values = collection
+                .versions_at(&unread, Index::MAX)
+                .map(|(key, v)| (key, v.and_then(VersionRef::value)));
             values.find(&mut stops_at).map(|(key, _)| key.clone())
         } else {
             let keys =
                 records.keys_from(Bound::Included(&unread.from)).take_while(|(key, _)| unread.contains(key));
-            let mut values =
-                keys.map(|(key, state)| (key, state.record.and_then(|record| record.value.as_ref())));
+            let mut values = keys.map(|(key, state)| (key, state.record.and_then(|record| record.value)));
             values.find(&mut stops_at).map(|(key, _)| key.clone())
         };
         self.unread = next.map(|from| KeyRange { from, ..unread });
@@ -196,9 +196,9 @@ impl Indexes {
             {
                 let current = match &collection {
                     Some(collection) => collection.value(&change.key),
-                    None => records.lookup(&change.key).record.and_then(|record| record.value.as_ref()),
+                    None => records.lookup(&change.key).record.and_then(|record| record.value),
                 };
-                index.replace(&change.key, change.previous.as_ref(), current);
+                index.replace(&change.key, change.previous.as_ref().map(ValueRef::from), current);
             }
         }
         // These replace whole collections without reporting their keys.

@@ -8,7 +8,7 @@ use super::Partition;
 use crate::context::Context;
 use core::ops::Bound;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
-use store::{Key, KeyView};
+use store::{Key, KeyView, RecordRef};
 
 /// The most keys in a page.
 const PAGE_KEYS_MAX: u64 = 1000;
@@ -19,7 +19,7 @@ impl Partition {
         let (prefix, after, budget) = match query {
             KeyQuery::One(key) => {
                 let state = self.records.lookup(key);
-                let value = state.record.and_then(|record| record.value.clone());
+                let value = state.record.and_then(RecordRef::to_value);
                 let info = Some(KeyInfo { value, ..self.key_info(ctx, key, &state) });
                 let keys = info.into_iter().filter(|info| info.version > 0 || info.is_locked).collect();
                 return KeyPage { keys, has_more: false };
@@ -46,7 +46,7 @@ impl Partition {
     }
 
     fn key_info(&self, ctx: &Context, key: &Key, state: &KeyView<'_>) -> KeyInfo {
-        let value = state.record.and_then(|record| record.value.as_ref());
+        let value = state.record.and_then(|record| record.value);
         KeyInfo {
             key: key.clone(),
             version: state.record.map_or(0, |record| record.version),

@@ -216,9 +216,9 @@ impl Partition {
     }
 }
 
-fn read_result(record: Option<&store::Record>, removed: Index) -> AttemptResult {
+fn read_result(record: Option<store::RecordRef<'_>>, removed: Index) -> AttemptResult {
     match record {
-        Some(r) => AttemptResult::Read { version: r.version, value: r.value.clone() },
+        Some(r) => AttemptResult::Read { version: r.version, value: r.to_value() },
         None => AttemptResult::Read { version: removed, value: None },
     }
 }

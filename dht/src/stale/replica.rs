@@ -65,7 +65,7 @@ fn read(ctx: &Context, replica: &Partition, target: &StaleTarget) -> StaleData {
     let data = match target {
         StaleTarget::Key(key) => {
             let record = records.lookup(key).record;
-            return StaleData::Key(record.and_then(|r| Some((r.version, r.value.clone()?))));
+            return StaleData::Key(record.and_then(|r| Some((r.version, r.to_value()?))));
         }
         StaleTarget::Keys(query) => return StaleData::Keys(replica.query_keys(ctx, query)),
         StaleTarget::Page(_, range, budget) => collection().page(range, *budget).map(QueryData::Page),

@@ -1,6 +1,6 @@
 //! Reading a collection for a backup, and loading one from it.
 
-use super::{Collection, CollectionItem, KEY_BYTES, KeyHistory, KeyVersion, Lease, LeaseId};
+use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -15,7 +15,7 @@ impl Collection {
         after: Option<&Key>,
     ) -> impl Iterator<Item = (&Key, Option<CollectionItem>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let histories = self.histories.range::<Key, _>((from, Bound::Unbounded));
+        let histories = self.histories.iter_from(from);
         histories.map(|(key, history)| (key, history.live().map(|version| version.item(key))))
     }
 
@@ -25,7 +25,7 @@ impl Collection {
         revision: Index,
     ) -> impl Iterator<Item = (&Key, Option<CollectionItem>)> {
         let keys = self.changes.back().filter(|(latest, _)| *latest == revision);
-        keys.into_iter().flat_map(|(_, keys)| keys).map(move |key| {
+        keys.into_iter().flat_map(|(_, keys)| keys.iter()).map(move |key| {
             let before = self.histories.get(key).and_then(|history| history.live_at(revision - 1));
             (key, before.map(|version| version.item(key)))
         })
@@ -38,7 +38,7 @@ impl Collection {
 
     /// Makes all loaded keys count as modified at `revision`.
     pub(crate) fn set_mod_revisions(&mut self, revision: Index) {
-        for version in self.histories.values_mut().filter_map(KeyHistory::last_mut) {
+        for version in self.histories.last_versions_mut() {
             (version.create_revision, version.mod_revision) =
                 (version.create_revision.min(revision), revision);
         }
@@ -52,7 +52,7 @@ impl Collection {
 
     /// Adds a key with its revisions and without an event, unless it exists.
     pub(crate) fn load_item(&mut self, item: &CollectionItem) {
-        if item.value.is_none() || self.histories.contains_key(&item.key) {
+        if item.value.is_none() || self.histories.get(&item.key).is_some() {
             return;
         }
         if let Some(lease) = self.loaded_lease(item.lease) {
@@ -67,10 +67,10 @@ impl Collection {
             lease: item.lease,
             value: item.value.clone(),
         };
-        let bytes = item.key.as_bytes().len() + version.size_bytes();
+        let bytes = item.key.as_bytes().len() + version.borrowed().size_bytes();
         (self.live, self.live_bytes, self.bytes) =
             (self.live + 1, self.live_bytes + bytes, self.bytes + KEY_BYTES + bytes);
-        self.histories.entry(item.key.clone()).or_default().push(version);
+        self.histories.push(&item.key, |_| version);
     }
 
     /// Makes the first revision readable, and returns a lease, which is created if it is missing.

@@ -1,20 +1,24 @@
-//! The MVCC history of one key.
+//! The MVCC histories of a collection's keys.
 //!
 //! Invariants:
 //! 1. A stored history has at least one version, and its versions have strictly ascending revisions.
+//! 2. Only a key with several versions has an entry among the older ones.
 
 use super::item::{CollectionItem, LeaseId};
 use crate::key::Key;
+use crate::packed_map::{PackedMap, Stored};
 use crate::record::Index;
-use crate::value::Value;
+use crate::value::{Value, ValueRef};
+use core::ops::Bound;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-/// Memory overhead of a version, excluding its value.
+/// What a version counts, excluding its value.
 const VERSION_BYTES: usize = 48;
 
 /// The state of a key as written by one revision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyVersion {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyVersion<V = Option<Value>> {
     pub(super) mod_revision: Index,
     pub(super) create_revision: Index,
     pub(super) version: u32,
@@ -22,20 +26,36 @@ pub struct KeyVersion {
     pub(super) sub_revision: u32,
     pub(super) lease: LeaseId,
     /// `None` is a tombstone.
-    pub(super) value: Option<Value>,
+    pub(super) value: V,
+}
+
+/// A version whose value is borrowed.
+pub type VersionRef<'a> = KeyVersion<Option<ValueRef<'a>>>;
+
+impl<V> KeyVersion<V> {
+    fn with_value<W>(&self, value: W) -> KeyVersion<W> {
+        let KeyVersion { mod_revision, create_revision, version, sub_revision, lease, .. } = *self;
+        KeyVersion { mod_revision, create_revision, version, sub_revision, lease, value }
+    }
 }
 
 impl KeyVersion {
+    pub(super) fn borrowed(&self) -> VersionRef<'_> {
+        self.with_value(self.value.as_ref().map(ValueRef::from))
+    }
+}
+
+impl<'a> VersionRef<'a> {
     /// The value, unless this is a tombstone.
-    pub fn value(&self) -> Option<&Value> {
-        self.value.as_ref()
+    pub fn value(self) -> Option<ValueRef<'a>> {
+        self.value
     }
 
     /// This version of `key`, as reads return it.
-    pub fn item(&self, key: &Key) -> CollectionItem {
+    pub fn item(self, key: &Key) -> CollectionItem {
         CollectionItem {
             key: key.clone(),
-            value: self.value.clone(),
+            value: self.value.map(ValueRef::to_value),
             create_revision: self.create_revision,
             mod_revision: self.mod_revision,
             version: self.version,
@@ -43,110 +63,170 @@ impl KeyVersion {
         }
     }
 
-    pub(crate) fn size_bytes(&self) -> usize {
-        VERSION_BYTES + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
+    pub(super) fn owned(self) -> KeyVersion {
+        self.with_value(self.value.map(ValueRef::to_value))
+    }
+
+    pub(super) fn size_bytes(self) -> usize {
+        VERSION_BYTES + self.value.map_or(0, |v| v.as_bytes().len())
     }
 }
 
-/// The retained versions of a key. The latest is stored inline, because most keys have only one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct KeyHistory {
-    last: Option<KeyVersion>,
-    older: Vec<KeyVersion>,
+/// The retained versions of one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyHistory<'a> {
+    latest: Stored<'a, KeyVersion<()>>,
+    all: &'a Histories,
 }
 
-impl KeyHistory {
-    pub(super) fn last(&self) -> Option<&KeyVersion> {
-        self.last.as_ref()
+impl<'a> KeyHistory<'a> {
+    #[inline]
+    pub(super) fn last(self) -> VersionRef<'a> {
+        self.latest.fields.with_value(self.latest.value)
     }
 
-    pub(super) fn last_mut(&mut self) -> Option<&mut KeyVersion> {
-        self.last.as_mut()
+    fn older(self) -> &'a [KeyVersion] {
+        self.all.older.get(self.latest.key).map_or(&[], Vec::as_slice)
     }
 
     /// The current version, unless it is a tombstone.
-    pub(super) fn live(&self) -> Option<&KeyVersion> {
-        self.last().filter(|v| v.value.is_some())
+    pub(super) fn live(self) -> Option<VersionRef<'a>> {
+        Some(self.last()).filter(|v| v.value.is_some())
     }
 
     /// The version visible at `revision`, unless it is a tombstone.
-    pub(super) fn live_at(&self, revision: Index) -> Option<&KeyVersion> {
+    #[inline]
+    pub(super) fn live_at(self, revision: Index) -> Option<VersionRef<'a>> {
         self.up_to(revision).filter(|v| v.value.is_some())
     }
 
     /// The latest version at or before `revision`.
-    pub(super) fn up_to(&self, revision: Index) -> Option<&KeyVersion> {
-        if self.last().is_some_and(|v| v.mod_revision <= revision) {
-            return self.last();
+    #[inline]
+    pub(super) fn up_to(self, revision: Index) -> Option<VersionRef<'a>> {
+        if self.last().mod_revision <= revision {
+            return Some(self.last());
         }
-        let after = self.older.partition_point(|v| v.mod_revision <= revision);
-        self.older.get(after.checked_sub(1)?)
+        let older = self.older();
+        older[..older.partition_point(|v| v.mod_revision <= revision)].last().map(KeyVersion::borrowed)
     }
 
     /// The version of exactly this revision, and the one before it.
-    pub(super) fn at(&self, revision: Index) -> Option<(&KeyVersion, Option<&KeyVersion>)> {
-        if let Some(last) = self.last().filter(|v| v.mod_revision == revision) {
-            return Some((last, self.older.last()));
-        }
-        let i = self.older.binary_search_by_key(&revision, |v| v.mod_revision).ok()?;
-        Some((self.older.get(i)?, i.checked_sub(1).and_then(|b| self.older.get(b))))
-    }
-
-    pub(super) fn push(&mut self, version: KeyVersion) {
-        self.older.extend(self.last.replace(version));
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &KeyVersion> {
-        self.older.iter().chain(&self.last)
+    pub(super) fn at(self, revision: Index) -> Option<(VersionRef<'a>, Option<VersionRef<'a>>)> {
+        let version = self.up_to(revision).filter(|v| v.mod_revision == revision)?;
+        Some((version, revision.checked_sub(1).and_then(|before| self.up_to(before))))
     }
 
     /// The versions at or after `revision`.
-    pub(super) fn since(&self, revision: Index) -> impl Iterator<Item = &KeyVersion> {
-        let older = self.older.iter().skip(self.older.partition_point(|v| v.mod_revision < revision));
-        older.chain(self.last().filter(|v| v.mod_revision >= revision))
+    pub(super) fn since(self, revision: Index) -> impl Iterator<Item = VersionRef<'a>> {
+        let older = self.older();
+        let older = older[older.partition_point(|v| v.mod_revision < revision)..].iter();
+        older.map(KeyVersion::borrowed).chain(Some(self.last()).filter(|v| v.mod_revision >= revision))
+    }
+}
+
+/// The histories of all keys. Most keys have one version, and pay nothing for the others'.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Histories {
+    latest: PackedMap<KeyVersion<()>>,
+    older: BTreeMap<Key, Vec<KeyVersion>>,
+}
+
+impl Histories {
+    pub(super) fn len(&self) -> usize {
+        self.latest.len()
     }
 
-    /// Replaces the versions at or after `since` with those from a snapshot chunk.
-    pub(super) fn replace(&mut self, since: Index, versions: Vec<KeyVersion>) {
-        self.older.extend(self.last.take());
-        self.older.truncate(self.older.partition_point(|v| v.mod_revision < since));
-        self.older.extend(versions);
-        self.last = self.older.pop();
-        self.trim();
+    /// The approximate memory of the live keys and their current versions.
+    pub(super) fn live_bytes(&self) -> usize {
+        self.latest.live_bytes()
     }
 
-    /// Drops the versions that are not visible at `revision` or later. Returns the bytes freed.
-    pub(super) fn purge(&mut self, revision: Index) -> usize {
-        let is_visible = |v: &KeyVersion| v.value.is_some() || v.mod_revision == revision;
-        if self.last().is_some_and(|v| v.mod_revision <= revision) {
-            let gone = self.older.drain(..).chain(self.last.take_if(|v| !is_visible(v)));
-            let freed = gone.map(|v| v.size_bytes()).sum();
-            self.trim();
-            return freed;
+    pub(super) fn get(&self, key: &Key) -> Option<KeyHistory<'_>> {
+        self.latest.get(key).map(|latest| KeyHistory { latest, all: self })
+    }
+
+    pub(super) fn iter_from(
+        &self,
+        start: Bound<&Key>,
+    ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
+        self.latest.iter_from(start).map(|latest| (latest.key, KeyHistory { latest, all: self }))
+    }
+
+    /// The last version of each key, without its value.
+    pub(super) fn last_versions_mut(&mut self) -> impl Iterator<Item = &mut KeyVersion<()>> {
+        self.latest.fields_mut()
+    }
+
+    /// Adds the version that `build` makes from the key's last one.
+    pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(Option<VersionRef<'_>>) -> KeyVersion) {
+        self.latest.update(key, |stored| {
+            let last = stored.map(|stored| stored.fields.with_value(stored.value));
+            if let Some((stored, last)) = stored.zip(last) {
+                self.older
+                    .entry(stored.key.clone())
+                    .or_insert_with(|| Vec::with_capacity(1))
+                    .push(last.owned());
+            }
+            let version = build(last);
+            (version.with_value(()), version.value)
+        });
+    }
+
+    /// Replaces a key's versions at or after `since` with those from a snapshot chunk.
+    pub(super) fn replace(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
+        let mut all = self.older.remove(key).unwrap_or_default();
+        all.extend(self.get(key).map(|history| history.last().owned()));
+        all.truncate(all.partition_point(|v| v.mod_revision < since));
+        all.extend(versions);
+        match all.pop() {
+            Some(last) => self.latest.update(key, |_| (last.with_value(()), last.value)),
+            None => self.latest.remove(key),
         }
-        let after = self.older.partition_point(|v| v.mod_revision <= revision);
-        let is_kept = after.checked_sub(1).and_then(|i| self.older.get(i)).is_some_and(is_visible);
-        let gone = if is_kept { after - 1 } else { after };
-        let freed = self.older.drain(..gone).map(|v| v.size_bytes()).sum();
-        self.trim();
+        if !all.is_empty() {
+            trim(&mut all);
+            self.older.insert(key.clone(), all);
+        }
+    }
+
+    /// Drops a key's versions that are not visible at `revision` or later. Returns their bytes, and whether they were its last.
+    pub(super) fn purge(&mut self, key: &Key, revision: Index) -> (usize, bool) {
+        let Some(history) = self.get(key) else { return (0, false) };
+        let Some(current) = history.up_to(revision) else { return (0, false) };
+        let is_visible = current.value.is_some() || current.mod_revision == revision;
+        let first_kept = current.mod_revision + u64::from(!is_visible);
+        let last_bytes = (history.last().mod_revision < first_kept).then(|| history.last().size_bytes());
+        if last_bytes.is_some() {
+            self.latest.remove(key);
+        }
+        (self.drop_older(key, first_kept) + last_bytes.unwrap_or(0), last_bytes.is_some())
+    }
+
+    /// Drops a key's versions that were replaced before `revision`, and returns their bytes.
+    pub(super) fn drop_replaced_before(&mut self, key: &Key, revision: Index) -> usize {
+        let first_kept =
+            self.get(key).and_then(|history| Some(history.up_to(revision.checked_sub(1)?)?.mod_revision));
+        first_kept.map_or(0, |first_kept| self.drop_older(key, first_kept))
+    }
+
+    /// The keys that have several versions.
+    pub(super) fn rewritten_keys(&self) -> Vec<Key> {
+        self.older.keys().cloned().collect()
+    }
+
+    fn drop_older(&mut self, key: &Key, first_kept: Index) -> usize {
+        let Some(older) = self.older.get_mut(key) else { return 0 };
+        let dropped = older.drain(..older.partition_point(|v| v.mod_revision < first_kept));
+        let freed = dropped.map(|v| v.borrowed().size_bytes()).sum();
+        trim(older);
+        if older.is_empty() {
+            self.older.remove(key);
+        }
         freed
     }
+}
 
-    /// Drops the versions that were replaced before `revision`, and returns their bytes.
-    pub(super) fn drop_replaced_before(&mut self, revision: Index) -> usize {
-        let replaced = self.iter().skip(1).take_while(|next| next.mod_revision < revision).count();
-        let freed = self.older.drain(..replaced).map(|v| v.size_bytes()).sum();
-        self.trim();
-        freed
-    }
-
-    fn trim(&mut self) {
-        if self.older.capacity() > 2 * self.older.len() {
-            self.older.shrink_to_fit();
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.last.is_none()
+fn trim(versions: &mut Vec<KeyVersion>) {
+    if versions.capacity() > 2 * versions.len() {
+        versions.shrink_to_fit();
     }
 }

@@ -124,10 +124,16 @@ impl KeyRange {
 
     /// Whether the range contains `key`.
     pub fn contains(&self, key: &Key) -> bool {
+        *key >= self.from && self.reaches(key)
+    }
+
+    /// Whether the range contains a key that is known not to lie before it.
+    #[inline]
+    pub fn reaches(&self, key: &Key) -> bool {
         match &self.until {
             RangeEnd::SingleKey => *key == self.from,
-            RangeEnd::Before(end) => *key >= self.from && key < end,
-            RangeEnd::Unbounded => *key >= self.from,
+            RangeEnd::Before(end) => key < end,
+            RangeEnd::Unbounded => true,
         }
     }
 

@@ -1,9 +1,10 @@
 //! Range reads of a collection at one revision, in pages of bounded size.
 
-use super::item::{CollectionItem, KeyRange, RangeEnd};
-use super::{Collection, StoreError, comparable_bytes};
+use super::item::{CollectionItem, KeyRange};
+use super::{Collection, KeyHistory, StoreError};
 use crate::key::Key;
 use crate::record::Index;
+use crate::value::ValueRef;
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +104,10 @@ impl RangeQuery {
                 OrderBy::CreateRevision => a.create_revision.cmp(&b.create_revision),
                 OrderBy::ModRevision => a.mod_revision.cmp(&b.mod_revision),
                 OrderBy::Value => {
-                    a.value.as_ref().map(comparable_bytes).cmp(&b.value.as_ref().map(comparable_bytes))
+                    let [a, b] = [a, b].map(|item| {
+                        item.value.as_ref().map(|value| ValueRef::from(value).comparable_bytes())
+                    });
+                    a.cmp(&b)
                 }
             }
         });
@@ -202,7 +206,7 @@ impl Collection {
                 break;
             }
             seen += 1;
-            let Some(version) = history.live_at(read_revision) else { continue };
+            let Some(mut version) = history.live_at(read_revision) else { continue };
             page.count += 1;
             if !range.matches_filters(version.create_revision, version.mod_revision) {
                 continue;
@@ -210,8 +214,8 @@ impl Collection {
             page.matches += 1;
             let is_past_limit = !needs_all && range.limit > 0 && page.matches > range.limit;
             if range.projection != Projection::Count && !is_past_limit {
-                let mut item = version.item(key);
-                item.value.take_if(|_| !needs_value);
+                version.value.take_if(|_| !needs_value);
+                let item = version.item(key);
                 bytes += u64::try_from(item.size_bytes()).unwrap_or(u64::MAX);
                 page.items.push(item);
             }
@@ -219,15 +223,7 @@ impl Collection {
         Ok(page)
     }
 
-    pub(super) fn span(&self, span: &KeyRange) -> impl Iterator<Item = (&Key, &super::KeyHistory)> {
-        let from = Bound::Included(&span.from);
-        let until = match &span.until {
-            _ if span.is_empty() => Bound::Excluded(&span.from),
-            RangeEnd::SingleKey => Bound::Included(&span.from),
-            RangeEnd::Before(end) => Bound::Excluded(end),
-            RangeEnd::Unbounded => Bound::Unbounded,
-        };
-        // `BTreeMap::range` panics if both bounds exclude the same key. The lower one here is inclusive.
-        self.histories.range::<Key, _>((from, until))
+    pub(super) fn span(&self, span: &KeyRange) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> {
+        self.histories.iter_from(Bound::Included(&span.from)).take_while(|(key, _)| span.reaches(key))
     }
 }

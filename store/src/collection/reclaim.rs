@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
 
-use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyVersion};
+use super::{CHANGE_BYTES, Collection, KEY_BYTES, VersionRef};
 use crate::record::Index;
 
 /// Changes that are examined to choose one compaction. A longer history takes several compactions.
@@ -29,7 +29,7 @@ impl Collection {
             examined += keys.len();
             for key in keys.iter().take(EXAMINED_MAX) {
                 let replaced = self.histories.get(key).and_then(|h| h.at(*revision)?.1);
-                freed += CHANGE_BYTES + replaced.map_or(0, KeyVersion::size_bytes);
+                freed += CHANGE_BYTES + replaced.map_or(0, VersionRef::size_bytes);
             }
         }
         None
@@ -45,8 +45,8 @@ impl Collection {
         }
         self.released = self.revision;
         let mut freed = 0;
-        for key in self.changes.iter().flat_map(|(_, keys)| keys) {
-            freed += self.histories.get_mut(key).map_or(0, |h| h.drop_replaced_before(self.revision + 1));
+        for key in self.changes.iter().flat_map(|(_, keys)| keys.iter()) {
+            freed += self.histories.drop_replaced_before(key, self.revision + 1);
         }
         self.release_bytes(freed);
     }
@@ -54,7 +54,7 @@ impl Collection {
     /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision.
     pub fn has_pinned_tombstones(&self, bytes: usize) -> bool {
         let deleted = self.last_changed().iter().filter_map(|key| {
-            let tombstone = self.histories.get(key)?.last().filter(|v| v.value.is_none())?;
+            let tombstone = Some(self.histories.get(key)?.last()).filter(|v| v.value.is_none())?;
             Some(KEY_BYTES + CHANGE_BYTES + key.as_bytes().len() + tombstone.size_bytes())
         });
         let mut sum = 0;

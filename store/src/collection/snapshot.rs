@@ -1,6 +1,6 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
-use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyVersion, Lease, LeaseId};
+use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyHistory, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -21,7 +21,7 @@ pub struct KeyHistoryChunk {
 impl KeyHistoryChunk {
     /// An upper bound of its encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
-        let versions: usize = self.versions.iter().map(KeyVersion::size_bytes).sum();
+        let versions: usize = self.versions.iter().map(|version| version.borrowed().size_bytes()).sum();
         24 + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
     }
 }
@@ -46,7 +46,7 @@ impl Collection {
     /// The keys after `after` that have a history, or all of them.
     pub(crate) fn history_keys(&self, after: Option<&Key>) -> impl Iterator<Item = &Key> + use<'_> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.histories.range::<Key, _>((from, Bound::Unbounded)).map(|(key, _)| key)
+        self.histories.iter_from(from).map(|(key, _)| key)
     }
 
     /// The versions of a key from revision `since` on, until they reach `bytes_max`. If some are left, also returns the
@@ -60,7 +60,7 @@ impl Collection {
     ) -> (KeyHistoryChunk, Option<Index>) {
         let history = self.histories.get(key);
         // Once the earlier versions are purged here, the receiver must drop them too: a tombstone may have followed.
-        let has_earlier = history.and_then(|h| h.iter().next()).is_some_and(|v| v.mod_revision < since);
+        let has_earlier = history.and_then(|h| h.since(0).next()).is_some_and(|v| v.mod_revision < since);
         let since = if has_earlier { since } else { 0 };
         let mut chunk =
             KeyHistoryChunk { collection: name.clone(), key: key.clone(), since, versions: Vec::new() };
@@ -70,29 +70,23 @@ impl Collection {
                 return (chunk, Some(version.mod_revision));
             }
             bytes += version.size_bytes();
-            chunk.versions.push(version.clone());
+            chunk.versions.push(version.owned());
         }
         (chunk, None)
     }
 
-    /// The size of each of these keys with its versions from revision `since` on.
-    pub(crate) fn history_wire_bytes(
-        &self,
-        keys: (Bound<&Key>, Bound<&Key>),
-        since: Index,
-    ) -> impl Iterator<Item = usize> + use<'_> {
-        let histories = self.histories.range::<Key, _>(keys);
-        histories.map(move |(key, h)| {
-            key.as_bytes().len() + h.since(since).map(KeyVersion::size_bytes).sum::<usize>()
-        })
+    /// The size of a key with its versions from revision `since` on.
+    pub(crate) fn history_wire_bytes(&self, key: &Key, since: Index) -> usize {
+        self.histories.get(key).map_or(0, |history| wire_bytes(key, history, since))
     }
 
-    pub(crate) fn install_history(&mut self, key: Key, since: Index, versions: Vec<KeyVersion>) {
-        let history = self.histories.entry(key.clone()).or_default();
-        history.replace(since, versions);
-        if history.is_empty() {
-            self.histories.remove(&key);
-        }
+    /// The size of each key from `start` on, with all its versions.
+    pub(crate) fn histories_wire_bytes(&self, start: Bound<&Key>) -> impl Iterator<Item = usize> + use<'_> {
+        self.histories.iter_from(start).map(|(key, history)| wire_bytes(key, history, 0))
+    }
+
+    pub(crate) fn install_history(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
+        self.histories.replace(key, since, versions);
     }
 
     pub(crate) fn metadata(&self, name: &Key) -> CollectionMetadata {
@@ -120,25 +114,26 @@ impl Collection {
         };
         self.leases = metadata.leases.iter().map(lease).collect();
         (self.live, self.live_bytes, self.bytes) = (0, 0, KEY_BYTES * self.leases.len());
-        let mut changes: BTreeMap<Index, BTreeMap<u32, Key>> = BTreeMap::new();
-        for (key, history) in &mut self.histories {
-            if !history.iter().is_sorted_by(|a, b| a.mod_revision < b.mod_revision)
-                || history.last().is_some_and(|last| last.mod_revision > self.revision)
-            {
-                self.violation.get_or_insert("a snapshot has a key whose revisions are out of order");
-            }
+        let is_ordered = |history: KeyHistory<'_>| {
+            history.since(0).is_sorted_by(|a, b| a.mod_revision < b.mod_revision)
+                && history.last().mod_revision <= self.revision
+        };
+        if !self.histories.iter_from(Bound::Unbounded).all(|(_, history)| is_ordered(history)) {
+            self.violate("a snapshot has a key whose revisions are out of order");
+        }
+        for key in self.histories.rewritten_keys() {
             // These versions were compacted during the transfer, and no later compaction would visit them.
-            history.drop_replaced_before(self.compacted);
+            self.histories.drop_replaced_before(&key, self.compacted);
+        }
+        let mut changes: Vec<(Index, u32, &Key)> = Vec::new();
+        for (key, history) in self.histories.iter_from(Bound::Unbounded) {
             self.bytes += KEY_BYTES + key.as_bytes().len();
-            for version in history.iter() {
+            for version in history.since(0) {
                 self.bytes += version.size_bytes();
                 // A key's current version may be older than the compaction revision.
                 if version.mod_revision >= self.compacted {
                     self.bytes += CHANGE_BYTES;
-                    changes
-                        .entry(version.mod_revision)
-                        .or_default()
-                        .insert(version.sub_revision, key.clone());
+                    changes.push((version.mod_revision, version.sub_revision, key));
                 }
             }
             if let Some(live) = history.live() {
@@ -151,6 +146,15 @@ impl Collection {
                 }
             }
         }
-        self.changes = changes.into_iter().map(|(r, keys)| (r, keys.into_values().collect())).collect();
+        changes.sort_unstable();
+        let keys = |changes: &[(Index, u32, &Key)]| {
+            changes.iter().map(|change| change.2.clone()).collect::<Vec<_>>()
+        };
+        self.changes =
+            changes.chunk_by(|a, b| a.0 == b.0).map(|changes| (changes[0].0, keys(changes).into())).collect();
     }
+}
+
+fn wire_bytes(key: &Key, history: KeyHistory<'_>, since: Index) -> usize {
+    key.as_bytes().len() + history.since(since).map(VersionRef::size_bytes).sum::<usize>()
 }

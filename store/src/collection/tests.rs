@@ -2,6 +2,7 @@ use super::*;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::records::Records;
 use crate::snapshot::IncomingSnapshot;
+use crate::value::Value;
 use proptest::collection::vec;
 use proptest::prelude::*;
 

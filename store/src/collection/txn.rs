@@ -10,10 +10,10 @@
 use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
 use super::query::{PageBudget, Projection, RangePage, RangeQuery, RangeResult};
 use super::update::{PlannedUpdate, PlannedUpdates, Update};
-use super::{Collection, KeyVersion, StoreError, comparable_bytes};
+use super::{Collection, KeyVersion, StoreError, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
-use crate::value::Value;
+use crate::value::{Value, ValueRef};
 use core::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -355,16 +355,16 @@ impl Collection {
 
     fn holds(&self, compare: &Compare) -> bool {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let holds = |v: Option<&KeyVersion>| {
-            let stored = v.and_then(|v| v.value.as_ref());
+        let holds = |v: Option<VersionRef<'_>>| {
+            let stored = v.and_then(|v| v.value);
             let order = match &compare.target {
                 CompareOperand::Version(n) => v.map_or(0, |v| i64::from(v.version)).cmp(n),
                 CompareOperand::CreateRevision(n) => v.map_or(0, |v| signed(v.create_revision)).cmp(n),
                 CompareOperand::ModRevision(n) => v.map_or(0, |v| signed(v.mod_revision)).cmp(n),
                 CompareOperand::Lease(n) => v.map_or(0, |v| v.lease.0).cmp(n),
-                CompareOperand::Text { typed, .. } if stored == Some(typed) => Ordering::Equal,
+                CompareOperand::Text { typed, .. } if stored == Some(typed.into()) => Ordering::Equal,
                 CompareOperand::Value(value) | CompareOperand::Text { text: value, .. } => match stored {
-                    Some(stored) => comparable_bytes(stored).cmp(comparable_bytes(value)),
+                    Some(stored) => stored.comparable_bytes().cmp(ValueRef::from(value).comparable_bytes()),
                     None => return false,
                 },
             };
@@ -480,7 +480,7 @@ impl Collection {
                 create_revision: before.map_or(tombstone.mod_revision, |b| b.create_revision),
                 version: before.map_or(0, |b| b.version).saturating_add(1),
                 lease: put.lease.or(before.map(|b| b.lease)).unwrap_or_default(),
-                value: put.value.clone().or_else(|| before?.value.clone()),
+                value: put.value.clone().or_else(|| before?.value.map(ValueRef::to_value)),
                 ..tombstone
             }
         });

@@ -9,7 +9,7 @@ use crate::change::{Change, ChangeOutcome};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
 use crate::record::{Index, Record};
-use crate::value::Value;
+use crate::value::{Value, ValueRef};
 use serde::{Deserialize, Serialize};
 
 /// Changes a key as a plain key is changed. The key keeps its lease. Needs feature level 3.
@@ -63,8 +63,8 @@ pub(super) struct PlannedUpdates {
 
 impl Collection {
     /// The current value of a key.
-    pub fn value(&self, key: &Key) -> Option<&Value> {
-        self.histories.get(key)?.last()?.value.as_ref()
+    pub fn value(&self, key: &Key) -> Option<ValueRef<'_>> {
+        self.histories.get(key)?.last().value
     }
 
     /// Computes an update. `position` gives its place among those of its transaction, for the error.
@@ -75,8 +75,10 @@ impl Collection {
         position: impl FnOnce() -> usize,
     ) -> Result<&'a PlannedUpdate, StoreError> {
         let live = self.histories.get(&update.key).and_then(|history| history.live());
-        let record =
-            live.map_or_else(Record::default, |v| Record { version: v.mod_revision, value: v.value.clone() });
+        let record = live.map_or_else(Record::default, |v| Record {
+            version: v.mod_revision,
+            value: v.value.map(ValueRef::to_value),
+        });
         planned.counted_bytes =
             planned.counted_bytes.saturating_add(update.counted_bytes(record.value.as_ref()));
         // A single update may do whatever it may do to a plain key.

@@ -1,6 +1,6 @@
 //! Reads of a collection's versions in place, for finds and for the history of a key.
 
-use super::{Collection, CollectionItem, KeyRange, KeyVersion, PageBudget};
+use super::{Collection, CollectionItem, KeyRange, PageBudget, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
@@ -22,19 +22,19 @@ impl Collection {
         &'a self,
         span: &KeyRange,
         revision: Index,
-    ) -> impl Iterator<Item = (&'a Key, Option<&'a KeyVersion>)> {
+    ) -> impl Iterator<Item = (&'a Key, Option<VersionRef<'a>>)> {
         self.span(span).map(move |(key, history)| (key, history.live_at(revision)))
     }
 
     /// The version of a key at a readable revision, unless it was absent.
-    pub fn version_at(&self, key: &Key, revision: Index) -> Option<&KeyVersion> {
+    pub fn version_at(&self, key: &Key, revision: Index) -> Option<VersionRef<'_>> {
         self.histories.get(key)?.live_at(revision)
     }
 
     /// The keys that have changed after a readable revision. They may repeat.
     pub fn keys_changed_after(&self, revision: Index) -> impl Iterator<Item = &Key> {
         let first = self.changes.partition_point(|(changed, _)| *changed <= revision);
-        self.changes.range(first..).flat_map(|(_, keys)| keys)
+        self.changes.range(first..).flat_map(|(_, keys)| keys.iter())
     }
 
     /// The versions of a key before a revision that are not compacted. The last may exceed the limit on bytes.

@@ -14,7 +14,7 @@ use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
 use crate::collection::{Collection, CollectionItem};
 use crate::collections::is_of_clients;
 use crate::key::Key;
-use crate::record::{Index, Record};
+use crate::record::{Index, RecordRef};
 use crate::transaction::{Decision, Intent, Lock, TxId};
 use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
@@ -153,8 +153,7 @@ impl Records {
             Some(BackupPosition::Item(name, key)) => (None, Some((name, key))),
             Some(BackupPosition::Quota(_)) => (None, None),
         };
-        let records =
-            keys_from.into_iter().flat_map(|from| self.records.range::<Key, _>((from, Bound::Unbounded)));
+        let records = keys_from.into_iter().flat_map(|from| self.records_from(from));
         let keys = records.map(|(key, record)| (BackupPosition::Key(key.clone()), self.entry(key, record)));
         let from = items_after.map_or(Bound::Unbounded, |(name, _)| Bound::Included(name));
         let has_items = !matches!(after, Some(BackupPosition::Quota(_)));
@@ -166,18 +165,18 @@ impl Records {
         }))
     }
 
-    fn entry(&self, key: &Key, record: &Record) -> Option<BackupEntry> {
+    fn entry(&self, key: &Key, record: RecordRef<'_>) -> Option<BackupEntry> {
         let ttl_ms = self.expiring.get(key).map(|(_, ttl_ms)| *ttl_ms);
         Some(BackupEntry::Key {
             key: key.clone(),
-            value: record.value.clone()?,
+            value: record.to_value()?,
             version: record.version,
             ttl_ms,
         })
     }
 
     fn current_entry(&self, key: &Key) -> Option<BackupEntry> {
-        self.entry(key, self.records.get(key)?)
+        self.entry(key, self.record(key)?)
     }
 
     /// Saves a plain key that is about to change.

@@ -106,7 +106,7 @@ impl Records {
 
     fn clear(&mut self, version: Index) {
         self.pins.clear();
-        for key in self.records.keys().cloned().collect::<Vec<_>>() {
+        for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.write(version, &key, None);
         }
         self.removed = version;

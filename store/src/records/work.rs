@@ -12,7 +12,7 @@ use crate::command::{Action, Command};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
 use crate::restore::RestoreStep;
-use crate::value::Value;
+use crate::value::ValueRef;
 
 /// Less work than this is part of what any entry costs.
 const NEGLIGIBLE_BYTES: usize = 256;
@@ -53,8 +53,9 @@ impl Records {
     pub fn action_work_bytes(&self, action: &Action, pending_bytes: usize) -> usize {
         significant(match action {
             Action::Change { change: Change::Put { .. }, .. } => 0,
-            Action::Change { key, change, .. } => change
-                .work_bytes(self.records.get(key).and_then(|record| record.value.as_ref()), pending_bytes),
+            Action::Change { key, change, .. } => {
+                change.work_bytes(self.records.get(key).and_then(|record| record.value), pending_bytes)
+            }
             Action::Edit { collection, edit } => match edit {
                 CollectionEdit::Txn(txn) if txn.is_cheap() => 0,
                 CollectionEdit::Txn(txn) => {
@@ -101,7 +102,7 @@ impl Records {
 
 impl Change {
     /// The work of changing the value `current`, if the entries before the change may write up to `pending_bytes`.
-    pub(crate) fn work_bytes(&self, current: Option<&Value>, pending_bytes: usize) -> usize {
+    pub(crate) fn work_bytes(&self, current: Option<ValueRef<'_>>, pending_bytes: usize) -> usize {
         let stored = || current.map_or(0, |v| v.as_bytes().len());
         let largest = || stored().saturating_add(pending_bytes).saturating_add(self.size_bytes());
         match self {

@@ -57,7 +57,8 @@ fn format_1_replays_to_its_pinned_contents() {
     assert_eq!((partition.id, partition.log.chosen()), (PartitionId(9), 3));
     for (key, version, value) in [("in-snapshot", 2, vec![1; 600]), ("decided", 3, vec![2])] {
         let record = store::Record { version, value: Some(Value::encode(&Data::Bytes(value))) };
-        assert!(partition.records.iter().any(|found| found == (&Key::new(key.as_bytes()), &record)), "{key}");
+        let found = partition.records.lookup(&Key::new(key.as_bytes())).record;
+        assert_eq!(found.map(store::RecordRef::to_record), Some(record), "{key}");
     }
 }
 

@@ -54,7 +54,7 @@ impl MutantNode {
             p.log.undecided().take_while(|(index, _)| *index <= p.log.highest_sent()).any(writes_key)
         })?;
         let state = p.records.lookup(key);
-        let found = state.record.map_or((state.removed, None), |r| (r.version, r.value.clone()));
+        let found = state.record.map_or((state.removed, None), |r| (r.version, r.to_value()));
         state.lock.is_none().then_some(found)
     }
 

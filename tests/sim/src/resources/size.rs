@@ -3,7 +3,7 @@
 use dht::partition::Partition;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
-use store::collection::{KeyRange, PageBudget, RangeQuery};
+use store::collection::KeyRange;
 
 /// Shorter keys and values are left out of a node's memory, as is the overhead of its maps.
 const ALLOCATION_BYTES_MIN: usize = 32;
@@ -40,18 +40,27 @@ fn collect(all: &mut Vec<(usize, usize)>, value: &impl Serialize) {
         .expect("everything in a replica has an encoding");
 }
 
+fn collect_stored(all: &mut Vec<(usize, usize)>, value: Option<ValueRef<'_>>) {
+    Allocations(all).try_extend(value.map_or(&[], ValueRef::as_bytes)).expect("collecting cannot fail");
+}
+
 /// The bytes of the keys and values in these replicas: in records, the current items of collections, locks, cached
 /// results and, `with_log`, the retained log. What they share counts once.
 pub fn memory_bytes<'a>(partitions: impl Iterator<Item = &'a Partition>, with_log: bool) -> usize {
     let mut all = Vec::new();
     for p in partitions {
-        p.records.iter().for_each(|(key, record)| collect(&mut all, &(key, &record.value)));
+        for (key, record) in p.records.iter() {
+            collect(&mut all, key);
+            collect_stored(&mut all, record.value);
+        }
         p.records.locks().for_each(|lock| collect(&mut all, &lock));
         p.records.sessions().iter().for_each(|session| collect(&mut all, &session));
         for (_, collection) in p.records.collections().iter() {
-            let whole = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
-            let page = collection.page(&RangeQuery::of(KeyRange::all()), whole).unwrap_or_default();
-            page.items.iter().for_each(|item| collect(&mut all, &item.value));
+            for version in
+                collection.versions_at(&KeyRange::all(), u64::MAX).filter_map(|(_, version)| version)
+            {
+                collect_stored(&mut all, version.value());
+            }
         }
         p.log.retained().filter(|_| with_log).for_each(|entry| collect(&mut all, &entry));
     }

@@ -76,9 +76,8 @@ impl LoggedWork {
         if last <= after {
             return Duration::ZERO;
         }
-        let value_bytes = |key| {
-            p.records.lookup(key).record.and_then(|r| r.value.as_ref()).map_or(0, |v| v.as_bytes().len())
-        };
+        let value_bytes =
+            |key| p.records.lookup(key).record.and_then(|r| r.value).map_or(0, |v| v.as_bytes().len());
         let entries = self.entries.range((p.id, after + 1)..=(p.id, last));
         time(entries.map(|(_, (key, passes))| value_bytes(key) * passes).sum(), PASS_PICOS_PER_BYTE)
     }

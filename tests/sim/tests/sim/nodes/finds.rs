@@ -120,7 +120,7 @@ fn page(h: &mut Hosts, scope: FindScope, from: &Key, expression: &str) -> FindPa
 fn check(page: &FindPage, from: &Key, expression: &str, documents: &Documents) {
     let filter = Filter::compile(&FilterSource::new(expression)).expect("valid");
     let value = |found: &messages::find::Found| match found.is_unresolved {
-        true => documents.get(&found.item.key).filter(|value| filter.matches(value)).cloned(),
+        true => documents.get(&found.item.key).filter(|value| filter.matches(*value)).cloned(),
         false => found.item.value.clone(),
     };
     let found: Vec<_> =
@@ -129,7 +129,7 @@ fn check(page: &FindPage, from: &Key, expression: &str, documents: &Documents) {
         .range(from.clone()..)
         .take_while(|(key, _)| page.next.as_ref().is_none_or(|next| *key < next));
     let scanned: Vec<_> =
-        searched.filter(|(_, value)| filter.matches(value)).map(|(k, v)| (k.clone(), v.clone())).collect();
+        searched.filter(|(_, value)| filter.matches(*value)).map(|(k, v)| (k.clone(), v.clone())).collect();
     assert_eq!(found, scanned, "{expression} from {from:?}: {page:?}");
 }
 

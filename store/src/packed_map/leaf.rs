@@ -1,0 +1,208 @@
+//! A few consecutive entries of a packed map.
+//!
+//! Invariants:
+//! 1. The slots are in key order. Their values are in any order, and without gaps.
+//! 2. Each buffer has little unused capacity, also after removals.
+
+use super::Stored;
+use crate::key::Key;
+use crate::value::{Value, ValueRef};
+
+/// A leaf that reaches this size is split.
+pub(super) const ENTRIES_MAX: usize = 96;
+/// A larger value keeps its own allocation, which log entries and responses share.
+const PACKED_BYTES_MAX: usize = 512;
+/// The memory of a long key beyond its bytes: the unused part of its slot, two reference counts and the allocator's rounding.
+const LONG_KEY_BYTES: usize = 40;
+/// The most that an entry counts beyond its slot, key and value. No entry then counts more than in 0.4, so what fitted still fits.
+const EXTRA_BYTES_MAX: usize = 60;
+
+#[derive(Clone, Copy, Debug)]
+enum ValuePlace {
+    None,
+    Packed { start: u16, len: u16 },
+    Shared(u16),
+}
+
+#[derive(Clone, Debug)]
+struct Slot<F> {
+    key: Key,
+    fields: F,
+    value: ValuePlace,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leaf<F> {
+    slots: Vec<Slot<F>>,
+    packed: Vec<u8>,
+    shared: Vec<Value>,
+}
+
+impl<F> Stored<'_, F> {
+    /// Its approximate memory, if it has a value. Unused capacity and the allocator's free blocks add a sixth to a small value.
+    pub(super) fn live_bytes(&self) -> usize {
+        self.value.map_or(0, |value| {
+            let value_bytes = value.as_bytes().len();
+            let extra = value_bytes / 6 + if self.key.heap_bytes() > 0 { LONG_KEY_BYTES } else { 0 };
+            size_of::<Slot<F>>() + self.key.as_bytes().len() + value_bytes + extra.min(EXTRA_BYTES_MAX)
+        })
+    }
+}
+
+impl<F: Copy + Default> Leaf<F> {
+    pub(super) fn of<'a>(entries: impl Iterator<Item = Stored<'a, F>> + Clone) -> Leaf<F>
+    where
+        F: 'a,
+    {
+        let sizes = entries.clone().map(|entry| entry.value.map_or(0, |value| value.as_bytes().len()));
+        let mut leaf = Leaf::default();
+        reserve(&mut leaf.slots, sizes.clone().count());
+        reserve(&mut leaf.packed, sizes.filter(|bytes| *bytes <= PACKED_BYTES_MAX).sum());
+        entries.for_each(|entry| leaf.insert(leaf.len(), entry));
+        leaf
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// The position of a key, or the one at which it would be inserted.
+    pub(super) fn search(&self, key: &Key) -> Result<usize, usize> {
+        self.slots.binary_search_by(|slot| slot.key.cmp(key))
+    }
+
+    #[inline]
+    pub(super) fn entry(&self, position: usize) -> Stored<'_, F> {
+        let Slot { key, fields, value } = &self.slots[position];
+        let value = match *value {
+            ValuePlace::None => None,
+            ValuePlace::Packed { start, len } => {
+                Some(ValueRef::packed(&self.packed[start.into()..][..len.into()]))
+            }
+            ValuePlace::Shared(number) => Some(ValueRef::from(&self.shared[usize::from(number)])),
+        };
+        Stored { key, fields, value }
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = Stored<'_, F>> + Clone {
+        (0..self.len()).map(|position| self.entry(position))
+    }
+
+    pub(super) fn fields_mut(&mut self) -> impl Iterator<Item = &mut F> {
+        self.slots.iter_mut().map(|slot| &mut slot.fields)
+    }
+
+    pub(super) fn insert(&mut self, position: usize, entry: Stored<'_, F>) {
+        let value = self.add_value(entry.value);
+        reserve(&mut self.slots, 1);
+        self.slots.insert(position, Slot { key: entry.key.clone(), fields: *entry.fields, value });
+    }
+
+    pub(super) fn replace(&mut self, position: usize, entry: Stored<'_, F>) {
+        self.slots[position].fields = *entry.fields;
+        match (self.slots[position].value, entry.value) {
+            (ValuePlace::Packed { start, len }, Some(value))
+                if value.as_bytes().len() == usize::from(len) =>
+            {
+                self.packed[start.into()..][..len.into()].copy_from_slice(value.as_bytes());
+            }
+            (former, value) => {
+                self.remove_value(former);
+                self.slots[position].value = self.add_value(value);
+                self.shrink();
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, position: usize) {
+        let slot = self.slots.remove(position);
+        self.remove_value(slot.value);
+        self.shrink();
+    }
+
+    /// Returns the upper part with its first key.
+    ///
+    /// The sizes of the parts vary. Equal halves would all grow through the allocator's size classes at the same time, and leave
+    /// the pages of each class nearly empty.
+    pub(super) fn split_if_full(&mut self) -> Option<(Key, Leaf<F>)> {
+        let key = self.slots.get(ENTRIES_MAX - 1)?.key.as_bytes();
+        let hash = key.iter().fold(0, |hash: usize, byte| {
+            (hash ^ usize::from(*byte)).wrapping_mul(0x9e37_79b1).rotate_left(13)
+        });
+        let lower_len = self.len() / 4 + hash % (self.len() / 2);
+        let upper = Leaf::of(self.entries().skip(lower_len));
+        *self = Leaf::of(self.entries().take(lower_len));
+        Some((upper.slots[0].key.clone(), upper))
+    }
+
+    fn add_value(&mut self, value: Option<ValueRef<'_>>) -> ValuePlace {
+        let Some(value) = value else { return ValuePlace::None };
+        let narrow =
+            |number: usize| u16::try_from(number).expect("even two merged leaves pack less than 64 KiB");
+        let (start, bytes) = (self.packed.len(), value.as_bytes());
+        if bytes.len() > PACKED_BYTES_MAX {
+            reserve(&mut self.shared, 1);
+            self.shared.push(value.to_value());
+            return ValuePlace::Shared(narrow(self.shared.len() - 1));
+        }
+        reserve(&mut self.packed, bytes.len());
+        self.packed.extend_from_slice(bytes);
+        ValuePlace::Packed { start: narrow(start), len: narrow(bytes.len()) }
+    }
+
+    fn remove_value(&mut self, removed: ValuePlace) {
+        match removed {
+            ValuePlace::None => return,
+            ValuePlace::Packed { start, len } => {
+                _ = self.packed.drain(usize::from(start)..usize::from(start + len))
+            }
+            ValuePlace::Shared(number) => _ = self.shared.remove(number.into()),
+        }
+        for slot in &mut self.slots {
+            match (&mut slot.value, removed) {
+                (ValuePlace::Packed { start, .. }, ValuePlace::Packed { start: gap, len })
+                    if *start > gap =>
+                {
+                    *start -= len
+                }
+                (ValuePlace::Shared(number), ValuePlace::Shared(gap)) if *number > gap => *number -= 1,
+                _ => {}
+            }
+        }
+    }
+
+    fn shrink(&mut self) {
+        shrink(&mut self.slots);
+        shrink(&mut self.packed);
+        shrink(&mut self.shared);
+    }
+
+    /// The capacity of its buffers.
+    #[cfg(test)]
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.slots.capacity() * size_of::<Slot<F>>()
+            + self.packed.capacity()
+            + self.shared.capacity() * size_of::<Value>()
+    }
+}
+
+/// The elements that fit into the block which an allocator takes for `len` of them. Allocators have four sizes for each doubling.
+fn block_capacity<T>(len: usize) -> usize {
+    let bytes = len * size_of::<T>();
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(1)) / size_of::<T>()
+}
+
+fn reserve<T>(buffer: &mut Vec<T>, additional: usize) {
+    if buffer.len() + additional > buffer.capacity() {
+        buffer.reserve_exact(block_capacity::<T>(buffer.len() + additional) - buffer.len());
+    }
+}
+
+/// `Vec::shrink_to` would not do, because mimalloc keeps a block that stays half full.
+fn shrink<T>(buffer: &mut Vec<T>) {
+    let capacity = block_capacity::<T>(buffer.len() + buffer.len() / 16);
+    if capacity < buffer.capacity() {
+        let mut former = core::mem::replace(buffer, Vec::with_capacity(capacity));
+        buffer.append(&mut former);
+    }
+}
