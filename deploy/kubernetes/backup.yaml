@@ -49,7 +49,7 @@ spec:
               secret: { secretName: kvnode-backup, optional: true, items: [{ key: ca.pem, path: ca.pem }] }
           containers:
             - name: backup
-              image: kvnode:0.4.0
+              image: kvnode:0.5.0
               command: [/kvnode, backup, /backups, --keep, "14"]
               env:
                 - { name: KVNODE_ENDPOINT, value: kvnode }
