@@ -3,6 +3,7 @@
 use dht::partition::Partition;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
+use store::ValueRef;
 use store::collection::KeyRange;
 
 /// Shorter keys and values are left out of a node's memory, as is the overhead of its maps.
