@@ -198,6 +198,7 @@ const CASES: &[Case] = &[
     case("placement::joins_and_leaves_keep_the_ring_balanced", placement::joins_and_leaves, Need::Nothing),
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
+    case("memory::it_returns_to_the_system_after_a_mass_deletion", memory::mass_deletion, Need::Nothing),
     case("budget::every_protocol_withstands_the_same_abuse", budget::every_protocol, Need::Nothing),
     case("expansion::requests_are_refused_before_they_are_decoded", expansion::requests, Need::Nothing),
     case("expansion::stored_lists_are_read_within_the_memory", expansion::stored_values, Need::Nothing),

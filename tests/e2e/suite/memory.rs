@@ -1,4 +1,4 @@
-//! Nodes with a small memory limit while clients write more than fits.
+//! The resident memory of nodes while clients write more than fits, and after they have deleted it.
 
 use harness::grpc::Grpc;
 use harness::poll::{ensure, until};
@@ -78,5 +78,23 @@ pub(crate) fn small_containers() -> Res<()> {
     let value = || Value { kind: Some(Kind::BytesValue(vec![1; VALUE_BYTES].into())) };
     until("writes are accepted again", Duration::from_secs(20), || {
         reader.put_value("again", value()).map(|_| ()).map_err(|s| s.message().to_owned())
+    })
+}
+
+/// A node far below its limit gets no further request after its keys were deleted.
+pub(crate) fn mass_deletion() -> Res<()> {
+    let node = Ring::processes(1).start_node()?;
+    let (kv, empty_mib) = (Grpc::new(&node.endpoint())?, node.resident_mib()?);
+    let keys: Vec<String> = (0..2000).map(|n| n.to_string()).collect();
+    for key in &keys {
+        let value = Value { kind: Some(Kind::BytesValue(vec![b'v'; 64 << 10].into())) };
+        kv.put_value(key, value).map_err(|status| status.to_string())?;
+    }
+    let added_mib = || Res::Ok(node.resident_mib()?.saturating_sub(empty_mib));
+    ensure(added_mib()? > 100, || "the values take no memory".to_owned())?;
+    keys.iter().try_for_each(|key| kv.delete(key))?;
+    until("the memory returns", Duration::from_secs(30), || {
+        let mib = added_mib()?;
+        ensure(mib < 25, || format!("{mib} MiB are left"))
     })
 }
