@@ -167,6 +167,16 @@ struct PendingRequests {
 }
 
 impl PendingRequests {
+    /// Removes a proposal, and returns its callers.
+    fn end(&mut self, key: ProposalKey) -> Option<SmallVec<[Caller; 1]>> {
+        let callers = self.proposals.remove(&key)?;
+        if self.proposals.is_empty() {
+            // An emptied tree keeps its root, which would be a kilobyte of cold memory in each partition.
+            self.proposals.clear();
+        }
+        Some(callers)
+    }
+
     /// Adds a caller to a pending proposal. Returns false if there is none.
     fn join(&mut self, key: ProposalKey, caller: Caller) -> bool {
         let Some(callers) = self.proposals.get_mut(&key) else { return false };
@@ -512,8 +522,7 @@ impl Partition {
             } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
                 ctx.local_results.push_back((self.id, own, answer.clone()));
             }
-            let callers =
-                ProposalKey::of(command).and_then(|n| self.pending.proposals.remove(&n)).unwrap_or_default();
+            let callers = ProposalKey::of(command).and_then(|key| self.pending.end(key)).unwrap_or_default();
             for caller in callers {
                 if matches!(answer, CommandResult::Locked(_)) && !caller.waits_for_locks {
                     caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));

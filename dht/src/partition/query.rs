@@ -158,6 +158,9 @@ impl Partition {
 
     /// Answers the parked watches whose collection has changed.
     pub(super) fn notify_watches(&mut self, ctx: &mut Context) {
+        if self.pending.watches.is_empty() {
+            return;
+        }
         let (collections, position) = (self.records.collections(), self.position());
         let chosen = position.chosen;
         let has_changes = |f: &mut ParkedWatch| {

@@ -10,6 +10,7 @@ use crate::value::{Value, ValueRef};
 
 /// A leaf that reaches this size is split.
 pub(super) const ENTRIES_MAX: usize = 96;
+const SEARCH_STEP: usize = 8;
 /// A larger value keeps its own allocation, which log entries and responses share.
 const PACKED_BYTES_MAX: usize = 512;
 /// The memory of a long key beyond its bytes: the unused part of its slot, two reference counts and the allocator's rounding.
@@ -67,8 +68,18 @@ impl<F: Copy + Default> Leaf<F> {
     }
 
     /// The position of a key, or the one at which it would be inserted.
+    ///
+    /// Most leaves are not in the CPU's cache. Linear steps let their misses overlap, which those of a binary search cannot.
     pub(super) fn search(&self, key: &Key) -> Result<usize, usize> {
-        self.slots.binary_search_by(|slot| slot.key.cmp(key))
+        let is_before = |slot: &&Slot<F>| slot.key < *key;
+        let group = SEARCH_STEP
+            * self.slots.iter().skip(SEARCH_STEP).step_by(SEARCH_STEP).take_while(is_before).count();
+        let position = group + self.slots[group..].iter().take_while(is_before).count();
+        if self.slots.get(position).is_some_and(|slot| slot.key == *key) {
+            Ok(position)
+        } else {
+            Err(position)
+        }
     }
 
     #[inline]
