@@ -15,6 +15,9 @@ pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
 /// This much of them does not give way to data, so that a full node still serves the watchers that keep up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
 
+/// The messages whose replicas fit into the CPU's cache together.
+pub const PREFETCHED_MESSAGES_MAX: usize = 32;
+
 /// The settings of one node's core.
 #[derive(Clone, Debug)]
 pub struct Config {

@@ -22,6 +22,9 @@ pub trait Core {
         (config.operations_max, config.operation_deadline)
     }
 
+    /// Announces the next few messages. It has no effect except on speed.
+    fn prefetch(&self, _messages: &[Message]) {}
+
     /// Whether it works in slices, whose timeouts must be kept to less than a millisecond.
     fn needs_exact_timeout(&self) -> bool {
         false
@@ -112,6 +115,10 @@ pub trait Core {
 impl Core for DhtNode {
     fn operation_limits(&self) -> (usize, Duration) {
         (self.ctx.config.operations_max, self.ctx.config.operation_deadline)
+    }
+
+    fn prefetch(&self, messages: &[Message]) {
+        self.replicas.prefetch(messages);
     }
 
     fn needs_exact_timeout(&self) -> bool {

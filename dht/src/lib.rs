@@ -21,7 +21,7 @@ mod replication;
 mod stale;
 mod txn;
 
-pub use config::Config;
+pub use config::{Config, PREFETCHED_MESSAGES_MAX};
 pub use context::memory::MemoryUsage;
 pub use driver::Core;
 pub use durability::replay::{Replay, ReplaySummary, RestoreError};

@@ -21,6 +21,7 @@ mod handover;
 mod memory;
 mod persistence;
 mod pins;
+mod prefetch;
 
 use crate::context::Context;
 use crate::context::journal::Stream;

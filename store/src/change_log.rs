@@ -28,6 +28,11 @@ impl ChangeLog {
         self.changes.push_back((index, key.clone()));
     }
 
+    #[inline]
+    pub(crate) fn latest(&self) -> Option<Index> {
+        self.changes.back().map(|(index, _)| *index)
+    }
+
     /// The last entry whose changes may be missing.
     pub fn floor(&self) -> Index {
         self.floor

@@ -50,6 +50,16 @@ impl<F: Copy + Default> PackedMap<F> {
         self.live_bytes
     }
 
+    /// Begins to load the start of any search into the CPU's cache.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        if self.others.is_empty() {
+            self.first.prefetch();
+        } else {
+            core::hint::black_box(self.others.first_key_value());
+        }
+    }
+
     fn leaf(&self, key: &Key) -> &Leaf<F> {
         self.others.range(..=key).next_back().map_or(&self.first, |(_, leaf)| leaf)
     }

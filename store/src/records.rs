@@ -36,6 +36,7 @@ use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use crate::ttl::KeyAge;
 use backup::Pin;
+use core::hint::black_box;
 use core::ops::Bound;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -117,6 +118,26 @@ impl Records {
         // Transactions are rare compared to reads, so most partitions have no locks.
         let lock = if self.locks.is_empty() { None } else { self.locks.get(key) };
         KeyView { record: self.record(key), lock, removed: self.removed }
+    }
+
+    /// Begins to load what a read of a plain key needs into the CPU's cache.
+    #[inline]
+    pub fn prefetch_for_read(&self) {
+        black_box((self.locks.len(), self.removed));
+        self.records.prefetch();
+    }
+
+    /// The same for a write.
+    #[inline]
+    pub fn prefetch_for_write(&self) {
+        self.prefetch_for_read();
+        black_box((
+            self.pins.len(),
+            self.expiring.len(),
+            self.commits.len(),
+            self.collections.is_empty(),
+            self.change_log.latest(),
+        ));
     }
 
     pub(crate) fn record(&self, key: &Key) -> Option<RecordRef<'_>> {

@@ -118,6 +118,13 @@ impl ClientSessions {
         self.open.get(&session)
     }
 
+    /// Begins to load a session's results into the CPU's cache.
+    pub fn prefetch(&self, session: Index) {
+        core::hint::black_box(
+            self.get(session).and_then(|session| session.results.first()).map(|(seq, _)| *seq),
+        );
+    }
+
     /// All open sessions.
     pub fn iter(&self) -> impl Iterator<Item = (Index, &ClientSession)> {
         self.open.iter().map(|(i, t)| (*i, t))

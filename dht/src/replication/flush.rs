@@ -89,6 +89,8 @@ impl Replicas {
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |p, ctx, out| p.log.replicate(&ctx.process, out));
         }
+        // Every member then visits its replicas in the order in which it has allocated them.
+        self.flush_queue.proposed.sort_unstable_by(|a, b| b.cmp(a));
         while let Some(id) = self.flush_queue.proposed.pop() {
             let Some(p) = self.all.get_mut(id) else { continue };
             if !core::mem::take(&mut p.has_unsent) {

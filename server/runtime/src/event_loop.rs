@@ -35,7 +35,7 @@ use core::future::poll_fn;
 use core::ops::RangeInclusive;
 use core::task::{Poll, Waker};
 use core::time::Duration;
-use dht::Core;
+use dht::{Core, PREFETCHED_MESSAGES_MAX};
 use fair_queue::{FairQueue, Turn};
 use io_loop::ReplySender;
 use messages::counters::MessageKind;
@@ -191,7 +191,14 @@ impl EventLoop {
         match input {
             PeerInput::Messages { from, ring, messages, traces, .. } => {
                 let mut traces = traces.into_iter().peekable();
-                for (i, message) in messages.into_iter().enumerate() {
+                let mut messages = messages.into_iter();
+                for i in 0..messages.len() {
+                    if i.is_multiple_of(PREFETCHED_MESSAGES_MAX) {
+                        state
+                            .core
+                            .prefetch(&messages.as_slice()[..messages.len().min(PREFETCHED_MESSAGES_MAX)]);
+                    }
+                    let Some(message) = messages.next() else { break };
                     self.0.peers.traffic().received(MessageKind::of(&message));
                     let trace = traces.next_if(|(traced, _)| *traced == i);
                     if !state.core.accepts(ring, &message) {

@@ -67,14 +67,22 @@ impl<F: Copy + Default> Leaf<F> {
         self.slots.len()
     }
 
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        let ends = [self.slots.first(), self.slots.last()].map(|slot| slot.map(|slot| slot.value));
+        core::hint::black_box((ends, self.packed.first().copied()));
+    }
+
     /// The position of a key, or the one at which it would be inserted.
     ///
     /// Most leaves are not in the CPU's cache. Linear steps let their misses overlap, which those of a binary search cannot.
     pub(super) fn search(&self, key: &Key) -> Result<usize, usize> {
-        let is_before = |slot: &&Slot<F>| slot.key < *key;
-        let group = SEARCH_STEP
-            * self.slots.iter().skip(SEARCH_STEP).step_by(SEARCH_STEP).take_while(is_before).count();
-        let position = group + self.slots[group..].iter().take_while(is_before).count();
+        let mut position = 0;
+        for step in [SEARCH_STEP, 1] {
+            while self.slots.get(position + step - 1).is_some_and(|slot| slot.key < *key) {
+                position += step;
+            }
+        }
         if self.slots.get(position).is_some_and(|slot| slot.key == *key) {
             Ok(position)
         } else {
