@@ -73,7 +73,7 @@ use ring::members::{DetectorConfig, MemberInfo, MemberState, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use store::{Action, CollectionEdit, Key};
+use store::{Action, CollectionEdit, Key, StoreError};
 
 /// The sans-IO core of one node.
 #[derive(Debug)]
@@ -530,6 +530,9 @@ impl DhtNode {
         let invalid = too_new
             .or_else(|| limits::check_edit(&self.ctx.config, &collection, Some(&edit)))
             .or_else(|| limits::check_collection_level(self.ctx.peers.feature_level, &collection));
+        if invalid.is_none() && matches!(&edit, CollectionEdit::Txn(txn) if txn.reads_back_too_much()) {
+            return self.ctx.reply(id, Reply::Edited(Box::new(Err(StoreError::TooLarge))));
+        }
         let partition = self.ctx.partition(&collection);
         self.rates.count(&collection);
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));

@@ -15,6 +15,7 @@ mod changed_keys;
 mod history;
 mod item;
 mod query;
+mod read_back;
 mod reclaim;
 mod snapshot;
 #[cfg(test)]

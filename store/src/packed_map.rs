@@ -11,6 +11,8 @@ mod leaf;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use leaf::PACKED_BYTES_MAX;
+
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
 use core::ops::Bound;

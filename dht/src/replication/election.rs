@@ -58,7 +58,7 @@ impl Replicas {
             || wait == ElectionDelay::RandomUnlessFirst
                 && is_first(ctx, p)
                 && !goes_last
-                && !is_newcomer(ctx, p)
+                && !is_new_member(ctx, p)
         {
             ctx.now
         } else {
@@ -283,7 +283,7 @@ fn is_first(ctx: &Context, p: &Partition) -> bool {
 }
 
 /// Whether a node that is still being filled has just become a member. It has not heard from the leader yet, and would depose it.
-fn is_newcomer(ctx: &Context, p: &Partition) -> bool {
+fn is_new_member(ctx: &Context, p: &Partition) -> bool {
     ctx.is_catching_up(ctx.me.id) && p.log.members().index > 0 && p.log.promised() == Ballot::default()
 }
 

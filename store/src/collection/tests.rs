@@ -45,6 +45,23 @@ fn pairs(items: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
+fn many_ranges_over_a_transactions_own_writes_are_too_much() {
+    let puts = (0..1000).map(|i| put(&format!("own/{i}"), &"v".repeat(500))).collect();
+    let writes = Op::Txn(Box::new(Txn { failure: puts, ..Txn::default() }));
+    for (prefix, count, is_refused) in
+        [("own/", 20, false), ("own/", 400, true), ("own/99", 400, false), ("a", 400, false)]
+    {
+        let success =
+            [vec![writes.clone()], vec![range(KeyRange::prefix(prefix.as_bytes())); count]].concat();
+        assert_eq!(
+            Txn { success, ..Txn::default() }.reads_back_too_much(),
+            is_refused,
+            "{count} of {prefix}"
+        );
+    }
+}
+
+#[test]
 fn a_revision_is_readable_until_it_is_compacted() {
     let mut c = Collection::default();
     do_ops(&mut c, 5, vec![put("a", "1"), put("b", "1")]).expect("done");

@@ -12,7 +12,7 @@ use crate::value::{Value, ValueRef};
 pub(super) const ENTRIES_MAX: usize = 96;
 const SEARCH_STEP: usize = 8;
 /// A larger value keeps its own allocation, which log entries and responses share.
-const PACKED_BYTES_MAX: usize = 512;
+pub(crate) const PACKED_BYTES_MAX: usize = 512;
 /// The memory of a long key beyond its bytes: the unused part of its slot, two reference counts and the allocator's rounding.
 const LONG_KEY_BYTES: usize = 40;
 /// The most that an entry counts beyond its slot, key and value. No entry then counts more than in 0.4, so what fitted still fits.
