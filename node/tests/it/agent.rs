@@ -158,6 +158,7 @@ fn an_agent_reports_its_memory_and_leaves_with_its_services() {
     agent.call("PUT", "agent/service/register", &json!({ "Name": "web" }));
     agent.call("PUT", "session/create", &json!({}));
     agent.call("PUT", "agent/leave", &Json::Null);
+    assert_eq!(agent.http("PUT", "/v1/session/create", &[], "{}").status, 503, "nothing would end it");
     wait("it exits", || agent.process.ended().is_some_and(|status| status.success()));
     let read = |route| node.http("GET", &format!("/v1/{route}"), &[], "").body;
     assert_eq!([read("catalog/services"), read("catalog/nodes")], ["{}", "[]"]);
@@ -316,10 +317,13 @@ fn an_agent_runs_only_the_scripts_that_were_registered_through_it_also_after_a_r
     let agent = start("--script-checks scripts.json");
     agent.call("PUT", "agent/check/register", &script("own", "cat state"));
     agent.wait_check("own", "warning", "state");
+    agent.call("PUT", "agent/check/register", &script("last", "cat state"));
     drop(agent);
     std::fs::write(folder.path("state"), "restarted").unwrap();
     let agent = start("--script-checks scripts.json");
     agent.wait_check("own", "passing", "restarted");
+    agent.wait_check("last", "passing", "restarted");
+    agent.call("PUT", "agent/check/deregister/last", &Json::Null);
 
     assert_eq!(agent.http("PUT", route, &[("Origin", "http://other.example")], &foreign).status, 403);
     let edit = |args: &[&str]| node.run_cli(&[args, &["--collection", "kvnode/registry"]].concat()).1;

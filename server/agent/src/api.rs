@@ -50,6 +50,9 @@ const DROPPED_HEADERS: [&str; 10] = [
     "x-forwarded-for",
 ];
 
+/// Each check that the agent runs has this member.
+const INTERVAL: &[u8] = b"interval";
+
 pub(crate) struct Api {
     pub(crate) forwarder: Forwarder,
     pub(crate) host: Arc<Host>,
@@ -133,6 +136,8 @@ impl Api {
                 "start the agent with another --name",
             ));
         }
+        let changes_host = is_about_host && request.method() == Method::PUT;
+        let _change = if changes_host { Some(self.host.begin_change().await?) } else { None };
         let response = if registers {
             self.register(request, account).await
         } else {
@@ -151,9 +156,14 @@ impl Api {
     ) -> Result<Response<Bytes>, Diagnostic> {
         account.hold(Class::Requests, json_scan::measure(request.body(), |_| false).0)?;
         let commands = self.host.scripts.requested(request.body())?;
+        let may_have_probe =
+            request.body().windows(INTERVAL.len()).any(|word| word.eq_ignore_ascii_case(INTERVAL));
         let response = self.forwarder.forward(request, account).await?;
         if response.status().is_success() {
             self.host.scripts.allow(commands)?;
+            if may_have_probe {
+                self.host.confirm_checks().await;
+            }
         }
         Ok(response)
     }

@@ -15,8 +15,9 @@ use probe::host_checks::HostChecks;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, RwLock, RwLockReadGuard, watch};
 use tokio::time::{sleep, timeout};
 
 /// After this long without an answer, a heartbeat goes to one more node.
@@ -50,6 +51,10 @@ pub struct Host {
     pub scripts: Scripts,
     /// It is locked while a heartbeat is on its way, so that none follows the last.
     presence: Mutex<Presence>,
+    /// Notified under that lock, when a heartbeat has ended.
+    has_reported: Notify,
+    /// Callers' changes of the host hold it for reading, so that none outlives the host.
+    has_left: RwLock<bool>,
     is_in_service: watch::Sender<Option<bool>>,
     pub(crate) own: Client,
     pub(crate) for_callers: Client,
@@ -70,6 +75,8 @@ impl Host {
             secret: new_secret(),
             scripts: Scripts::default(),
             presence: Mutex::new(Presence::Starting),
+            has_reported: Notify::new(),
+            has_left: RwLock::new(false),
             is_in_service: watch::Sender::new(None),
             own,
             for_callers,
@@ -105,8 +112,29 @@ impl Host {
         self.own.send_hedged(&request, HEDGE_DELAY, REPLY_BYTES_MAX, decode).await
     }
 
+    /// Keeps the host from leaving while a caller changes it.
+    pub(crate) async fn begin_change(&self) -> Result<RwLockReadGuard<'_, bool>, Diagnostic> {
+        Some(self.has_left.read().await).filter(|has_left| !**has_left).ok_or_else(|| {
+            let message = "the agent cannot act for its host; nothing was applied";
+            Diagnostic::new(errors::NODE_NOT_READY, message, "the host has left", "start the agent again")
+        })
+    }
+
+    /// Waits for a new heartbeat, which records that the checks registered so far are local. Only this process can prove that.
+    pub(crate) async fn confirm_checks(&self) {
+        let reported = async {
+            let presence = self.presence.lock().await;
+            let next = self.has_reported.notified();
+            self.checks.refresh();
+            drop(presence);
+            next.await;
+        };
+        let _ = timeout(HEARTBEAT_INTERVAL, reported).await;
+    }
+
     /// Removes the host with its instances, and ends the agent.
-    pub(crate) async fn leave(&self) -> Result<(), Diagnostic> {
+    pub(crate) async fn leave(self: Arc<Host>) -> Result<(), Diagnostic> {
+        let mut has_left = self.has_left.write().await;
         let mut presence = self.presence.lock().await;
         if let Presence::At(address) = *presence {
             let last = Heartbeat { is_leaving: true, ..self.checks.heartbeat(address, BTreeMap::new()) };
@@ -115,7 +143,7 @@ impl Host {
                 Diagnostic::new(errors::OUTCOME_UNKNOWN, message, e.to_string(), "retry")
             })?;
         }
-        *presence = Presence::Left;
+        (*presence, *has_left) = (Presence::Left, true);
         self.set_in_service(false);
         self.is_leaving.notify_one();
         Ok(())
@@ -164,6 +192,7 @@ impl Host {
             if self.is_in_service.borrow().is_none() {
                 self.set_in_service(true);
             }
+            self.has_reported.notify_waiters();
             drop(presence);
             let is_conflict =
                 kind_of_failure(&reply).is_some_and(|kind| kind.ends_with(&StatusCode::CONFLICT.to_string()));

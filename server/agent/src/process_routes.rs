@@ -16,6 +16,7 @@ use hyper::body::Frame;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use runtime::budget::Budget;
 use serde_json::json;
+use std::sync::Arc;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
 
@@ -61,11 +62,14 @@ impl ProcessRoute {
     pub(crate) async fn answer(
         self,
         uri: &Uri,
-        host: &Host,
+        host: &Arc<Host>,
         budget: &Budget,
     ) -> Result<Response<Body>, Diagnostic> {
         match self {
-            ProcessRoute::Leave => host.leave().await?,
+            // It must finish even if the caller disconnects.
+            ProcessRoute::Leave => {
+                tokio::spawn(Arc::clone(host).leave()).await.expect("nothing aborts it")?
+            }
             // The token file and the certificates are read again whenever they are used.
             ProcessRoute::Reload => host.checks.refresh(),
             ProcessRoute::Metrics => return Ok(metrics(uri, budget)),

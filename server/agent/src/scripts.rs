@@ -114,10 +114,12 @@ impl Scripts {
     }
 }
 
-/// As at a node, case and underscores in a name do not matter.
+/// As at a node, case and underscores in a name do not matter. A member with two spellings is left out, since the node takes only one.
 fn members<'a>(object: &'a Json, name: &'a str) -> impl Iterator<Item = &'a Json> {
     let all = object.as_object().into_iter().flatten();
-    all.filter(|(own, _)| own.replace('_', "").eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    let mut named =
+        all.filter(|(own, _)| own.replace('_', "").eq_ignore_ascii_case(name)).map(|(_, value)| value);
+    named.next().filter(|_| named.next().is_none()).into_iter()
 }
 
 fn save(file: &Path, commands: &Commands) -> io::Result<()> {
@@ -134,6 +136,12 @@ fn save(file: &Path, commands: &Commands) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_that_the_node_may_not_see_is_not_allowed() {
+        let scripts = Scripts { file: Some(PathBuf::new()), ..Scripts::default() };
+        assert!(scripts.requested(br#"{"TTL": "9s", "args": ["true"], "Args": []}"#).unwrap().is_empty());
+    }
 
     #[test]
     fn the_stored_form_does_not_change() {
