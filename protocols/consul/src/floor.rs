@@ -14,9 +14,10 @@ use proto::error::ApiError;
 use runtime::budget::Account;
 use service::Api;
 use service::ring_collection::{RecordWrite, RingCollection, RingRecords};
+use std::sync::OnceLock;
 use store::Key;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 /// A copy of this age shows that the record is unavailable, so requests no longer wait for it.
@@ -28,6 +29,7 @@ pub(crate) struct Floor<const N: usize> {
     node: Api,
     key: Key,
     raising: Mutex<()>,
+    first_needed: OnceLock<Instant>,
 }
 
 fn decode<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
@@ -46,7 +48,7 @@ pub(crate) fn as_node(api: &Api) -> Api {
 impl<const N: usize> Floor<N> {
     pub(crate) fn new(api: &Api, name: &str) -> Floor<N> {
         let key = Key::new(format!("consul/floor/{name}").as_bytes());
-        Floor { node: as_node(api), key, raising: Mutex::default() }
+        Floor { node: as_node(api), key, raising: Mutex::default(), first_needed: OnceLock::new() }
     }
 
     fn read(&self, records: &RingRecords) -> Option<[u64; N]> {
@@ -59,7 +61,8 @@ impl<const N: usize> Floor<N> {
     }
 
     fn is_available(&self) -> bool {
-        self.node.ring_collection().last_known().is_none_or(|(_, age)| age < UNAVAILABLE_AFTER)
+        let waited = || self.first_needed.get_or_init(Instant::now).elapsed();
+        self.node.ring_collection().last_known().map_or_else(waited, |(_, age)| age) < UNAVAILABLE_AFTER
     }
 
     /// Brings that copy up to date.
