@@ -44,7 +44,7 @@ pub(crate) fn trim_soon() {
 
 fn trim_after(earliest: Option<Instant>) {
     let (threshold, now) = (TRIM_ABOVE_BYTES.load(Ordering::Relaxed), Instant::now());
-    if Some(now) >= NEXT_RELEASE.get() {
+    if threshold > 0 && Some(now) >= NEXT_RELEASE.get() {
         NEXT_RELEASE.set(Some(now + RELEASE_INTERVAL));
         release();
     }
