@@ -60,8 +60,8 @@ pub(crate) struct Settings {
     /// The data of a join, as the seconds that it needs on the link
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(1..=600))]
     data_seconds: u32,
-    /// Length of a measurement of latency
-    #[arg(long, default_value_t = 4, value_parser = value_parser!(u64).range(1..=3600))]
+    /// Length of a measurement of latency. TCP with BBR nearly stops once in ten seconds, which a shorter one would blame on the join
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// The time for leaders to move, before the parts far and idle measure
     #[arg(long, default_value_t = 10)]
