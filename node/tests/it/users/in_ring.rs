@@ -340,6 +340,7 @@ fn status_names_a_certificate_that_expires_and_a_service_that_fails() {
     wait("the service fails", || {
         folder.root(&node, "status").out.contains("health checks fail for 1 instance of 1 service (web)")
     });
+    wait("the certificate is a second old", || folder.root(&node, "status").out.contains("23 hours"));
     let status = folder.root(&node, "status -o json");
     let findings = json(&status.out)["findings"].clone();
     let expected = format!(
