@@ -40,6 +40,7 @@ impl<V> KeyVersion<V> {
 }
 
 impl KeyVersion {
+    #[inline]
     pub(super) fn borrowed(&self) -> VersionRef<'_> {
         self.with_value(self.value.as_ref().map(ValueRef::from))
     }
@@ -107,7 +108,9 @@ impl<'a> KeyHistory<'a> {
             return Some(self.last());
         }
         let older = self.older();
-        older[..older.partition_point(|v| v.mod_revision <= revision)].last().map(KeyVersion::borrowed)
+        let search = || older[..older.partition_point(|v| v.mod_revision <= revision)].last();
+        // Each event asks for the version before the last.
+        older.last().filter(|v| v.mod_revision <= revision).or_else(search).map(KeyVersion::borrowed)
     }
 
     /// The version of exactly this revision, and the one before it.
@@ -190,22 +193,28 @@ impl Histories {
 
     /// Drops a key's versions that are not visible at `revision` or later. Returns their bytes, and whether they were its last.
     pub(super) fn purge(&mut self, key: &Key, revision: Index) -> (usize, bool) {
-        let Some(history) = self.get(key) else { return (0, false) };
-        let Some(current) = history.up_to(revision) else { return (0, false) };
+        // Most calls find the key purged already, so a binary search of a long history would be wasted.
+        let older = self.older.get(key).map_or(&[][..], Vec::as_slice);
+        let reached = older.iter().take_while(|v| v.mod_revision <= revision).count();
+        let history = if reached == older.len() { self.get(key) } else { None };
+        let last = history.map(KeyHistory::last).filter(|last| last.mod_revision <= revision);
+        let Some(current) = last.or(older[..reached].last().map(KeyVersion::borrowed)) else {
+            return (0, false);
+        };
         let is_visible = current.value.is_some() || current.mod_revision == revision;
-        let first_kept = current.mod_revision + u64::from(!is_visible);
-        let last_bytes = (history.last().mod_revision < first_kept).then(|| history.last().size_bytes());
+        let last_bytes = last.filter(|_| !is_visible).map(VersionRef::size_bytes);
+        let freed = self.drop_oldest(key, reached - usize::from(is_visible && last.is_none()));
         if last_bytes.is_some() {
             self.latest.remove(key);
         }
-        (self.drop_older(key, first_kept) + last_bytes.unwrap_or(0), last_bytes.is_some())
+        (freed + last_bytes.unwrap_or(0), last_bytes.is_some())
     }
 
     /// Drops a key's versions that were replaced before `revision`, and returns their bytes.
     pub(super) fn drop_replaced_before(&mut self, key: &Key, revision: Index) -> usize {
-        let first_kept =
-            self.get(key).and_then(|history| Some(history.up_to(revision.checked_sub(1)?)?.mod_revision));
-        first_kept.map_or(0, |first_kept| self.drop_older(key, first_kept))
+        let successors = self.get(key).into_iter().flat_map(|history| history.since(0).skip(1));
+        let replaced = successors.take_while(|next| next.mod_revision < revision).count();
+        self.drop_oldest(key, replaced)
     }
 
     /// The keys that have several versions.
@@ -213,10 +222,9 @@ impl Histories {
         self.older.keys().cloned().collect()
     }
 
-    fn drop_older(&mut self, key: &Key, first_kept: Index) -> usize {
-        let Some(older) = self.older.get_mut(key) else { return 0 };
-        let dropped = older.drain(..older.partition_point(|v| v.mod_revision < first_kept));
-        let freed = dropped.map(|v| v.borrowed().size_bytes()).sum();
+    fn drop_oldest(&mut self, key: &Key, count: usize) -> usize {
+        let Some(older) = (count > 0).then(|| self.older.get_mut(key)).flatten() else { return 0 };
+        let freed = older.drain(..count).map(|v| v.borrowed().size_bytes()).sum();
         trim(older);
         if older.is_empty() {
             self.older.remove(key);

@@ -69,7 +69,7 @@ impl<F: Copy + Default> Leaf<F> {
 
     #[inline]
     pub(super) fn prefetch(&self) {
-        let ends = [self.slots.first(), self.slots.last()].map(|slot| slot.map(|slot| slot.value));
+        let ends = (self.slots.first().map(|slot| slot.value), self.slots.last().map(|slot| slot.value));
         core::hint::black_box((ends, self.packed.first().copied()));
     }
 
