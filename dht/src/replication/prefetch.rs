@@ -14,6 +14,9 @@ use paxos::{Entry, EntryPayload, PaxosBody};
 use smallvec::SmallVec;
 use store::{Action, Change, Command, SessionSeq};
 
+/// For fewer messages, the passes cost more than they save.
+const MESSAGES_MIN: usize = 24;
+
 fn execution(entry: Option<&Entry<Command>>) -> Option<(&SessionSeq, &Action)> {
     if let EntryPayload::Apply(Command::Execute { seq, action }) = &entry?.command {
         Some((seq, action))
@@ -24,6 +27,9 @@ fn execution(entry: Option<&Entry<Command>>) -> Option<(&SessionSeq, &Action)> {
 
 impl Replicas {
     pub(crate) fn prefetch(&self, messages: &[Message]) {
+        if messages.len() < MESSAGES_MIN {
+            return;
+        }
         let all: SmallVec<[(&Partition, &Message); PREFETCHED_MESSAGES_MAX]> =
             messages.iter().filter_map(|message| Some((self.get(message.partition()?)?, message))).collect();
         for (p, _) in &all {

@@ -102,12 +102,12 @@ pub(super) async fn serve(
     let (mut is_closing, mut is_expired) = (false, false);
     poll_fn(|context| {
         loop {
-            while let Poll::Ready(Some(())) = calls.pumps.borrow_mut().poll_next_unpin(context) {}
+            run_ready(&mut calls.pumps.borrow_mut(), context);
             // Backpressure: under overload the socket is not read, so waiting clients cost nothing.
             if calls.core.poll_admission(&mut ticket, context).is_pending() {
                 return Poll::Pending;
             }
-            while let Poll::Ready(Some(())) = calls.streaming.borrow_mut().poll_next_unpin(context) {}
+            run_ready(&mut calls.streaming.borrow_mut(), context);
             match connection.poll_accept(context) {
                 Poll::Ready(Some(Ok((request, respond)))) => {
                     accept_call(&calls, request, respond);
@@ -141,6 +141,11 @@ impl Drop for ClearOnDrop<'_> {
     fn drop(&mut self) {
         self.0.borrow_mut().clear();
     }
+}
+
+/// Most connections have no such tasks, and polling an empty set takes several atomic operations.
+fn run_ready(tasks: &mut FuturesUnordered<impl Future<Output = ()>>, context: &mut Context<'_>) {
+    while !tasks.is_empty() && tasks.poll_next_unpin(context).is_ready() {}
 }
 
 /// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
