@@ -60,3 +60,11 @@ fn durable_regression_seeds_pass() {
         assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
     }
 }
+
+#[test]
+fn an_attempt_is_repeated_in_time_after_a_congested_link_breaks() {
+    let s = Settings::draw(74, Profile::All, Scenario::Load, 7, 400);
+    let s = s.with_storage(Storage::Upgrade).with_liveness(4);
+    let violation = run_nodes(&s, false).violation;
+    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+}
