@@ -69,10 +69,19 @@ impl Report {
         self.rounds.push((workload, system, figures));
     }
 
+    fn rounds_of(&self, workload: &str, system: &str) -> Vec<Figures> {
+        self.rounds.iter().filter(|r| (r.0, r.1) == (workload, system)).map(|r| r.2).collect()
+    }
+
+    /// The median of the rounds' ratios of CPU time. Unlike a ratio of medians, it does not depend on the machine's changing speed.
+    pub fn cpu_ratio(&self, workload: &str, system: &str, other: &str) -> Option<f64> {
+        let pairs = self.rounds_of(workload, system).into_iter().zip(self.rounds_of(workload, other));
+        Some(median(pairs.map(|(own, other)| own.cpu_us / other.cpu_us).collect())).filter(|r| !r.is_nan())
+    }
+
     /// The median of each figure over the rounds.
     pub fn figures(&self, workload: &str, system: &str) -> Option<Figures> {
-        let rounds: Vec<Figures> =
-            self.rounds.iter().filter(|r| (r.0, r.1) == (workload, system)).map(|r| r.2).collect();
+        let rounds = self.rounds_of(workload, system);
         let of = |figure: fn(&Figures) -> f64| median(rounds.iter().map(figure).collect());
         (!rounds.is_empty()).then(|| Figures {
             per_second: of(|f| f.per_second),
@@ -161,6 +170,8 @@ mod tests {
         }
         report.add("write", "etcd", figures(412.3));
         report.add("read", "kvnode", figures(12_345.0));
+        assert_eq!(report.cpu_ratio("write", "kvnode", "etcd"), Some(90.0 / 412.3));
+        assert_eq!(report.cpu_ratio("read", "kvnode", "etcd"), None);
         let table = report.table();
         assert_eq!(
             table.lines().skip(2).collect::<Vec<_>>(),

@@ -123,8 +123,8 @@ fn print_ratios(report: &Report) {
         }
     }
     for label in report.workloads() {
-        if let Some((own, other)) = cpu_us(label, KVNODE).zip(cpu_us(label, BASELINE)) {
-            println!("| {label} | the other build | {:.2} | |", own / other);
+        if let Some(ratio) = report.cpu_ratio(label, KVNODE, BASELINE) {
+            println!("| {label} | the other build | {ratio:.2} | |");
         }
     }
 }

@@ -138,6 +138,10 @@ async fn compare(settings: &Settings, shape: LoadShape, sides: [Side; 2]) -> Res
             let medians = [0, 1, 2, 3].map(|number| rounded(median(column(number).collect())));
             println!("| {label} | {} | {} | {} |", side.name, medians.join(" | "), column(4).sum::<f64>());
         }
+        let ratio =
+            |column: usize| median(rounds.iter().map(|[own, other]| own[column] / other[column]).collect());
+        let ratios = [0, 1, 2, 3].map(|column| format!("{:.2}", ratio(column)));
+        println!("| {label} | median ratio | {} | |", ratios.join(" | "));
     }
     Ok(())
 }
