@@ -111,13 +111,20 @@ pub fn not_ignored(numbers: impl IntoIterator<Item = i32>) -> Vec<i32> {
 impl StopSignals {
     /// Installs the handlers, which replace the signals' default actions.
     pub fn new() -> io::Result<StopSignals> {
+        StopSignals::with(|number| signal(SignalKind::from_raw(number)))
+    }
+
+    fn with(register: impl Fn(i32) -> io::Result<Signal>) -> io::Result<StopSignals> {
         let others = NON_STOP_SIGNALS.map(Number::as_raw);
         let handled = not_ignored(stops().map(|(_, number)| number).chain(others));
-        let register = |number| signal(SignalKind::from_raw(number));
-        let stops = stops().filter(|(_, number)| handled.contains(number));
+        let stops = stops()
+            .filter(|(_, number)| handled.contains(number))
+            .map(|(stop, number)| (stop, register(number)))
+            // An emulator such as Valgrind keeps the last real-time signals for itself.
+            .filter(|(stop, signal)| signal.is_ok() || !matches!(stop, StopSignal::Other(_)));
         let others = others.into_iter().filter(|number| handled.contains(number));
         Ok(StopSignals {
-            stops: stops.map(|(s, number)| Ok((s, register(number)?))).collect::<io::Result<_>>()?,
+            stops: stops.map(|(stop, signal)| Ok((stop, signal?))).collect::<io::Result<_>>()?,
             others: others.map(|number| Ok((number, register(number)?))).collect::<io::Result<_>>()?,
             state: ShutdownState::default(),
         })
@@ -158,6 +165,20 @@ mod tests {
         assert_eq!(taken(&[Interrupt, Interrupt]), [true, true]);
         assert_eq!(taken(&[Terminate, Hangup, Power, Terminate]), [true, false, false, true]);
         assert_eq!(taken(&[Hangup, Hangup, Terminate, Interrupt]), [true, false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn only_the_named_signals_must_be_available() {
+        let without = |refused: Number| {
+            StopSignals::with(|number| {
+                if number == refused.as_raw() {
+                    return Err(io::ErrorKind::InvalidInput.into());
+                }
+                signal(SignalKind::window_change())
+            })
+        };
+        assert!(without(Number::PROF).is_ok());
+        assert!(without(Number::TERM).is_err());
     }
 
     #[test]
