@@ -13,6 +13,7 @@ use messages::api::{
 use messages::collections::LocalCollections;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use store::{Key, RecordRef};
 
@@ -86,8 +87,9 @@ impl DhtNode {
     fn ring_fault_tolerance(&self, configurations: &[Configuration]) -> FaultTolerance {
         let ctx = &self.ctx;
         let do_all_claim = do_all_claim(ctx);
-        let of_partition = |c: &Configuration| {
-            let s = FaultTolerance::of(ctx, &c.members);
+        let mut by_members = BTreeMap::new();
+        let of_partitions = configurations.iter().map(|c| {
+            let s = *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
             if c.is_unclaimed && s.without_quorum == 0 {
                 FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
             } else if c.is_presumed && (do_all_claim || c.members.contains(&ctx.me.id)) {
@@ -95,8 +97,8 @@ impl DhtNode {
             } else {
                 s
             }
-        };
-        let mut s = configurations.iter().map(of_partition).reduce(FaultTolerance::and).unwrap_or_default();
+        });
+        let mut s = of_partitions.reduce(FaultTolerance::and).unwrap_or_default();
         // A leader of an older release claims nothing, but reports the partitions that have not reached their target placement.
         let mut short = 0;
         for (_, report) in health::reports(ctx).filter(|(_, h)| !do_all_claim && h.partitions_short > 0) {
