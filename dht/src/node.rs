@@ -461,14 +461,21 @@ impl DhtNode {
             self.replicas.flush(&mut self.ctx);
             self.drain_queues();
         }
+        if self.ctx.members.has_detours() {
+            return self.pop_effect().map(|effect| relay::route(&self.ctx, effect));
+        }
+        self.pop_effect()
+    }
+
+    fn pop_effect(&mut self) -> Option<Effect> {
         if self.ctx.journal.is_some() {
-            return durability::poll_effect(&mut self.ctx).map(|effect| relay::route(&self.ctx, effect));
+            return durability::poll_effect(&mut self.ctx);
         }
         if self.ctx.effects.is_empty() {
             // Clearing resets the ring buffer to the start of its allocation, which is in the CPU cache.
             self.ctx.effects.clear();
         }
-        self.ctx.effects.pop_front().map(|effect| relay::route(&self.ctx, effect))
+        self.ctx.effects.pop_front()
     }
 
     /// When [`DhtNode::handle_timeout`] is to be called next.

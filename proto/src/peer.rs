@@ -60,8 +60,8 @@ pub enum PeerWireError {
 const HEADER_BYTES: usize = 5;
 /// The kind of a padding message, whose bytes are ignored.
 const PADDING: u8 = 2;
-/// Most frames have at most this many messages.
-const TYPICAL_MESSAGES_PER_FRAME: usize = 16;
+/// Space for at most this many messages is allocated before they are decoded.
+const RESERVED_MESSAGES_MAX: usize = 512;
 /// Size of a trace context.
 const TRACE_BYTES: usize = 24;
 
@@ -73,13 +73,18 @@ impl Flavor for BufferSink<'_> {
 
     #[inline]
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.put_u8(byte);
+        self.0.extend_from_slice(&[byte]);
         Ok(())
     }
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
+        // Most calls write a short varint, and a copy of a fixed length needs no call of `memcpy`.
+        match *bytes {
+            [first] => self.0.extend_from_slice(&[first]),
+            [first, second] => self.0.extend_from_slice(&[first, second]),
+            _ => self.0.extend_from_slice(bytes),
+        }
         Ok(())
     }
 
@@ -149,12 +154,12 @@ pub fn decode_frame(frame: Bytes) -> Result<DecodedFrame, PeerWireError> {
 pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<DecodedFrame, PeerWireError> {
     let budget = DecodeBudget::new(decoded_bytes_max);
     let mut frame = &frame[..];
-    let mut decoded =
-        DecodedFrame { messages: Vec::with_capacity(TYPICAL_MESSAGES_PER_FRAME), ..DecodedFrame::default() };
+    let mut decoded = DecodedFrame::default();
     if frame.remaining() < 8 {
         return Err(PeerWireError::Truncated);
     }
     decoded.ring = Some(RingId(frame.get_u64_le())).filter(|r| r.0 != 0);
+    decoded.messages = Vec::with_capacity(count_messages(frame));
     while frame.has_remaining() {
         if frame.remaining() < HEADER_BYTES {
             return Err(PeerWireError::Truncated);
@@ -185,6 +190,15 @@ pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Dec
         }
     }
     Ok(decoded)
+}
+
+/// The number of complete messages, up to [`RESERVED_MESSAGES_MAX`].
+fn count_messages(messages: &[u8]) -> usize {
+    let rests = core::iter::successors(Some(messages), |rest| {
+        let size = usize::try_from(u32::from_le_bytes(*rest.first_chunk()?)).ok()?;
+        rest.get(HEADER_BYTES..)?.get(size..)
+    });
+    rests.skip(1).take(RESERVED_MESSAGES_MAX).count()
 }
 
 #[cfg(test)]

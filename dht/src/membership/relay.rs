@@ -19,7 +19,6 @@ pub(crate) fn is_relayable(message: &Message) -> bool {
 }
 
 /// Addresses a message to a relay if the link to its receiver is broken.
-#[inline]
 pub(crate) fn route(ctx: &Context, effect: Effect) -> Effect {
     let Effect::Send { to, message, .. } = &effect else { return effect };
     let Some(via) = ctx.members.relay_to(to.id) else { return effect };

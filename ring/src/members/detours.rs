@@ -82,6 +82,12 @@ impl Members {
         }
     }
 
+    /// Whether any message may need a relay.
+    #[inline]
+    pub fn has_detours(&self) -> bool {
+        !self.detours.is_empty()
+    }
+
     /// The relay for messages to a member, if its direct link is broken.
     #[inline]
     pub fn relay_to(&self, member: NodeId) -> Option<NodeRef> {
