@@ -99,8 +99,9 @@ impl Member {
 
     /// Whether it has left pings unanswered for so long that its other messages no longer count as contact.
     pub(super) fn is_overdue(&self, config: &DetectorConfig, now: Time) -> bool {
-        self.unanswered_since
-            .is_some_and(|since| now.since(since) >= config.answer_timeout() + self.measured_allowance())
+        // This only starts a probe, whose verdict has the full allowance.
+        let timeout = || config.answer_timeout().max(self.round_trip.unwrap_or_default() * 2);
+        self.unanswered_since.is_some_and(|since| now.since(since) >= timeout())
     }
 
     /// Whether the member is leaving pings unanswered, or has been silent since its connection broke. This

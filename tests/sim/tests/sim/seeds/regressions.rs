@@ -61,10 +61,20 @@ fn durable_regression_seeds_pass() {
     }
 }
 
+/// Seeds of the liveness mode, with the number of nodes.
+const LIVENESS_SEEDS: [(u64, u8, Storage); 2] = [
+    // An attempt waited for three round trips of a link that had congested and then broken.
+    (74, 7, Storage::Upgrade),
+    // A distant node that could no longer send stayed ready, because its round trip was allowed for twice.
+    (548, 3, Storage::Upgrade),
+];
+
 #[test]
-fn an_attempt_is_repeated_in_time_after_a_congested_link_breaks() {
-    let s = Settings::draw(74, Profile::All, Scenario::Load, 7, 400);
-    let s = s.with_storage(Storage::Upgrade).with_liveness(4);
-    let violation = run_nodes(&s, false).violation;
-    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+fn liveness_regression_seeds_pass() {
+    for (seed, nodes, storage) in LIVENESS_SEEDS {
+        let s = Settings::draw(seed, Profile::All, Scenario::Load, nodes, 400);
+        let s = s.with_storage(storage).with_liveness(4);
+        let violation = run_nodes(&s, false).violation;
+        assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+    }
 }
