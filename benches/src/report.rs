@@ -50,6 +50,15 @@ pub async fn measure(
     })
 }
 
+/// Runs two loads at once. They take turns at starting first, so that the order favours neither.
+pub async fn side_by_side<T, F: Future<Output = Res<T>>>(round: u32, own: F, other: F) -> Res<[T; 2]> {
+    if round.is_multiple_of(2) {
+        tokio::try_join!(own, other).map(|(own, other)| [own, other])
+    } else {
+        tokio::try_join!(other, own).map(|(other, own)| [own, other])
+    }
+}
+
 /// The median, or NaN of nothing.
 pub fn median(mut all: Vec<f64>) -> f64 {
     all.sort_by(f64::total_cmp);

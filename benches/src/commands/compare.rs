@@ -9,7 +9,7 @@ mod scenarios;
 mod systems;
 
 use benches::closed_loop::{BenchWorkload, LoadShape, preload};
-use benches::report::{Report, measure};
+use benches::report::{Report, measure, side_by_side};
 use benches::usage::{CpuClock, resident_bytes};
 use benches::{KEY_BYTES, VALUE_BYTES, chart, etcd_load, runtime};
 use clap::builder::PossibleValuesParser;
@@ -72,7 +72,13 @@ impl Settings {
 }
 
 /// Runs one round of a scenario on each system that supports it.
-async fn round(scenario: &Scenario, settings: &Settings, systems: &Systems, report: &mut Report) -> Res<()> {
+async fn round(
+    number: u32,
+    scenario: &Scenario,
+    settings: &Settings,
+    systems: &Systems,
+    report: &mut Report,
+) -> Res<()> {
     let (work, time, shape) = (scenario.work, Duration::from_secs(settings.seconds), settings.shape());
     let shape = LoadShape { clients: scenario.clients.unwrap_or(shape.clients), ..shape };
     let failed = |system: &str, reason: String| format!("{system}, {}: {reason}", scenario.label);
@@ -102,8 +108,8 @@ async fn round(scenario: &Scenario, settings: &Settings, systems: &Systems, repo
         };
         Ok(Some((ring.system, figures.map_err(|e| failed(ring.system, e))?)))
     };
-    let (own, other) = tokio::try_join!(load(rings.next()), load(rings.next()))?;
-    own.into_iter().chain(other).for_each(|(system, figures)| report.add(scenario.label, system, figures));
+    let both = side_by_side(number, load(rings.next()), load(rings.next())).await?;
+    both.into_iter().flatten().for_each(|(system, figures)| report.add(scenario.label, system, figures));
     if let (Some(etcd), Some(equivalent)) = (&systems.etcd, scenario.on_etcd()) {
         let load = async |time| etcd_load::run(equivalent, shape, &etcd.servers, time).await;
         let figures = measure(&etcd.pids, work.operations(), time, load).await;
@@ -149,9 +155,9 @@ async fn print_idle(ring: &FilledRing, settings: &Settings) -> Res<()> {
 
 async fn compare(settings: &Settings, systems: &Systems) -> Res<()> {
     let mut report = Report::default();
-    for _ in 0..settings.rounds {
+    for number in 0..settings.rounds {
         for scenario in settings.scenarios() {
-            round(scenario, settings, systems, &mut report).await?;
+            round(number, scenario, settings, systems, &mut report).await?;
         }
     }
     println!(

@@ -4,7 +4,7 @@
 use benches::closed_loop::{LoadResult, LoadShape, Servers};
 use benches::etcd_calls::preload;
 use benches::etcd_load::{self, EtcdWorkload};
-use benches::report::{median, rounded};
+use benches::report::{median, rounded, side_by_side};
 use benches::usage::CpuClock;
 use benches::{durable_ring, etcd_cluster, runtime};
 use clap::value_parser;
@@ -120,7 +120,7 @@ async fn compare(settings: &Settings, shape: LoadShape, sides: [Side; 2]) -> Res
     println!("|---|---|--:|--:|--:|--:|--:|");
     for (label, work) in NOISES {
         let mut rounds = Vec::new();
-        for _ in 0..settings.rounds {
+        for number in 0..settings.rounds {
             // Each noise finds small values, whatever the one before has written.
             for side in &sides {
                 preload(&side.noisy, 0..shape.keys, etcd_load::put).await?;
@@ -128,7 +128,7 @@ async fn compare(settings: &Settings, shape: LoadShape, sides: [Side; 2]) -> Res
             let [own, other] =
                 sides.each_ref().map(|side| round(work, shape, side, Duration::from_secs(settings.seconds)));
             rounds.push(if settings.baseline.is_some() {
-                tokio::try_join!(own, other)?.into()
+                side_by_side(number, own, other).await?
             } else {
                 [own.await?, other.await?]
             });
