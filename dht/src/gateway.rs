@@ -65,9 +65,9 @@ pub(crate) struct Gateway {
     deaths_refuted: u64,
     acks: Acks,
     windows: Windows,
-    /// The timeouts of sent attempts, in ascending order.
+    /// The timeouts of ordinary attempts, in ascending order. Those of completed operations do not wake the node.
     timeouts: VecDeque<(Time, u64)>,
-    /// The ends of backoffs, and timeouts that do not fit the order of `timeouts`.
+    /// The ends of backoffs, and all other timeouts.
     wakeups: BTreeSet<(Time, u64)>,
     /// Follower reads that have their read index and are ready to be served from the local replica.
     pub(crate) follower_reads: VecDeque<(u64, Index)>,
@@ -264,7 +264,9 @@ impl Gateway {
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
         let promise_count = ctx.process.promise_count(target.id);
         let waits_for_locks = !matches!(o.operation, GatewayOp::TryExecute(_) | GatewayOp::Read(_));
-        if self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
+        // Behind the timeout of a long poll, no ordinary one would fit the order.
+        let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
+        if is_ordinary && self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
             self.timeouts.push_back((wake_at, op_id));
         } else {
             self.wakeups.insert((wake_at, op_id));

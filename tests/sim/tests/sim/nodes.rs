@@ -40,3 +40,4 @@ mod start;
 mod status;
 mod thrifty_checks;
 mod totals;
+mod wakeups;
