@@ -44,7 +44,7 @@ pub use gossip::Gossip;
 pub use health::{Health, Impairment};
 pub use info::{MemberInfo, MemberState};
 pub use leadership::{Fitness, Handicap, Leadership, Standing, ZonePreference};
-pub use round_trip::ROUND_TRIP_ASSUMED;
+pub use round_trip::{ROUND_TRIP_ASSUMED, for_retries};
 pub use table::Member;
 
 use crate::ident::{NodeId, NodeRef};

@@ -7,7 +7,7 @@ use messages::collections::Query;
 use messages::link::{Class, FLOW_CONTROL_PROTOCOL, Lane, PAYLOAD_BYTES_MIN};
 use messages::message::{PartitionOp, Rejection, WriteProbe};
 use messages::trace::Trace;
-use ring::members::ROUND_TRIP_ASSUMED;
+use ring::members::for_retries;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use smallvec::SmallVec;
 use store::{Action, SessionSeq};
@@ -125,9 +125,8 @@ impl PendingOperation {
             self.sent_at = ctx.now;
         }
         let round_trip = if target == ctx.me.id { ctx.round_trip_max() } else { ctx.round_trip(target) };
-        // A link that congests and then breaks keeps its last estimate, which must leave time for another attempt.
-        let round_trip = round_trip.min(ROUND_TRIP_ASSUMED);
-        let extra = (round_trip * ROUND_TRIPS_PER_ATTEMPT).saturating_sub(ctx.config.attempt_timeout);
+        let extra =
+            (for_retries(round_trip) * ROUND_TRIPS_PER_ATTEMPT).saturating_sub(ctx.config.attempt_timeout);
         Some((self.sent_at + timeout + extra).min(self.began + self.timeout)).filter(|at| *at > ctx.now)
     }
 }

@@ -14,7 +14,7 @@
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard (local health).
 
-use super::round_trip::ROUND_TRIP_ASSUMED;
+use super::round_trip::{ROUND_TRIP_ASSUMED, for_retries};
 use crate::time::Time;
 use core::time::Duration;
 
@@ -148,7 +148,7 @@ impl ProbeState {
     /// Whether the ack of the last ping may still be on its way. The round trip is also long when many nodes share a CPU,
     /// and retrying earlier would make it longer.
     pub(super) fn is_ack_expected(&self, now: Time) -> bool {
-        self.pings > 0 && now.since(self.pinged_at) < self.round_trip.unwrap_or_default() * 5 / 4
+        self.pings > 0 && now.since(self.pinged_at) < for_retries(self.round_trip.unwrap_or_default()) * 5 / 4
     }
 
     pub(super) fn on_pinged(&mut self, now: Time) {

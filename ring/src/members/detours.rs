@@ -9,6 +9,7 @@
 //!
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
+use super::round_trip::for_retries;
 use super::{Member, Members};
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
@@ -125,7 +126,8 @@ impl Members {
         self.detours.retain(|id, _| self.table.others.get(id).is_some_and(|m| m.is_in_ring()));
         for (id, detour) in &mut self.detours {
             let direct = self.table.others.get(id).and_then(|m| m.round_trip).unwrap_or_default();
-            detour.pings = detour.pings.saturating_add(u32::from(now.since(detour.since) >= direct * 2));
+            let is_overdue = now.since(detour.since) >= for_retries(direct) * 2;
+            detour.pings = detour.pings.saturating_add(u32::from(is_overdue));
         }
         for id in self.detours.keys().copied().collect::<Vec<_>>() {
             if self.get(id).is_some_and(|m| now.since(m.last_contact) >= self.config.ping_interval / 2) {

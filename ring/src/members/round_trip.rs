@@ -26,6 +26,13 @@ const JUMP_MIN: Duration = Duration::from_millis(100);
 /// The distance is the minimum of the current period and the one before.
 const DISTANCE_PERIOD: Duration = Duration::from_secs(6);
 
+/// The round trip to allow for before something is tried again, or by another way.
+///
+/// A link that congests and then breaks keeps its last estimate. Unlike a suspicion, an early retry does no harm.
+pub fn for_retries(round_trip: Duration) -> Duration {
+    round_trip.min(ROUND_TRIP_ASSUMED)
+}
+
 /// The latest round trips to a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrips {
