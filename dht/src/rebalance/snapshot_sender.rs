@@ -261,7 +261,7 @@ impl SnapshotSender {
     ) -> bool {
         let Some(d) = self.destinations.get_mut(&from.id) else { return false };
         let Some(t) = d.running.get_mut(&id).filter(|t| t.id == transfer) else { return false };
-        match (t.on_ack(ctx.now, chunks, &mut d.lane), installed_at) {
+        match (t.on_ack(ctx, chunks, &mut d.lane), installed_at) {
             (_, Some(index)) => {
                 if let Some(p) = replicas.get_mut(id) {
                     p.log.mark_learner_ready(from, index);

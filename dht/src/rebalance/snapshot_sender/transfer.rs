@@ -242,7 +242,7 @@ impl OutgoingTransfer {
 
     pub(super) fn on_ack(
         &mut self,
-        now: Time,
+        ctx: &Context,
         chunks: u32,
         lane: &mut SnapshotLane,
     ) -> Result<(), TransferFault> {
@@ -252,8 +252,13 @@ impl OutgoingTransfer {
         } else if chunks < self.acked {
             return Ok(());
         }
+        let now = ctx.now;
         self.silent_since = now;
         if self.probe.take().is_some_and(|(_, chunks_ahead)| chunks == self.acked && chunks < chunks_ahead) {
+            if chunks == 0 && self.is_recovering && now.since(self.began) >= silence_max(ctx, lane.to.id) {
+                // An older receiver silently drops a snapshot that is too old for it, and only a newer one helps.
+                return Err(TransferFault::Interrupted);
+            }
             (self.sent, self.is_recovering) = (chunks, true);
         }
         while let Some(first) = self.unacked.pop_front_if(|c| c.chunk.number < chunks) {
