@@ -9,7 +9,7 @@
 //! 1. Tables merge by union. Of two entries for a node, the higher (incarnation, state) wins, so all tables
 //!    that communicate converge.
 //! 2. Only a node itself raises its incarnation. It does so when it is wrongly reported as dead or left.
-//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after recent first-hand contact.
+//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after recent direct contact.
 //! 4. Apart from digests, the cost per node and second does not grow with the ring.
 //! 5. The same inputs and seed give the same outputs.
 //! 6. Gossip from a member that does not answer is ignored, so it neither refutes its death nor reports others'.
@@ -218,7 +218,7 @@ impl Members {
             };
         }
         m.last_contact = m.last_contact.max(now);
-        m.is_contact_first_hand = true;
+        m.is_contact_direct = true;
         m.timeout_doublings = 0;
         if m.probe_state.take().is_some() && core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(from));

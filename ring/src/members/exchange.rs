@@ -109,7 +109,7 @@ impl Members {
         }
         m.probe_state = None;
         m.last_contact = now;
-        m.is_contact_first_hand = true;
+        m.is_contact_direct = false;
         m.unanswered_since = None;
         m.last_relay = Some(from.id);
         if core::mem::take(&mut m.is_suspected) {

@@ -367,7 +367,7 @@ impl Members {
         }
     }
 
-    /// Handles a death report about a member with recent first-hand contact. Tells the member, so that it
+    /// Handles a death report about a member with recent direct contact. Tells the member, so that it
     /// refutes, and sends the local entry to the reporter.
     pub(super) fn challenge_death_report(
         &mut self,

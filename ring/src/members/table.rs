@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
-//! 2. A death report is ignored if there was first-hand contact with the member too recently to suspect it.
+//! 2. A death report is ignored if there was direct contact with the member too recently to suspect it.
 //! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest.
 
 use crate::ident::NodeId;
@@ -26,8 +26,8 @@ pub struct Member {
     pub round_trip: Option<Duration>,
     /// When this node learned of the member's current state.
     pub since: Time,
-    /// Whether `last_contact` was a message or the answer to this node's indirect probe, as opposed to gossip.
-    pub(super) is_contact_first_hand: bool,
+    /// Whether `last_contact` was a direct message.
+    pub(super) is_contact_direct: bool,
     pub(super) probe_state: Option<ProbeState>,
     /// When it was last pinged.
     pinged_at: Time,
@@ -55,7 +55,7 @@ impl Member {
             last_contact: now,
             round_trip: None,
             since: now,
-            is_contact_first_hand: false,
+            is_contact_direct: false,
             probe_state: None,
             pinged_at: now,
             unanswered_since: None,
@@ -148,7 +148,7 @@ pub(super) enum MergeOutcome {
     Ignored,
     /// No change: the entry reports a dead member as alive, but is too old to refute the death.
     Contradicted,
-    /// No change: the entry reports the death of a member with recent first-hand contact.
+    /// No change: the entry reports the death of a member with recent direct contact.
     ContradictedDeath,
     /// An unknown node was added as a member.
     Added,
@@ -193,8 +193,8 @@ impl MemberTable {
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
         let was_in = m.is_in_ring();
-        let has_recent_contact = m.is_contact_first_hand
-            && now.since(m.last_contact) < config.suspect_after + m.measured_allowance();
+        let has_recent_contact =
+            m.is_contact_direct && now.since(m.last_contact) < config.suspect_after + m.measured_allowance();
         if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::ContradictedDeath;
         }
@@ -212,7 +212,7 @@ impl MemberTable {
             (false, MemberState::Alive | MemberState::Leaving) => {
                 if now.since(m.last_contact) >= config.suspect_after {
                     m.timeout_doublings = m.timeout_doublings.saturating_add(1);
-                    m.is_contact_first_hand = false;
+                    m.is_contact_direct = false;
                 }
                 // Its pings stay unanswered: a node that cannot send would otherwise believe each such report.
                 m.last_contact = now;

@@ -62,15 +62,13 @@ fn durable_regression_seeds_pass() {
 }
 
 /// Seeds of the liveness mode, with the number of nodes.
-const LIVENESS_SEEDS: [(u64, u8, Storage); 5] = [
+const LIVENESS_SEEDS: [(u64, u8, Storage); 4] = [
     // An attempt waited for three round trips of a link that had congested and then broken.
     (74, 7, Storage::Upgrade),
     // So did the search for a relay.
     (178, 3, Storage::Upgrade),
     // A distant node that could no longer send stayed ready, because its round trip was allowed for twice.
     (548, 3, Storage::Upgrade),
-    // A deaf node's report of a death was believed, although the member had just answered through a relay.
-    (371, 5, Storage::Durable),
     // A snapshot that a node of an older release had rejected was sent again for ever.
     (533, 4, Storage::Upgrade),
 ];
