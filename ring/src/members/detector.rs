@@ -117,6 +117,8 @@ pub(super) struct ProbeState {
     pub(super) first_probe: u64,
     /// The round trip to the member, if it is known.
     pub(super) round_trip: Option<Duration>,
+    /// When the first unanswered ping was sent, which may be before probing began.
+    pub(super) unanswered_since: Option<Time>,
     /// When the last of `pings` was sent.
     pinged_at: Time,
     /// Direct probes sent, without those that followed another too soon for an ack.
@@ -139,6 +141,7 @@ impl ProbeState {
             disconnected_at: None,
             first_probe,
             round_trip: None,
+            unanswered_since: None,
             pinged_at: now,
             pings: 0,
             indirect_pings: 0,
@@ -194,7 +197,11 @@ impl ProbeState {
         has_relays: bool,
     ) -> ProbeVerdict {
         // A member that has never answered and takes no connection gets no benefit of the doubt.
-        let allowance = allowance(self.round_trip.or(self.disconnected_at.map(|_| Duration::ZERO)));
+        let round_trip = self.round_trip.or(self.disconnected_at.map(|_| Duration::ZERO));
+        // Earlier pings have used up part of a long allowance. The retries keep theirs.
+        let waited = self.unanswered_since.map_or(Duration::ZERO, |since| self.began.since(since));
+        let allowance =
+            allowance(round_trip).saturating_sub(waited).max(allowance(round_trip.map(for_retries)));
         let silence = now.since(self.silent_since).saturating_sub(allowance);
         let is_probed = self.pings >= 2 && (self.indirect_pings >= 1 || !has_relays);
         let is_disconnected =

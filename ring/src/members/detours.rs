@@ -10,7 +10,7 @@
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
 use super::round_trip::for_retries;
-use super::{Member, Members};
+use super::{Member, MemberState, Members};
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
 use core::time::Duration;
@@ -123,7 +123,12 @@ impl Members {
 
     /// Pings each member with a detour directly, and probes those that have fallen silent.
     pub(super) fn check_detours(&mut self, now: Time) {
-        self.detours.retain(|id, _| self.table.others.get(id).is_some_and(|m| m.is_in_ring()));
+        // A node that cannot receive reports false deaths, and their refutation takes a moment.
+        let may_return =
+            |m: &Member| m.info.state == MemberState::Dead && now.since(m.since) < self.config.dead_after;
+        self.detours.retain(|id, detour| {
+            self.table.others.get(id).is_some_and(|m| m.is_in_ring() || detour.is_in_use() && may_return(m))
+        });
         for (id, detour) in &mut self.detours {
             let direct = self.table.others.get(id).and_then(|m| m.round_trip).unwrap_or_default();
             let is_overdue = now.since(detour.since) >= for_retries(direct) * 2;

@@ -8,7 +8,7 @@
 use crate::ident::NodeId;
 use crate::members::detector::{DetectorConfig, ProbeState, allowance};
 use crate::members::info::{MemberInfo, MemberState};
-use crate::members::round_trip::RoundTrips;
+use crate::members::round_trip::{RoundTrips, for_retries};
 use crate::time::Time;
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -99,8 +99,9 @@ impl Member {
 
     /// Whether it has left pings unanswered for so long that its other messages no longer count as contact.
     pub(super) fn is_overdue(&self, config: &DetectorConfig, now: Time) -> bool {
-        // This only starts a probe, whose verdict has the full allowance.
-        let timeout = || config.answer_timeout().max(self.round_trip.unwrap_or_default() * 2);
+        // This only starts a probe, whose verdict has the rest of the allowance.
+        let round_trip = self.round_trip.unwrap_or_default();
+        let timeout = || config.answer_timeout().max(round_trip + for_retries(round_trip));
         self.unanswered_since.is_some_and(|since| now.since(since) >= timeout())
     }
 

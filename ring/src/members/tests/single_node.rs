@@ -278,3 +278,44 @@ fn the_hash_ring_is_rebuilt_for_membership_changes_but_not_for_load() {
     let restarted = NodeRef { addr: node(2).addr, ..node(5) };
     assert_eq!(after(MemberInfo { node: restarted, ..info(5, 1, MemberState::Alive) }), ids(&[1, 3, 5]));
 }
+
+#[test]
+fn a_detour_outlasts_a_death_only_if_that_is_soon_refuted() {
+    let relay_after_death_of = |ms: u64| {
+        let mut m = lone(DetectorConfig::default(), 1, 2..=3);
+        let relay_answers = |m: &mut Members, now| m.record_answer(now, NodeId(3));
+        m.record_detour(Time::from_millis(1000), NodeId(2), NodeId(3));
+        run_alone(&mut m, Time::from_millis(1800), relay_answers);
+        assert_eq!(m.relay_to(NodeId(2)), Some(node(3)));
+        m.merge(Time::from_millis(1800), vec![info(2, 1, MemberState::Dead)]);
+        run_alone(&mut m, Time::from_millis(1800 + ms), relay_answers);
+        m.merge(Time::from_millis(1800 + ms), vec![info(2, 2, MemberState::Alive)]);
+        m.relay_to(NodeId(2))
+    };
+    assert_eq!([500, 5000].map(relay_after_death_of), [Some(node(3)), None]);
+}
+
+/// A table whose link to node 2 had congested before it broke.
+fn after_congestion() -> Members {
+    let mut m = lone(DetectorConfig::default(), 1, 2..=3);
+    m.table.others.entry(NodeId(2)).and_modify(|other| other.round_trip = Some(Duration::from_secs(2)));
+    m
+}
+
+#[test]
+fn a_member_that_sends_but_never_answers_is_allowed_a_long_round_trip_only_once() {
+    let events = run_alone(&mut after_congestion(), Time::from_millis(20_000), |m, now| {
+        m.record_contact(now, NodeId(2));
+        m.record_answer(now, NodeId(3));
+    });
+    let (at, _) = events.iter().find(|e| is_alarm(&e.1)).expect("node 2 is suspected");
+    assert!((Time::from_millis(7000)..Time::from_millis(8000)).contains(at), "{at}");
+}
+
+#[test]
+fn a_detour_does_not_wait_for_the_round_trip_of_a_congested_link() {
+    let mut m = after_congestion();
+    m.record_detour(Time::from_millis(1000), NodeId(2), NodeId(3));
+    run_alone(&mut m, Time::from_millis(3600), |m, now| m.record_answer(now, NodeId(3)));
+    assert_eq!(m.relay_to(NodeId(2)), Some(node(3)));
+}
