@@ -76,6 +76,18 @@ impl FaultTolerance {
     }
 }
 
+/// The partitions that still wait for an absent member, and the failures that they tolerate, judged by the replicas that the
+/// live members report. Each node has its own grace period, so this node's target placement may be ahead of a leader's.
+fn left_with_absent_members(ctx: &Context, configurations: &[Configuration]) -> Option<(usize, usize)> {
+    let sizes = configurations.iter().map(|c| c.members.len());
+    let held = ctx.members.live_infos().map(|m| usize::try_from(m.replicas).unwrap_or(usize::MAX));
+    let missing = held.fold(sizes.clone().sum(), usize::saturating_sub);
+    let (size, absent) = (sizes.min()?, ctx.members.absent().count().min(missing));
+    (absent > 0).then(|| {
+        (missing.div_ceil(absent).min(configurations.len()), size.saturating_sub(absent + size / 2 + 1))
+    })
+}
+
 impl DhtNode {
     /// How many more members a local replica's partition can lose, if it is under-replicated.
     pub(super) fn spare_members_if_short(&self, id: PartitionId) -> Option<usize> {
@@ -104,6 +116,12 @@ impl DhtNode {
         for (_, report) in health::reports(ctx).filter(|(_, h)| !do_all_claim && h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
             s.tolerated = s.tolerated.min(report.short_tolerates.into());
+        }
+        if !do_all_claim
+            && configurations.iter().any(|c| c.is_presumed)
+            && let Some((missing, tolerated)) = left_with_absent_members(ctx, configurations)
+        {
+            (short, s.tolerated) = (short.max(missing), s.tolerated.min(tolerated));
         }
         let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
         s.tolerated = s.tolerated.saturating_sub(stopped.min(1));

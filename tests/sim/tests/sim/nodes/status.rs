@@ -146,3 +146,31 @@ fn a_join_to_a_whole_ring_raises_no_alarm() {
     }
     assert!(h.status(6).is_filled() && h.status(6).tolerated_failures == 1);
 }
+
+/// The new node has no grace period for a member that was already absent, so its target placement is ahead of the leader's.
+#[test]
+fn a_node_that_joins_an_older_ring_does_not_presume_that_an_absent_member_was_replaced() {
+    let (all, mut rings_waiting) = ([1, 2, 3, 4, 5], 0);
+    for seed in 1..=8 {
+        let config = Config { partitions: 1, replace_after: Duration::from_secs(20), ..durable_config() };
+        let mut h = Hosts::with(seed, config);
+        h.install(&all, Release::V0_4);
+        let mut h = h.formed_durable(5);
+        h.write(1, "first");
+        h.advance_ms(3000);
+        let absent = all.into_iter().find(|host| h.replica(*host).is_some()).expect("there is a replica");
+        let absent_id = h.at(absent);
+        h.cut_power(absent);
+        h.advance_ms(3000);
+        h.start_durable(6, &all);
+        h.advance_ms(8000);
+        let status = h.status(6);
+        if h.cluster.memberships().values().any(|m| m.contains(absent_id)) {
+            rings_waiting += 1;
+            assert!(!status.is_fully_replicated && status.tolerated_failures == 0, "seed {seed}: {status:?}");
+        }
+        h.advance_ms(20_000);
+        assert_eq!(h.status(6).tolerated_failures, 1, "seed {seed}");
+    }
+    assert!(rings_waiting > 0, "each join has replaced the absent member");
+}
