@@ -202,7 +202,12 @@ impl Members {
             let (relays, round_trip) = (self.schedule.members.len(), self.round_trip(id));
             let Some(m) = self.table.others.get_mut(&id) else { continue };
             let Some(probe_state) = m.probe_state.as_mut() else { continue };
-            (probe_state.round_trip, probe_state.unanswered_since) = (round_trip, m.unanswered_since);
+            probe_state.round_trip = round_trip;
+            // Only a monitored member has been pinged again and again, and a returned one could not answer earlier.
+            probe_state.unanswered_since = m
+                .unanswered_since
+                .filter(|_| self.schedule.monitored.contains(&id))
+                .map(|at| at.max(m.since));
             let wants_indirect = probe_state.is_indirect_probe_due(&self.config, now);
             let is_early = probe_state.is_ack_expected(now);
             match probe_state.verdict(

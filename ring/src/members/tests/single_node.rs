@@ -319,3 +319,13 @@ fn a_detour_does_not_wait_for_the_round_trip_of_a_congested_link() {
     run_alone(&mut m, Time::from_millis(3600), |m, now| m.record_answer(now, NodeId(3)));
     assert_eq!(m.relay_to(NodeId(2)), Some(node(3)));
 }
+
+#[test]
+fn pings_from_before_a_members_return_do_not_shorten_its_allowance() {
+    let mut m = after_congestion();
+    let relay_answers = |m: &mut Members, now| m.record_answer(now, NodeId(3));
+    assert!(run_alone(&mut m, Time::from_millis(20_000), relay_answers).iter().any(|e| is_death(&e.1)));
+    m.merge(Time::from_millis(20_000), vec![info(2, 2, MemberState::Alive)]);
+    let events = run_alone(&mut m, Time::from_millis(26_000), relay_answers);
+    assert!(!events.iter().any(|e| is_alarm(&e.1)), "{events:?}");
+}
