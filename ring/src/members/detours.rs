@@ -19,6 +19,8 @@ use core::time::Duration;
 const DETOURS_MAX: usize = 64;
 /// A detour comes into use after this many direct pings without an ack.
 const PINGS_BEFORE_USE: u32 = 3;
+/// A death and its refutation take up to this many times `dead_after` to cross several members by gossip.
+const REFUTATION_TIMEOUTS: u32 = 6;
 
 /// The way to a member through a relay.
 #[derive(Clone, Debug)]
@@ -117,7 +119,10 @@ impl Members {
             let is_refuted = m.timeout_doublings > 0 && m.is_silent();
             // Probing starts over with each further death and refutation.
             let is_refuted_again = m.timeout_doublings > 1 && now.since(m.since) < self.config.suspect_after;
-            m.is_overdue(&self.config, now) && (is_refuted || is_refuted_again)
+            let awaits_refutation = m.timeout_doublings > 0
+                && m.info.state == MemberState::Dead
+                && now.since(m.since) < self.config.dead_after * REFUTATION_TIMEOUTS;
+            m.is_overdue(&self.config, now) && (is_refuted || is_refuted_again || awaits_refutation)
         })
     }
 

@@ -121,7 +121,11 @@ fn a_leader_that_cannot_receive_does_not_drop_its_near_member() {
 
 #[test]
 fn a_node_that_is_two_relays_away_from_a_leader_is_not_ready() {
-    let mut h = Hosts::with(1, dht::Config { partitions: 1, ..dht::Config::default() }).formed(3);
+    (1..=8).for_each(two_relays_away);
+}
+
+fn two_relays_away(seed: u64) {
+    let mut h = Hosts::with(seed, dht::Config { partitions: 1, ..dht::Config::default() }).formed(3);
     h.start_gateway(4, &[1]);
     h.start_gateway(5, &[1]);
     h.advance_ms(3000);
@@ -135,7 +139,8 @@ fn a_node_that_is_two_relays_away_from_a_leader_is_not_ready() {
     for _ in 0..200 {
         assert_eq!(
             [1, 2, 3, 4, 5].map(|host| h.status(host).availability.partitions_unserved),
-            [0, 0, 0, 0, 1]
+            [0, 0, 0, 0, 1],
+            "seed {seed}"
         );
         h.advance_ms(100);
     }
