@@ -258,6 +258,14 @@ impl Members {
         id == self.me.node.id || self.get(id).is_some_and(|m| m.is_in_ring() && !m.is_suspected)
     }
 
+    /// Whether `id` would be suspected by now, had its link not been congested. A suspicion starts elections, and so
+    /// waits for the congestion. A node's status need not.
+    pub fn is_unresponsive(&self, now: Time, id: NodeId) -> bool {
+        self.get(id)
+            .and_then(|m| m.probe_state.as_ref())
+            .is_some_and(|p| p.is_unresponsive(&self.config, now))
+    }
+
     /// Whether `id` is a suspected or dead member.
     pub fn is_suspected_or_dead(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|m| m.is_suspected || m.info.state == MemberState::Dead)

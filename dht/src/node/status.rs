@@ -47,7 +47,9 @@ impl FaultTolerance {
         let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
         let is_missed = |id: &NodeId| id.is_durable() && !ctx.can_vote(*id) && !ctx.process.is_dead(*id);
         let count = |is: &dyn Fn(NodeId) -> bool| members.iter().filter(|id| is(**id)).count();
-        let is_running = |id| !ctx.process.is_dead(id) && !is_predecessor(ctx, id);
+        let is_running = |id| {
+            !ctx.process.is_dead(id) && !is_predecessor(ctx, id) && !ctx.members.is_unresponsive(ctx.now, id)
+        };
         let (healthy, voting) = (
             count(&|id| ctx.is_healthy(id) && is_running(id)),
             count(&|id| (ctx.can_vote(id) || ctx.votes_slowly(id)) && is_running(id)),

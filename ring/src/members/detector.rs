@@ -172,6 +172,11 @@ impl ProbeState {
         self.disconnected_at.is_some()
     }
 
+    /// Whether the silence is longer than any distance explains.
+    pub(super) fn is_unresponsive(&self, config: &DetectorConfig, now: Time) -> bool {
+        self.pings >= 2 && now.since(self.silent_since) >= config.suspect_after + allowance(None)
+    }
+
     /// Whether it is time for indirect probes.
     pub(super) fn is_indirect_probe_due(&self, config: &DetectorConfig, now: Time) -> bool {
         self.disconnected_at.is_some() || now.since(self.began) >= config.step()

@@ -329,3 +329,13 @@ fn pings_from_before_a_members_return_do_not_shorten_its_allowance() {
     let events = run_alone(&mut m, Time::from_millis(26_000), relay_answers);
     assert!(!events.iter().any(|e| is_alarm(&e.1)), "{events:?}");
 }
+
+#[test]
+fn a_member_behind_a_congested_link_is_unresponsive_before_it_is_suspected() {
+    let mut m = after_congestion();
+    let seen = [3500, 4500].map(Time::from_millis).map(|end| {
+        run_alone(&mut m, end, |m, now| m.record_answer(now, NodeId(3)));
+        (m.is_unresponsive(end, NodeId(2)), m.is_live(NodeId(2)))
+    });
+    assert_eq!(seen, [(false, true), (true, true)]);
+}

@@ -74,6 +74,14 @@ const LIVENESS_SEEDS: [(u64, u8, Storage); 4] = [
 ];
 
 #[test]
+fn a_node_that_turns_deaf_after_congestion_is_soon_unready() {
+    let s = Settings::draw(3029, Profile::All, Scenario::Transactions, 3, 400);
+    let s = s.with_storage(Storage::Upgrade).with_liveness(4);
+    let violation = run_nodes(&s, false).violation;
+    assert_eq!(violation.map(|v| v.to_string()), None, "{}", s.replay_command());
+}
+
+#[test]
 fn liveness_regression_seeds_pass() {
     for (seed, nodes, storage) in LIVENESS_SEEDS {
         let s = Settings::draw(seed, Profile::All, Scenario::Load, nodes, 400);
