@@ -125,6 +125,9 @@ impl<F: Copy + Default> Leaf<F> {
             {
                 self.packed[start.into()..][..len.into()].copy_from_slice(value.as_bytes());
             }
+            (ValuePlace::Shared(number), Some(value)) if value.as_bytes().len() > PACKED_BYTES_MAX => {
+                self.shared[usize::from(number)] = value.to_value();
+            }
             (former, value) => {
                 self.remove_value(former);
                 self.slots[position].value = self.add_value(value);
