@@ -187,6 +187,13 @@ fn no_node_is_asked_for_votes_once_a_read_is_answered() {
 
 #[test]
 #[ignore = "takes minutes: docs/design/testing.md has the command"]
+fn three_hundred_nodes_join_within_a_minute() {
+    assert!(Config::default().table_members_max < 300, "the ring must count as large");
+    print(&[10, 100, 300]);
+}
+
+#[test]
+#[ignore = "can take more than an hour: docs/design/testing.md has the command"]
 fn a_thousand_nodes_join_within_a_minute() {
-    print(&[10, 100, 300, 1000]);
+    print(&[1000]);
 }
