@@ -13,6 +13,7 @@
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/protocol.md`, "Reconfiguration".
 
+mod history;
 mod leadership;
 pub(crate) mod load;
 mod overrides;
@@ -22,6 +23,7 @@ pub(crate) mod snapshot_sender;
 pub(crate) mod snapshot_transfer;
 
 use crate::context::Context;
+use crate::rebalance::history::HistoryShortages;
 use crate::rebalance::leadership::LeaderBalancer;
 use crate::rebalance::room::{has_room, is_last_copy};
 use crate::rebalance::snapshot_sender::SnapshotSender;
@@ -57,6 +59,7 @@ pub(crate) struct Rebalancer {
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
+    pub(crate) shortages: HistoryShortages,
     /// Whether an override has changed since they were last announced.
     has_new_override: bool,
     /// When to check strays, which are local replicas of partitions whose target placement excludes this
@@ -265,10 +268,11 @@ impl Rebalancer {
             if has_replica || !ctx.is_responsive(to.id) || transfers.is_sending(id, to.id) {
                 continue;
             }
-            let fits = ctx.member_info(to.id).is_none_or(|m| has_room(m.load, p.records.bytes()));
-            if ctx.is_healthy(to.id) && (fits || is_last_copy(ctx, p)) {
+            let load = ctx.member_info(to.id).map(|m| m.load).unwrap_or_default();
+            let is_healthy = ctx.is_healthy(to.id);
+            if is_healthy && (has_room(load, p.records.bytes()) || is_last_copy(ctx, p)) {
                 transfers.request(ctx, id, *to, true);
-            } else {
+            } else if !is_healthy || !self.shortages.record(ctx.now, to.id, load, p) {
                 self.unplaced.entry(id).or_default().push(*to);
             }
         }

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`], and the
-//!    change logs within their own limit.
+//!    change logs within their own limit, except history that keeps a new replica from fitting its node.
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
 //!    a quiet one its history.
 //!
@@ -14,6 +14,7 @@
 use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -67,7 +68,20 @@ impl Reclaim {
         // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up
         // for them.
         let history_max = target - replicas.log_bytes().min(target / 4);
-        for (id, name, excess) in self.oversized(ctx, replicas, history_max) {
+        self.compact(ctx, replicas, gateway, ctx.partitions.all(), history_max);
+    }
+
+    /// Starts compactions that bring the histories in these partitions towards `bytes_max` in total.
+    pub(crate) fn compact(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        gateway: &mut Gateway,
+        partitions: impl IntoIterator<Item = PartitionId>,
+        bytes_max: usize,
+    ) {
+        let held = partitions.into_iter().filter_map(|id| replicas.get(id));
+        for (id, name, excess) in self.oversized(held.filter(|p| p.log.is_member(&ctx.process)), bytes_max) {
             let point =
                 replicas.get(id).and_then(|p| p.records.collections().get(&name).compaction_point(excess));
             match point {
@@ -84,14 +98,12 @@ impl Reclaim {
 
     /// The collections to compact now so that all histories fit into `bytes_max`, and the bytes to free in
     /// each.
-    fn oversized(
+    fn oversized<'a>(
         &self,
-        ctx: &Context,
-        replicas: &Replicas,
+        partitions: impl Iterator<Item = &'a Partition>,
         bytes_max: usize,
     ) -> Vec<(PartitionId, Key, usize)> {
-        let members = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
-        let mut all: Vec<_> = members
+        let mut all: Vec<_> = partitions
             .flat_map(|p| {
                 p.records.collections().iter().map(move |(name, c)| (c.history_bytes(), p.id, name, c))
             })

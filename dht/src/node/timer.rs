@@ -148,7 +148,12 @@ impl DhtNode {
             Timer::Gateway => gateway.handle_timeout(ctx),
             Timer::Snapshots => self.snapshots.handle_timeout(ctx),
             Timer::SnapshotSender => self.snapshot_sender.handle_timeout(ctx, replicas),
-            Timer::Rebalancer => self.rebalancer.handle_timeout(ctx, replicas, &mut self.snapshot_sender),
+            Timer::Rebalancer => {
+                self.rebalancer.handle_timeout(ctx, replicas, &mut self.snapshot_sender);
+                while let Some((id, bytes_max)) = self.rebalancer.shortages.pop_due() {
+                    self.reclaim.compact(ctx, replicas, gateway, [id], bytes_max);
+                }
+            }
             Timer::Transactions => self.tx.handle_timeout(ctx, gateway),
             Timer::TxnRecovery => self.tx_recovery.handle_timeout(ctx, replicas, gateway),
             Timer::Inspections => self.inspections.handle_timeout(ctx),

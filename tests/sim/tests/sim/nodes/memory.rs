@@ -147,6 +147,45 @@ fn idle_history_gives_way_to_plain_keys() {
     assert!((58..62).contains(&written), "{written}");
 }
 
+/// Two large nodes with these writes, and a third one that has just started with [`LIMIT`]. Returns the writes' revisions too.
+fn joined_by_a_small_node(writes: impl Iterator<Item = Request>) -> (Hosts, Vec<u64>) {
+    let mut h = Hosts::new(1).formed(2);
+    let revisions = writes.map(|request| write(&mut h, request).expect("the write fits")).collect();
+    h.cluster.config_mut().memory_bytes_max = LIMIT;
+    h.start(3, &[1], false);
+    (h, revisions)
+}
+
+#[test]
+fn history_gives_way_to_a_new_replica() {
+    for collections in [1, 3] {
+        let writes =
+            (0..100 * collections).map(|i| put_in(&format!("c{}", i % collections), "k", VALUE_BYTES));
+        let (mut h, revisions) = joined_by_a_small_node(writes);
+        h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
+        assert!(!is_readable(&mut h, "c0", revisions[0]));
+        assert!(is_readable(&mut h, "c0", revisions[95 * collections]));
+    }
+}
+
+#[test]
+fn history_outlasts_a_brief_shortage_of_room() {
+    let (mut h, revisions) = joined_by_a_small_node((0..100).map(|_| put_in("c", "k", VALUE_BYTES)));
+    h.advance_ms(2000);
+    h.crash(3);
+    h.advance_ms(10_000);
+    assert!(is_readable(&mut h, "c", revisions[0]));
+}
+
+#[test]
+fn history_stays_if_a_new_replica_would_not_fit_without_it() {
+    let writes = (0..120).map(|i| put_in("c", &format!("k{}", i % 70), VALUE_BYTES));
+    let (mut h, revisions) = joined_by_a_small_node(writes);
+    h.advance_ms(20_000);
+    assert!(!h.is_fully_replicated(3));
+    assert!(is_readable(&mut h, "c", revisions[0]));
+}
+
 #[test]
 fn a_follower_with_a_smaller_limit_has_its_leader_compact() {
     let mut h = Hosts::new(1).formed(2);

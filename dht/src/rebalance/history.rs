@@ -1,0 +1,58 @@
+//! Chooses the partitions whose history has to be compacted so that a new replica fits its node.
+//!
+//! A compaction cannot be undone, and a node's reported load lags behind the replicas that it drops and receives. So only
+//! one partition for each node is chosen at a time, and only when its shortage has lasted.
+
+use super::room::REPLICA_ROOM_PER_MILLE;
+use crate::partition::Partition;
+use core::time::Duration;
+use ring::{Load, NodeId, PartitionId, Time};
+use std::collections::BTreeMap;
+
+/// How long a shortage lasts before history is given up. Nodes report their loads several times meanwhile.
+const COMPACT_AFTER: Duration = Duration::from_secs(3);
+/// A shortage has ended if no check has found it for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+struct Shortage {
+    partition: PartitionId,
+    since: Time,
+    found_at: Time,
+}
+
+/// The replicas that would fit their nodes with less history.
+#[derive(Debug, Default)]
+pub(crate) struct HistoryShortages {
+    chosen: BTreeMap<NodeId, Shortage>,
+    due: Vec<(PartitionId, usize)>,
+}
+
+impl HistoryShortages {
+    /// Records that a node with this load has no room for a replica. Returns whether a compaction can change that.
+    pub(super) fn record(&mut self, now: Time, node: NodeId, load: Load, p: &Partition) -> bool {
+        let Some(bytes_max) = history_bytes_max(load, p) else { return false };
+        self.chosen.retain(|_, shortage| now.since(shortage.found_at) < FORGET_AFTER);
+        let shortage =
+            self.chosen.entry(node).or_insert(Shortage { partition: p.id, since: now, found_at: now });
+        if shortage.partition == p.id {
+            shortage.found_at = now;
+            if now.since(shortage.since) >= COMPACT_AFTER {
+                self.due.push((p.id, bytes_max));
+            }
+        }
+        true
+    }
+
+    /// A partition to compact now, with the bytes of history that it may keep.
+    pub(crate) fn pop_due(&mut self) -> Option<(PartitionId, usize)> {
+        self.due.pop()
+    }
+}
+
+/// Half of the room that the live data leaves, if it fits. The other half is for the writes during the transfer.
+fn history_bytes_max(load: Load, p: &Partition) -> Option<usize> {
+    let live_bytes = p.records.bytes().saturating_sub(p.records.collections().history_bytes());
+    let room_bytes = (load.data_bytes_max / 1000 * REPLICA_ROOM_PER_MILLE).checked_sub(load.data_bytes)?;
+    Some(usize::try_from(room_bytes).ok()?.checked_sub(live_bytes)? / 2)
+}
