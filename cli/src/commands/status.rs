@@ -148,6 +148,7 @@ impl Status {
         table.extend(s.zones.iter().flat_map(zone_fields).map(|(n, v)| vec![n.to_owned(), v]));
         table.extend(s.availability.iter().flat_map(availability_fields).map(|(n, v)| vec![n.to_owned(), v]));
         if let Some(memory) = &s.memory {
+            table.push(vec!["data_bytes_max".to_owned(), memory.data_bytes_max.to_string()]);
             table.push(vec!["data_bytes_free".to_owned(), memory.data_bytes_free.to_string()]);
             table.extend(
                 memory.classes.iter().map(|c| vec![format!("memory_{}", c.name), c.bytes.to_string()]),

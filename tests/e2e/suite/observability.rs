@@ -15,9 +15,15 @@ use std::time::{Duration, Instant};
 /// How long an idle ring is observed. The observation is repeated if anything was logged.
 const QUIET: Duration = Duration::from_secs(8);
 const WATCHES: u32 = 4;
-/// Status fields that change from one moment to the next.
-const VOLATILE_FIELDS: [&str; 5] =
-    ["link", "uptime_seconds", "heard_ago_milliseconds", "round_trip_microseconds", "operations_open"];
+/// Status fields that change from one moment to the next. The memory `classes` include the call that asks for them.
+const VOLATILE_FIELDS: [&str; 6] = [
+    "classes",
+    "link",
+    "uptime_seconds",
+    "heard_ago_milliseconds",
+    "round_trip_microseconds",
+    "operations_open",
+];
 /// In a pipe, tables show positions on the hash ring instead.
 const JSON_ONLY_FIELDS: [&str; 1] = ["partition"];
 /// The number of keys that are checked.
