@@ -22,7 +22,7 @@ def is_bad(message):
 def watched(context, address, page="overview", connection="live"):
     tab = context.new_page()
     tab.on("pageerror", lambda e: problems.append(f"page error: {e}"))
-    tab.on("console", lambda m: problems.append(f"console: {m.text}") if is_bad(m) else None)
+    tab.on("console", lambda m: problems.append(f"console: {m.text} ({m.location['url']})") if is_bad(m) else None)
     # Requests must not leave the node.
     tab.on("request", lambda r: None if r.url.startswith(f"http://{address}/") else problems.append(f"request {r.url}"))
     tab.goto(f"http://{address}/#{page}")

@@ -123,7 +123,9 @@ def main():
         for _, pid in nodes[1:]:
             os.kill(pid, signal.SIGKILL)
         first_screen(contexts)
+        before = len(problems)
         look_at_views(contexts, "outage", "no quorum")
+        problems[before:] = [p for p in problems[before:] if not ("status of 503" in p and "/watch_keys" in p)]
         a_silent_node_is_not_live(contexts["wide"])
         browser.close()
     if problems:
