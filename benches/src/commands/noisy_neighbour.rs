@@ -4,11 +4,11 @@
 use benches::closed_loop::{LoadResult, LoadShape, Servers};
 use benches::etcd_calls::preload;
 use benches::etcd_load::{self, EtcdWorkload};
-use benches::report::{median, rounded, side_by_side};
+use benches::report::{median, rounded};
 use benches::usage::CpuClock;
-use benches::{durable_ring, etcd_cluster, runtime};
+use benches::{etcd_cluster, runtime};
 use clap::value_parser;
-use harness::binary::scratch;
+use harness::binary::{kvnode, scratch};
 use harness::{Res, Ring};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,11 +31,11 @@ const NOISES: [(&str, EtcdWorkload); 4] = [
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
-    /// Length of a round
+    /// Length of each noise in a round
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Rounds of each kind of noise; the table has their medians
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
+    /// Rounds, each with new servers; the table has their medians
+    #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// The noisy tenant's calls in flight
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u16).range(1..))]
@@ -50,17 +50,15 @@ pub(crate) struct Settings {
 
 /// One of the two systems.
 struct Side {
-    name: &'static str,
     noisy: Servers,
     quiet: Vec<SocketAddr>,
     pids: Vec<u32>,
 }
 
 impl Side {
-    async fn of_ring(name: &'static str, ring: &Ring, shape: LoadShape) -> Res<Side> {
+    async fn of_ring(ring: &Ring, shape: LoadShape) -> Res<Side> {
         let at = |port| ring.nodes().map(|node| SocketAddr::from((node.ip(), port))).collect::<Vec<_>>();
         Ok(Side {
-            name,
             noisy: etcd_load::fill(at(NOISY_PORT), shape).await?,
             quiet: at(QUIET_PORT),
             pids: ring.pids(),
@@ -98,7 +96,9 @@ fn quiet_tenant(addrs: Vec<SocketAddr>, time: Duration) -> Res<LoadResult> {
 }
 
 /// The noisy tenant's calls per second and their CPU time in µs, the quiet tenant's median and p99 latency in ms, and its failed calls.
-async fn round(work: EtcdWorkload, shape: LoadShape, side: &Side, time: Duration) -> Res<[f64; 5]> {
+type Measurement = [f64; 5];
+
+async fn measure(work: EtcdWorkload, shape: LoadShape, side: &Side, time: Duration) -> Res<Measurement> {
     let (addrs, clock) = (side.quiet.clone(), CpuClock::new()?);
     let before = clock.cpu_time(&side.pids)?;
     let quiet = tokio::task::spawn_blocking(move || quiet_tenant(addrs, time));
@@ -113,40 +113,27 @@ async fn round(work: EtcdWorkload, shape: LoadShape, side: &Side, time: Duration
     Ok([noise.per_second(), cpu_us, p50_ms, p99_ms, f64::from(quiet.failed)])
 }
 
-async fn compare(settings: &Settings, shape: LoadShape, sides: [Side; 2]) -> Res<()> {
-    println!(
-        "| noise | system | noisy calls/s | CPU per call, µs | quiet p50, ms | quiet p99, ms | failed quiet calls |"
-    );
-    println!("|---|---|--:|--:|--:|--:|--:|");
-    for (label, work) in NOISES {
-        let mut rounds = Vec::new();
-        for number in 0..settings.rounds {
-            // Each noise finds small values, whatever the one before has written.
-            for side in &sides {
-                preload(&side.noisy, 0..shape.keys, etcd_load::put).await?;
-            }
-            let [own, other] =
-                sides.each_ref().map(|side| round(work, shape, side, Duration::from_secs(settings.seconds)));
-            rounds.push(if settings.baseline.is_some() {
-                side_by_side(number, own, other).await?
-            } else {
-                [own.await?, other.await?]
-            });
+/// Measures each noise at both systems.
+async fn measure_all(settings: &Settings, shape: LoadShape, sides: [Side; 2]) -> Res<Vec<[Measurement; 2]>> {
+    let mut pairs = Vec::new();
+    for (_, work) in NOISES {
+        // Each noise finds small values, whatever the one before has written.
+        for side in &sides {
+            preload(&side.noisy, 0..shape.keys, etcd_load::put).await?;
         }
-        for (index, side) in sides.iter().enumerate() {
-            let column = |column: usize| rounds.iter().map(move |round| round[index][column]);
-            let medians = [0, 1, 2, 3].map(|number| rounded(median(column(number).collect())));
-            println!("| {label} | {} | {} | {} |", side.name, medians.join(" | "), column(4).sum::<f64>());
-        }
-        let ratio =
-            |column: usize| median(rounds.iter().map(|[own, other]| own[column] / other[column]).collect());
-        let ratios = [0, 1, 2, 3].map(|column| format!("{:.2}", ratio(column)));
-        println!("| {label} | median ratio | {} | |", ratios.join(" | "));
+        let [first, second] =
+            sides.each_ref().map(|side| measure(work, shape, side, Duration::from_secs(settings.seconds)));
+        pairs.push(if settings.baseline.is_some() {
+            tokio::try_join!(first, second)?.into()
+        } else {
+            [first.await?, second.await?]
+        });
     }
-    Ok(())
+    Ok(pairs)
 }
 
-pub(crate) fn run(settings: &Settings) -> Res<()> {
+/// Each round starts new servers, because a ring's results depend on where the tenants' leaders happen to be.
+fn round(settings: &Settings, number: u32) -> Res<Vec<[Measurement; 2]>> {
     let (data, listeners) =
         (scratch("noisy-neighbour")?, format!("{{ip}}:{NOISY_PORT}=noisy,{{ip}}:{QUIET_PORT}=quiet"));
     let shape = LoadShape {
@@ -155,16 +142,44 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
         keys: 10_000,
     };
     let (env, runtime) = ([("KVNODE_ETCD_LISTEN", listeners.as_str())], runtime()?);
-    let ring = durable_ring(&data, &env)?;
-    let own = runtime.block_on(Side::of_ring("kvnode", &ring, shape))?;
-    let (baseline, etcd);
-    let other = if let Some(program) = &settings.baseline {
-        baseline = Ring::processes(3).program(program).env(&env).start_durable(&data)?;
-        runtime.block_on(Side::of_ring("baseline", &baseline, shape))?
-    } else {
-        etcd = etcd_cluster(&data)?;
-        let noisy = runtime.block_on(etcd_load::fill(etcd.client_addrs(), shape))?;
-        Side { name: "etcd", noisy, quiet: etcd.client_addrs(), pids: etcd.pids() }
+    let mut rings = Vec::new();
+    let mut start = |first_octet, program| {
+        let ring = Ring::processes_from(first_octet, 3).program(program).env(&env).start_durable(&data)?;
+        runtime.block_on(Side::of_ring(rings.push_mut(ring), shape))
     };
-    runtime.block_on(compare(settings, shape, [own, other]))
+    let Some(baseline) = settings.baseline.as_deref() else {
+        let (own, etcd) = (start(12, kvnode()?)?, etcd_cluster(&data)?);
+        let noisy = runtime.block_on(etcd_load::fill(etcd.client_addrs(), shape))?;
+        let other = Side { noisy, quiet: etcd.client_addrs(), pids: etcd.pids() };
+        return runtime.block_on(measure_all(settings, shape, [own, other]));
+    };
+    // The builds take turns at going first, so that the order favours neither.
+    let (programs, own) = ([kvnode()?, baseline], usize::from(!number.is_multiple_of(2)));
+    let sides = [start(12, programs[own])?, start(15, programs[1 - own])?];
+    let pairs = runtime.block_on(measure_all(settings, shape, sides))?;
+    Ok(pairs.iter().map(|pair| [pair[own], pair[1 - own]]).collect())
+}
+
+pub(crate) fn run(settings: &Settings) -> Res<()> {
+    let mut rounds = Vec::new();
+    for number in 0..settings.rounds {
+        eprintln!("round {number}: {:.2?}", rounds.push_mut(round(settings, number)?));
+    }
+    println!(
+        "| noise | system | noisy calls/s | CPU per call, µs | quiet p50, ms | quiet p99, ms | failed quiet calls |"
+    );
+    println!("|---|---|--:|--:|--:|--:|--:|");
+    let systems = ["kvnode", if settings.baseline.is_some() { "baseline" } else { "etcd" }];
+    for (noise, (label, _)) in NOISES.iter().enumerate() {
+        let pairs = || rounds.iter().map(|round| round[noise]);
+        for (side, system) in systems.iter().enumerate() {
+            let column = |column: usize| pairs().map(move |pair| pair[side][column]);
+            let medians = [0, 1, 2, 3].map(|number| rounded(median(column(number).collect())));
+            println!("| {label} | {system} | {} | {} |", medians.join(" | "), column(4).sum::<f64>());
+        }
+        let ratio = |column: usize| median(pairs().map(|[own, other]| own[column] / other[column]).collect());
+        let ratios = [0, 1, 2, 3].map(|column| format!("{:.2}", ratio(column)));
+        println!("| {label} | median ratio | {} | |", ratios.join(" | "));
+    }
+    Ok(())
 }
