@@ -7,7 +7,8 @@ use super::errors::to_status;
 use super::key_space::KeySpace;
 use super::kv::{self, PreparedEdit, Respond};
 use super::leadership::requires_leader;
-use super::{Etcd, MemberIdentity, request, responses};
+use super::range_encoding::framed_range;
+use super::{Etcd, MemberIdentity, request};
 use crate::limits::admit;
 use ::errors::Diagnostic;
 use auth::Caller;
@@ -226,9 +227,9 @@ fn send_range(
     responder: Responder,
     ranged: impl FnOnce() -> RangeResult + Send + 'static,
 ) {
-    responder.build_and_send(is_expensive, bytes, move || {
+    responder.frame_and_send(is_expensive, bytes, move || {
         let ranged = ranged();
-        Ok::<_, Status>(responses::range(Some(identity.header(ranged.revision)), &ranged))
+        Ok(framed_range(identity.header(ranged.revision), &ranged))
     });
 }
 

@@ -28,6 +28,7 @@ mod membership;
 mod outbox;
 mod port;
 mod queue;
+mod range_encoding;
 mod request;
 mod responses;
 mod watch;

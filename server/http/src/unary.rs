@@ -99,18 +99,29 @@ impl Responder {
     /// Reserves `value_bytes`, then builds and sends a response. An expensive one is built on another thread.
     /// If the reservation fails, the call is refused and nothing is built.
     pub fn build_and_send<T: Message, E: Into<Status>>(
-        mut self,
+        self,
         is_expensive: bool,
         value_bytes: usize,
         make: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) {
+        self.frame_and_send(is_expensive, value_bytes, || {
+            make().map(|message| framed(&message)).map_err(E::into)
+        });
+    }
+
+    /// Like [`Responder::build_and_send`], for a caller that encodes and frames the message itself.
+    pub fn frame_and_send(
+        mut self,
+        is_expensive: bool,
+        value_bytes: usize,
+        make: impl FnOnce() -> Result<Bytes, Status> + Send + 'static,
+    ) {
         if is_expensive {
-            return self
-                .encode_and_send(value_bytes, |_| make().map(|message| framed(&message)).map_err(E::into));
+            return self.encode_and_send(value_bytes, |_| make());
         }
         match self.grant.resize(value_bytes).map(|()| make()) {
-            Ok(Ok(message)) => self.send_message(&message),
-            Ok(Err(why)) => self.send_status(why.into()),
+            Ok(Ok(message)) => self.send_parts([message]),
+            Ok(Err(status)) => self.send_status(status),
             Err(report) => self.refuse(report),
         }
     }
