@@ -1,4 +1,4 @@
-//! An ordered map from keys to values with a few fixed fields, built to take little memory.
+//! An ordered map from keys to values with a few fixed fields, built to take little memory. A key can have several versions.
 //!
 //! A `BTreeMap` leaves a third to a half of its slots empty, and each value would be an allocation with two reference counts.
 //! Here that tree only finds a [`Leaf`], which is no larger than its entries and has their small values in one buffer.
@@ -15,18 +15,37 @@ pub(crate) use leaf::PACKED_BYTES_MAX;
 
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
-use core::ops::Bound;
+use core::ops::{Bound, Range};
 use leaf::{ENTRIES_MAX, Leaf};
 use std::collections::BTreeMap;
 
 const ENTRIES_MIN: usize = ENTRIES_MAX / 8;
 
-/// What the map holds for a key.
+/// The fields and the value that one write gave a key.
+pub(crate) type Version<F> = (F, Option<Value>);
+
+/// What the map holds for a key: its oldest version, and any newer ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stored<'a, F> {
     pub(crate) key: &'a Key,
     pub(crate) fields: &'a F,
     pub(crate) value: Option<ValueRef<'a>>,
+    pub(crate) newer: &'a [Version<F>],
+}
+
+impl<'a, F> Stored<'a, F> {
+    /// Versions are numbered from 0, the oldest.
+    #[inline]
+    pub(crate) fn version(&self, number: usize) -> (&'a F, Option<ValueRef<'a>>) {
+        let newer = self.newer[..number].last();
+        newer
+            .map_or((self.fields, self.value), |(fields, value)| (fields, value.as_ref().map(ValueRef::from)))
+    }
+
+    #[inline]
+    pub(crate) fn last(&self) -> (&'a F, Option<ValueRef<'a>>) {
+        self.version(self.newer.len())
+    }
 }
 
 /// The map, with fields of the type `F`.
@@ -47,7 +66,7 @@ impl<F: Copy + Default> PackedMap<F> {
         self.len == 0
     }
 
-    /// The approximate memory of the entries that have a value. It does not depend on the order of past changes.
+    /// The approximate memory of the last versions that have a value. It does not depend on the order of past changes.
     pub(crate) fn live_bytes(&self) -> usize {
         self.live_bytes
     }
@@ -100,31 +119,55 @@ impl<F: Copy + Default> PackedMap<F> {
         self.iter_from(Bound::Unbounded)
     }
 
+    /// The fields of each key's last version.
     pub(crate) fn fields_mut(&mut self) -> impl Iterator<Item = &mut F> {
         core::iter::once(&mut self.first).chain(self.others.values_mut()).flat_map(Leaf::fields_mut)
     }
 
-    /// Writes the entry that `build` makes from the key's present one.
-    pub(crate) fn update(
+    /// Replaces a key's versions with the one that `build` makes from its present entry.
+    pub(crate) fn update(&mut self, key: &Key, build: impl FnOnce(Option<Stored<'_, F>>) -> Version<F>) {
+        self.write(key, build, Leaf::replace);
+    }
+
+    /// Like [`PackedMap::update`], but the present versions stay.
+    pub(crate) fn push(&mut self, key: &Key, build: impl FnOnce(Option<Stored<'_, F>>) -> Version<F>) {
+        self.write(key, build, Leaf::push);
+    }
+
+    fn write(
         &mut self,
         key: &Key,
-        build: impl FnOnce(Option<Stored<'_, F>>) -> (F, Option<Value>),
+        build: impl FnOnce(Option<Stored<'_, F>>) -> Version<F>,
+        overwrite: impl FnOnce(&mut Leaf<F>, usize, Version<F>),
     ) {
         let (_, leaf) = self.leaf_mut(key);
         let found = leaf.search(key);
         let before = found.ok().map(|position| leaf.entry(position));
         let freed = before.map_or(0, |before| before.live_bytes());
         let (fields, value) = build(before);
-        let new = Stored { key, fields: &fields, value: value.as_ref().map(ValueRef::from) };
+        let new = Stored { key, fields: &fields, value: value.as_ref().map(ValueRef::from), newer: &[] };
+        let added = new.live_bytes();
         match found {
-            Ok(position) => leaf.replace(position, new),
-            Err(position) => leaf.insert(position, new),
+            Ok(position) => overwrite(leaf, position, (fields, value)),
+            Err(position) => leaf.insert(position, key, fields, new.value),
         }
         if let Some((bound, upper)) = leaf.split_if_full() {
             self.others.insert(bound, upper);
         }
         self.len += usize::from(found.is_err());
-        self.live_bytes = self.live_bytes + new.live_bytes() - freed;
+        self.live_bytes = self.live_bytes + added - freed;
+    }
+
+    /// Keeps only a key's versions with these numbers. Without any, the key is removed.
+    pub(crate) fn retain_versions(&mut self, key: &Key, kept: Range<usize>) {
+        if kept.is_empty() {
+            return self.remove(key);
+        }
+        let (_, leaf) = self.leaf_mut(key);
+        let Ok(position) = leaf.search(key) else { return };
+        let freed = leaf.entry(position).live_bytes();
+        leaf.retain_versions(position, kept);
+        self.live_bytes = leaf.entry(position).live_bytes() + self.live_bytes - freed;
     }
 
     pub(crate) fn remove(&mut self, key: &Key) {
@@ -133,10 +176,11 @@ impl<F: Copy + Default> PackedMap<F> {
         let freed = leaf.entry(position).live_bytes();
         leaf.remove(position);
         if let Some(bound) = bound.filter(|_| leaf.len() < ENTRIES_MIN).cloned()
-            && let Some(small) = self.others.remove(&bound)
+            && let Some(mut small) = self.others.remove(&bound)
         {
             let (_, previous) = self.leaf_mut(&bound);
-            *previous = Leaf::of(previous.entries().chain(small.entries()));
+            let positions = 0..small.len();
+            previous.append(&mut small, positions);
             let upper = previous.split_if_full();
             self.others.extend(upper);
         }

@@ -1,8 +1,6 @@
 //! The MVCC histories of a collection's keys.
 //!
-//! Invariants:
-//! 1. A stored history has at least one version, and its versions have strictly ascending revisions.
-//! 2. Only a key with several versions has an entry among the older ones.
+//! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
 use super::item::{CollectionItem, LeaseId};
 use crate::key::Key;
@@ -11,7 +9,6 @@ use crate::record::Index;
 use crate::value::{Value, ValueRef};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// What a version counts, excluding its value.
 const VERSION_BYTES: usize = 48;
@@ -75,19 +72,31 @@ impl<'a> VersionRef<'a> {
 
 /// The retained versions of one key.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeyHistory<'a> {
-    latest: Stored<'a, KeyVersion<()>>,
-    all: &'a Histories,
-}
+pub(super) struct KeyHistory<'a>(Stored<'a, KeyVersion<()>>);
 
 impl<'a> KeyHistory<'a> {
     #[inline]
     pub(super) fn last(self) -> VersionRef<'a> {
-        self.latest.fields.with_value(self.latest.value)
+        self.version(self.len() - 1)
     }
 
-    fn older(self) -> &'a [KeyVersion] {
-        self.all.older.get(self.latest.key).map_or(&[], Vec::as_slice)
+    #[inline]
+    fn len(self) -> usize {
+        1 + self.0.newer.len()
+    }
+
+    #[inline]
+    fn version(self, number: usize) -> VersionRef<'a> {
+        let (fields, value) = self.0.version(number);
+        fields.with_value(value)
+    }
+
+    /// The number of versions before `revision`.
+    fn count_before(self, revision: Index) -> usize {
+        if self.0.fields.mod_revision >= revision {
+            return 0;
+        }
+        1 + self.0.newer.partition_point(|(v, _)| v.mod_revision < revision)
     }
 
     /// The current version, unless it is a tombstone.
@@ -107,10 +116,9 @@ impl<'a> KeyHistory<'a> {
         if self.last().mod_revision <= revision {
             return Some(self.last());
         }
-        let older = self.older();
-        let search = || older[..older.partition_point(|v| v.mod_revision <= revision)].last();
         // Each event asks for the version before the last.
-        older.last().filter(|v| v.mod_revision <= revision).or_else(search).map(KeyVersion::borrowed)
+        let previous = Some(self.version(self.len().checked_sub(2)?)).filter(|v| v.mod_revision <= revision);
+        previous.or_else(|| Some(self.version(self.count_before(revision + 1).checked_sub(1)?)))
     }
 
     /// The version of exactly this revision, and the one before it.
@@ -121,93 +129,66 @@ impl<'a> KeyHistory<'a> {
 
     /// The versions at or after `revision`.
     pub(super) fn since(self, revision: Index) -> impl Iterator<Item = VersionRef<'a>> {
-        let older = self.older();
-        let older = older[older.partition_point(|v| v.mod_revision < revision)..].iter();
-        older.map(KeyVersion::borrowed).chain(Some(self.last()).filter(|v| v.mod_revision >= revision))
+        (self.count_before(revision)..self.len()).map(move |number| self.version(number))
     }
 }
 
 /// The histories of all keys. Most keys have one version, and pay nothing for the others'.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Histories {
-    latest: PackedMap<KeyVersion<()>>,
-    older: BTreeMap<Key, Vec<KeyVersion>>,
-}
+pub(super) struct Histories(PackedMap<KeyVersion<()>>);
 
 impl Histories {
     pub(super) fn len(&self) -> usize {
-        self.latest.len()
+        self.0.len()
     }
 
     /// The approximate memory of the live keys and their current versions.
     pub(super) fn live_bytes(&self) -> usize {
-        self.latest.live_bytes()
+        self.0.live_bytes()
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<KeyHistory<'_>> {
-        self.latest.get(key).map(|latest| KeyHistory { latest, all: self })
+        self.0.get(key).map(KeyHistory)
     }
 
     pub(super) fn iter_from(
         &self,
         start: Bound<&Key>,
     ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
-        self.latest.iter_from(start).map(|latest| (latest.key, KeyHistory { latest, all: self }))
+        self.0.iter_from(start).map(|stored| (stored.key, KeyHistory(stored)))
     }
 
     /// The last version of each key, without its value.
     pub(super) fn last_versions_mut(&mut self) -> impl Iterator<Item = &mut KeyVersion<()>> {
-        self.latest.fields_mut()
+        self.0.fields_mut()
     }
 
     /// Adds the version that `build` makes from the key's last one.
     pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(Option<VersionRef<'_>>) -> KeyVersion) {
-        self.latest.update(key, |stored| {
-            let last = stored.map(|stored| stored.fields.with_value(stored.value));
-            if let Some((stored, last)) = stored.zip(last) {
-                self.older
-                    .entry(stored.key.clone())
-                    .or_insert_with(|| Vec::with_capacity(1))
-                    .push(last.owned());
-            }
-            let version = build(last);
+        self.0.push(key, |stored| {
+            let version = build(stored.map(|stored| KeyHistory(stored).last()));
             (version.with_value(()), version.value)
         });
     }
 
     /// Replaces a key's versions at or after `since` with those from a snapshot chunk.
     pub(super) fn replace(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
-        let mut all = self.older.remove(key).unwrap_or_default();
-        all.extend(self.get(key).map(|history| history.last().owned()));
-        all.truncate(all.partition_point(|v| v.mod_revision < since));
-        all.extend(versions);
-        match all.pop() {
-            Some(last) => self.latest.update(key, |_| (last.with_value(()), last.value)),
-            None => self.latest.remove(key),
+        if let Some(history) = self.get(key) {
+            self.0.retain_versions(key, 0..history.count_before(since));
         }
-        if !all.is_empty() {
-            trim(&mut all);
-            self.older.insert(key.clone(), all);
-        }
+        versions.into_iter().for_each(|version| self.push(key, |_| version));
     }
 
     /// Drops a key's versions that are not visible at `revision` or later. Returns their bytes, and whether they were its last.
     pub(super) fn purge(&mut self, key: &Key, revision: Index) -> (usize, bool) {
+        let Some(history) = self.get(key) else { return (0, false) };
         // Most calls find the key purged already, so a binary search of a long history would be wasted.
-        let older = self.older.get(key).map_or(&[][..], Vec::as_slice);
-        let reached = older.iter().take_while(|v| v.mod_revision <= revision).count();
-        let history = if reached == older.len() { self.get(key) } else { None };
-        let last = history.map(KeyHistory::last).filter(|last| last.mod_revision <= revision);
-        let Some(current) = last.or(older[..reached].last().map(KeyVersion::borrowed)) else {
-            return (0, false);
-        };
+        let reached = history.since(0).take_while(|v| v.mod_revision <= revision);
+        let Some((number, current)) = reached.enumerate().last() else { return (0, false) };
         let is_visible = current.value.is_some() || current.mod_revision == revision;
-        let last_bytes = last.filter(|_| !is_visible).map(VersionRef::size_bytes);
-        let freed = self.drop_oldest(key, reached - usize::from(is_visible && last.is_none()));
-        if last_bytes.is_some() {
-            self.latest.remove(key);
-        }
-        (freed + last_bytes.unwrap_or(0), last_bytes.is_some())
+        let count = number + usize::from(!is_visible);
+        let is_last = count == history.len();
+        (self.drop_oldest(key, count), is_last)
     }
 
     /// Drops a key's versions that were replaced before `revision`, and returns their bytes.
@@ -219,22 +200,13 @@ impl Histories {
 
     /// The keys that have several versions.
     pub(super) fn rewritten_keys(&self) -> Vec<Key> {
-        self.older.keys().cloned().collect()
+        self.0.iter().filter(|stored| !stored.newer.is_empty()).map(|stored| stored.key.clone()).collect()
     }
 
     fn drop_oldest(&mut self, key: &Key, count: usize) -> usize {
-        let Some(older) = (count > 0).then(|| self.older.get_mut(key)).flatten() else { return 0 };
-        let freed = older.drain(..count).map(|v| v.borrowed().size_bytes()).sum();
-        trim(older);
-        if older.is_empty() {
-            self.older.remove(key);
-        }
+        let Some(history) = (count > 0).then(|| self.get(key)).flatten() else { return 0 };
+        let freed = history.since(0).take(count).map(VersionRef::size_bytes).sum();
+        self.0.retain_versions(key, count..history.len());
         freed
-    }
-}
-
-fn trim(versions: &mut Vec<KeyVersion>) {
-    if versions.capacity() > 2 * versions.len() {
-        versions.shrink_to_fit();
     }
 }

@@ -3,10 +3,12 @@
 //! Invariants:
 //! 1. The slots are in key order. Their values are in any order, and without gaps.
 //! 2. Each buffer has little unused capacity, also after removals.
+//! 3. A slot holds its key's oldest version. So a new version copies no value, and leaves no freed buffer with the allocator.
 
-use super::Stored;
+use super::{Stored, Version};
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
+use core::ops::Range;
 
 /// A leaf that reaches this size is split.
 pub(super) const ENTRIES_MAX: usize = 96;
@@ -30,6 +32,8 @@ struct Slot<F> {
     key: Key,
     fields: F,
     value: ValuePlace,
+    /// Its place in [`Leaf::newer`], if it has several versions.
+    newer: Option<u8>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -37,12 +41,14 @@ pub(super) struct Leaf<F> {
     slots: Vec<Slot<F>>,
     packed: Vec<u8>,
     shared: Vec<Value>,
+    #[allow(clippy::box_collection, reason = "most leaves have none, and pay only for a pointer")]
+    newer: Option<Box<Vec<Vec<Version<F>>>>>,
 }
 
 impl<F> Stored<'_, F> {
-    /// Its approximate memory, if it has a value. Unused capacity and the allocator's free blocks add a sixth to a small value.
+    /// The approximate memory of its last version, if that has a value. Unused capacity and the allocator's free blocks add a sixth to a small value.
     pub(super) fn live_bytes(&self) -> usize {
-        self.value.map_or(0, |value| {
+        self.last().1.map_or(0, |value| {
             let value_bytes = value.as_bytes().len();
             let extra = value_bytes / 6 + if self.key.heap_bytes() > 0 { LONG_KEY_BYTES } else { 0 };
             size_of::<Slot<F>>() + self.key.as_bytes().len() + value_bytes + extra.min(EXTRA_BYTES_MAX)
@@ -51,16 +57,17 @@ impl<F> Stored<'_, F> {
 }
 
 impl<F: Copy + Default> Leaf<F> {
-    pub(super) fn of<'a>(entries: impl Iterator<Item = Stored<'a, F>> + Clone) -> Leaf<F>
-    where
-        F: 'a,
-    {
-        let sizes = entries.clone().map(|entry| entry.value.map_or(0, |value| value.as_bytes().len()));
-        let mut leaf = Leaf::default();
-        reserve(&mut leaf.slots, sizes.clone().count());
-        reserve(&mut leaf.packed, sizes.filter(|bytes| *bytes <= PACKED_BYTES_MAX).sum());
-        entries.for_each(|entry| leaf.insert(leaf.len(), entry));
-        leaf
+    /// Moves entries of a leaf that is about to be dropped behind its own.
+    pub(super) fn append(&mut self, source: &mut Leaf<F>, positions: Range<usize>) {
+        let sizes =
+            positions.clone().filter_map(|position| Some(source.entry(position).value?.as_bytes().len()));
+        reserve(&mut self.slots, positions.len());
+        reserve(&mut self.packed, sizes.filter(|bytes| *bytes <= PACKED_BYTES_MAX).sum());
+        for position in positions {
+            let Stored { key, fields, value, .. } = source.entry(position);
+            self.insert(self.len(), key, *fields, value);
+            self.set_newer(self.len() - 1, source.take_newer(position));
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -92,7 +99,7 @@ impl<F: Copy + Default> Leaf<F> {
 
     #[inline]
     pub(super) fn entry(&self, position: usize) -> Stored<'_, F> {
-        let Slot { key, fields, value } = &self.slots[position];
+        let Slot { key, fields, value, newer } = &self.slots[position];
         let value = match *value {
             ValuePlace::None => None,
             ValuePlace::Packed { start, len } => {
@@ -100,26 +107,87 @@ impl<F: Copy + Default> Leaf<F> {
             }
             ValuePlace::Shared(number) => Some(ValueRef::from(&self.shared[usize::from(number)])),
         };
-        Stored { key, fields, value }
-    }
-
-    pub(super) fn entries(&self) -> impl Iterator<Item = Stored<'_, F>> + Clone {
-        (0..self.len()).map(|position| self.entry(position))
+        Stored {
+            key,
+            fields,
+            value,
+            newer: newer.zip(self.newer.as_ref()).map_or(&[], |(number, all)| &all[usize::from(number)]),
+        }
     }
 
     pub(super) fn fields_mut(&mut self) -> impl Iterator<Item = &mut F> {
-        self.slots.iter_mut().map(|slot| &mut slot.fields)
+        let single = self.slots.iter_mut().filter(|slot| slot.newer.is_none()).map(|slot| &mut slot.fields);
+        let several = self.newer.iter_mut().flat_map(|all| all.iter_mut());
+        single.chain(several.filter_map(|newer| Some(&mut newer.last_mut()?.0)))
     }
 
-    pub(super) fn insert(&mut self, position: usize, entry: Stored<'_, F>) {
-        let value = self.add_value(entry.value);
+    pub(super) fn insert(&mut self, position: usize, key: &Key, fields: F, value: Option<ValueRef<'_>>) {
+        let value = self.add_value(value);
         reserve(&mut self.slots, 1);
-        self.slots.insert(position, Slot { key: entry.key.clone(), fields: *entry.fields, value });
+        self.slots.insert(position, Slot { key: key.clone(), fields, value, newer: None });
     }
 
-    pub(super) fn replace(&mut self, position: usize, entry: Stored<'_, F>) {
-        self.slots[position].fields = *entry.fields;
-        match (self.slots[position].value, entry.value) {
+    pub(super) fn push(&mut self, position: usize, version: Version<F>) {
+        match self.newer_mut(position) {
+            Some(newer) => newer.push(version),
+            None => self.set_newer(position, vec![version]),
+        }
+    }
+
+    /// `kept` is not empty.
+    pub(super) fn retain_versions(&mut self, position: usize, kept: Range<usize>) {
+        let mut newer = self.take_newer(position);
+        newer.truncate(kept.end - 1);
+        if let Some(oldest) = newer.drain(..kept.start).next_back() {
+            self.set_oldest(position, oldest);
+        }
+        if newer.capacity() > 2 * newer.len() {
+            newer.shrink_to_fit();
+        }
+        self.set_newer(position, newer);
+    }
+
+    pub(super) fn replace(&mut self, position: usize, version: Version<F>) {
+        self.set_oldest(position, version);
+        self.remove_newer(position);
+    }
+
+    fn newer_mut(&mut self, position: usize) -> Option<&mut Vec<Version<F>>> {
+        Some(&mut self.newer.as_mut()?[usize::from(self.slots[position].newer?)])
+    }
+
+    fn take_newer(&mut self, position: usize) -> Vec<Version<F>> {
+        self.newer_mut(position).map(core::mem::take).unwrap_or_default()
+    }
+
+    fn set_newer(&mut self, position: usize, versions: Vec<Version<F>>) {
+        if versions.is_empty() {
+            self.remove_newer(position);
+        } else if let Some(newer) = self.newer_mut(position) {
+            *newer = versions;
+        } else {
+            let all = self.newer.get_or_insert_default();
+            self.slots[position].newer =
+                Some(u8::try_from(all.len()).expect("a leaf has fewer than 256 entries"));
+            reserve(all, 1);
+            all.push(versions);
+        }
+    }
+
+    #[inline]
+    fn remove_newer(&mut self, position: usize) {
+        let (Some(gap), Some(all)) = (self.slots[position].newer.take(), &mut self.newer) else { return };
+        all.remove(gap.into());
+        shrink(all);
+        self.newer.take_if(|all| all.is_empty());
+        for number in self.slots.iter_mut().filter_map(|slot| slot.newer.as_mut()) {
+            *number -= u8::from(*number > gap);
+        }
+    }
+
+    fn set_oldest(&mut self, position: usize, (fields, value): Version<F>) {
+        self.slots[position].fields = fields;
+        match (self.slots[position].value, value.as_ref().map(ValueRef::from)) {
             (ValuePlace::Packed { start, len }, Some(value))
                 if value.as_bytes().len() == usize::from(len) =>
             {
@@ -137,6 +205,7 @@ impl<F: Copy + Default> Leaf<F> {
     }
 
     pub(super) fn remove(&mut self, position: usize) {
+        self.remove_newer(position);
         let slot = self.slots.remove(position);
         self.remove_value(slot.value);
         self.shrink();
@@ -152,8 +221,9 @@ impl<F: Copy + Default> Leaf<F> {
             (hash ^ usize::from(*byte)).wrapping_mul(0x9e37_79b1).rotate_left(13)
         });
         let lower_len = self.len() / 4 + hash % (self.len() / 2);
-        let upper = Leaf::of(self.entries().skip(lower_len));
-        *self = Leaf::of(self.entries().take(lower_len));
+        let (len, mut whole, mut upper) = (self.len(), core::mem::take(self), Leaf::default());
+        upper.append(&mut whole, lower_len..len);
+        self.append(&mut whole, 0..lower_len);
         Some((upper.slots[0].key.clone(), upper))
     }
 
@@ -205,6 +275,7 @@ impl<F: Copy + Default> Leaf<F> {
         self.slots.capacity() * size_of::<Slot<F>>()
             + self.packed.capacity()
             + self.shared.capacity() * size_of::<Value>()
+            + self.newer.as_ref().map_or(0, |all| 1 + all.capacity()) * size_of::<Vec<Version<F>>>()
     }
 }
 

@@ -5,8 +5,21 @@ fn key(number: u16) -> Key {
     Key::new(format!("{number:05}{}", "-".repeat(usize::from(number % 3) * 10)).as_bytes())
 }
 
-fn owned(entry: Stored<'_, u64>) -> (Key, (u64, Option<Value>)) {
-    (entry.key.clone(), (*entry.fields, entry.value.map(ValueRef::to_value)))
+fn owned(entry: Stored<'_, u64>) -> (Key, Vec<Version<u64>>) {
+    (entry.key.clone(), [&[(*entry.fields, entry.value.map(ValueRef::to_value))], entry.newer].concat())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Update,
+    Push,
+    /// Drops so many of the oldest and of the newest versions.
+    Trim(usize, usize),
+    Remove,
+}
+
+fn any_step() -> impl Strategy<Value = Step> {
+    prop_oneof![1 => Just(Step::Update), 4 => Just(Step::Push), 2 => (0usize..3, 0usize..2).prop_map(|(a, b)| Step::Trim(a, b)), 2 => Just(Step::Remove)]
 }
 
 fn allocated_bytes(map: &PackedMap<u64>) -> usize {
@@ -23,23 +36,41 @@ proptest! {
     /// Each step writes or removes a run of keys, so that leaves split and merge.
     #[test]
     fn it_behaves_like_a_btree_map(steps in proptest::collection::vec(
-        (0u16..400, 1usize..4, 1usize..120, any::<bool>(), proptest::option::weighted(0.9, prop_oneof![0usize..3, 509usize..515])),
+        (0u16..400, 1usize..4, 1usize..120, any_step(), proptest::option::weighted(0.9, prop_oneof![0usize..3, 509usize..515])),
         1..40,
     )) {
-        let (mut map, mut model) = (PackedMap::default(), BTreeMap::new());
-        for (step, (first, stride, count, removes, value_bytes)) in (0u8..).zip(steps) {
+        let (mut map, mut model) = (PackedMap::default(), BTreeMap::<Key, Vec<_>>::new());
+        for (step, (first, stride, count, kind, value_bytes)) in (0u8..).zip(steps) {
             for number in (first..).step_by(stride).take(count) {
-                if removes {
-                    map.remove(&key(number));
-                    model.remove(&key(number));
-                    continue;
-                }
                 let value = value_bytes.map(|bytes| Value::bytes(&vec![step ^ number.to_le_bytes()[0]; bytes]));
-                let expected = model.insert(key(number), (u64::from(step), value.clone()));
-                map.update(&key(number), |before| {
+                let (key, version) = (key(number), (u64::from(step), value));
+                let expected = model.get(&key).cloned();
+                let build = |before: Option<Stored<'_, u64>>| {
                     assert_eq!(before.map(|before| owned(before).1), expected);
-                    (step.into(), value)
-                });
+                    version.clone()
+                };
+                match kind {
+                    Step::Update => {
+                        map.update(&key, build);
+                        model.insert(key, vec![version]);
+                    }
+                    Step::Push => {
+                        map.push(&key, build);
+                        model.entry(key).or_default().push(version);
+                    }
+                    Step::Trim(oldest, newest) => {
+                        let versions = model.remove(&key).unwrap_or_default();
+                        let kept = oldest..versions.len().saturating_sub(newest);
+                        map.retain_versions(&key, kept.clone());
+                        if !kept.is_empty() {
+                            model.insert(key, versions[kept].to_vec());
+                        }
+                    }
+                    Step::Remove => {
+                        map.remove(&key);
+                        model.remove(&key);
+                    }
+                }
             }
             let probe = key(first + 1);
             for start in [Bound::Unbounded, Bound::Included(&probe), Bound::Excluded(&probe)] {
@@ -65,6 +96,22 @@ fn the_counted_memory_follows_the_allocated_one_while_keys_come_and_go() {
         assert!((counted / 8 * 7..=counted).contains(&allocated), "{allocated} of {counted}");
         assert!(counted <= map.len() * (16 + 128 + 64));
     }
+}
+
+#[test]
+fn overwrites_and_their_compaction_leave_the_packed_values_in_place() {
+    let mut map = PackedMap::default();
+    let push_all = |map: &mut PackedMap<u64>| {
+        (0..2000).for_each(|n| map.push(&key(n), |_| (1, Some(Value::bytes(&[7; 128])))))
+    };
+    let layout = |map: &PackedMap<u64>| {
+        (allocated_bytes(map), map.iter().map(|e| e.value.unwrap().as_bytes().as_ptr()).collect::<Vec<_>>())
+    };
+    push_all(&mut map);
+    let before = layout(&map);
+    push_all(&mut map);
+    (0..2000).rev().for_each(|number| map.retain_versions(&key(number), 1..2));
+    assert_eq!(layout(&map), before);
 }
 
 #[test]
