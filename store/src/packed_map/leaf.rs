@@ -57,7 +57,7 @@ impl<F> Stored<'_, F> {
 }
 
 impl<F: Copy + Default> Leaf<F> {
-    /// Moves entries of a leaf that is about to be dropped behind its own.
+    /// Appends some entries of `source`, which loses their newer versions.
     pub(super) fn append(&mut self, source: &mut Leaf<F>, positions: Range<usize>) {
         let sizes =
             positions.clone().filter_map(|position| Some(source.entry(position).value?.as_bytes().len()));
