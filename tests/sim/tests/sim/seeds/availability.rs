@@ -79,7 +79,7 @@ fn assert_detected(name: &str, checks: &[&str], first_seed: u64) {
 #[test]
 #[ignore = "slow"]
 fn each_broken_rule_for_lasting_faults_is_detected_by_the_check_for_it() {
-    for (name, check, first_seed) in [
+    let mutations = [
         ("answers-prove-life", "serving", 6),
         ("quorum-needed", "serving", 5),
         ("links-relayed", "serving", 1),
@@ -89,7 +89,9 @@ fn each_broken_rule_for_lasting_faults_is_detected_by_the_check_for_it() {
         ("files-checked", "lost files", 12),
         ("restart-delayed", "harm", 18),
         ("ttls-logged", "leases", 10),
-    ] {
+    ];
+    assert_eq!(mutations.len(), mutation::RULES.iter().filter(|rule| rule.mode == Mode::Liveness).count());
+    for (name, check, first_seed) in mutations {
         assert_detected(name, &[check], first_seed);
     }
 }
@@ -97,7 +99,7 @@ fn each_broken_rule_for_lasting_faults_is_detected_by_the_check_for_it() {
 #[test]
 #[ignore = "slow"]
 fn each_broken_bound_is_detected_by_the_check_for_it() {
-    for (name, checks, first_seed) in [
+    let mutations = [
         ("learner-refuses", &["memory"][..], 1),
         ("messages-bounded", &["frame"], 1),
         ("promise-whole", &["one state per index", "I5"], 2),
@@ -105,7 +107,9 @@ fn each_broken_bound_is_detected_by_the_check_for_it() {
         ("batch-bounded", &["batch"], 13),
         ("work-sliced", &["stall"], 4),
         ("replay-bounded", &["replay"], 5),
-    ] {
+    ];
+    assert_eq!(mutations.len(), mutation::RULES.iter().filter(|rule| rule.mode == Mode::Resources).count());
+    for (name, checks, first_seed) in mutations {
         assert_detected(name, checks, first_seed);
     }
 }

@@ -1,14 +1,16 @@
 //! Mutation testing: seeded runs must detect each deliberately violated rule.
 
-use sim::liveness::ROUNDS_DEFAULT;
-use sim::mutation::{Mode, Mutation, RULES, find};
+use sim::mutation::{Mode, RULES, find};
 use sim::{Settings, run_nodes};
 
 /// A mutation must be detected within this many seeds.
 const SEEDS: u64 = 500;
 /// The checks that find two different decisions for one index.
 const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
-const LINEARIZABILITY: &[&str] = &["I5"];
+/// The checks of linearizability and of strict serializability.
+const HISTORY: &[&str] = &["I5"];
+/// The checks that a healed ring serves.
+const PROGRESS: &[&str] = &["I6"];
 /// Mutations that need rare interleavings. `nodes/rules.rs` or `storage_rules.rs` has a schedule for each.
 const RARE: [&str; 9] = [
     "check-replies-fresh",
@@ -22,94 +24,112 @@ const RARE: [&str; 9] = [
     "tail-synced",
 ];
 
-/// The first seed from `first_seed` on in which a mutation violates an invariant that `is_meant`.
-fn first_seen(rule: &'static Mutation, first_seed: u64, is_meant: impl Fn(&str) -> bool) -> Option<u64> {
-    (first_seed..first_seed + SEEDS).find(|seed| {
-        let s = Settings::draw(*seed, rule.profile, rule.scenario, 5, 300).with_replicas(rule.replicas);
+/// The invariants of which a mutation must violate one. Any other violation could be a side effect of the wrapper.
+fn invariants_of(name: &str) -> &'static [&'static str] {
+    match name {
+        "no-gaps" | "promise-has-entries" | "decided-by-quorum" | "promise-kept" => AGREEMENT,
+        "membership-checked" | "proof-of-death" | "snapshot-complete" | "snapshot-changes" => AGREEMENT,
+        "ack-after-decision" | "announced-awaited" | "sequence-number-kept" | "rejection-per-attempt" => {
+            HISTORY
+        }
+        "versions-compared" | "reads-locked" | "abort-written" | "commit-applied" => HISTORY,
+        "removed-member-retains" => PROGRESS,
+        "recovery-epoch-grows" => &["monotonicity"],
+        "events-complete" | "events-once" | "events-ordered" | "ranges-atomic" | "lease-ttl-kept" => {
+            &["collections"]
+        }
+        "locks-compared" | "lock-delay-kept" => &["locks"],
+        "quota-enforced" | "restore-whole" | "watchers-list-again" => &["key spaces"],
+        "ages-true" | "freshness-by-quorum" => &["stale reads"],
+        "batch-synced" | "own-vote-synced" => &["synced quorum"],
+        "prepare-synced"
+        | "promise-synced"
+        | "accepted-synced"
+        | "snapshot-synced"
+        | "announcement-synced" => &["synced votes"],
+        "promises-stored" | "decided-stored" | "tombstones-stored" | "boot-stored" => &["restart"],
+        _ => panic!("{name} has no invariant"),
+    }
+}
+
+/// Whether a run from `first_seed` on violates one of the mutation's invariants.
+fn is_detected(name: &str, first_seed: u64) -> bool {
+    let (rule, invariants) = (find(name).expect("the mutation exists"), invariants_of(name));
+    (first_seed..first_seed + SEEDS).any(|seed| {
+        let s = Settings::draw(seed, rule.profile, rule.scenario, 5, 300).with_replicas(rule.replicas);
         let s = s.with_harshness(rule.is_harsh).with_storage(rule.storage);
-        let s = s.with_resources(rule.mode == Mode::Resources);
-        let s = s.with_liveness(if rule.mode == Mode::Liveness { ROUNDS_DEFAULT } else { 0 });
         let violation = run_nodes(&Settings { mutation: Some(rule), ..s }, false).violation;
         violation
-            .inspect(|v| println!("{:20} seed {seed}: {}", rule.name, v.invariant))
-            .is_some_and(|v| is_meant(v.invariant))
+            .inspect(|v| println!("{name:20} seed {seed}: {}", v.invariant))
+            .is_some_and(|v| invariants.contains(&v.invariant))
     })
 }
 
-/// Demands that each mutation violates one of these invariants. The search begins at a seed that did so when it was
-/// chosen, and goes on if a change of the node has shifted that run.
-fn assert_violate(invariants: &[&str], mutations: &[(&str, u64)]) {
-    for (name, first_seed) in mutations {
-        let seen =
-            first_seen(find(name).expect("the mutation exists"), *first_seed, |i| invariants.contains(&i));
-        assert!(seen.is_some(), "{name} is not detected by {invariants:?}");
-    }
+/// Each search begins at a seed that detected the mutation when it was chosen, and goes on if a change of the node has
+/// shifted that run.
+fn assert_detected(mutations: &[(&str, u64)]) {
+    let missed: Vec<_> = mutations.iter().filter(|(name, seed)| !is_detected(name, *seed)).collect();
+    assert!(missed.is_empty(), "not detected within {SEEDS} seeds: {missed:?}");
 }
 
 #[test]
 fn broken_rules_of_paxos_violate_agreement() {
-    assert_violate(
-        AGREEMENT,
-        &[("no-gaps", 5), ("promise-has-entries", 1), ("decided-by-quorum", 1), ("promise-kept", 6)],
-    );
+    assert_detected(&[
+        ("no-gaps", 13),
+        ("promise-has-entries", 1),
+        ("decided-by-quorum", 1),
+        ("promise-kept", 33),
+    ]);
 }
 
 #[test]
 fn a_read_that_skips_announced_entries_violates_linearizability() {
-    assert_violate(LINEARIZABILITY, &[("announced-awaited", 1)]);
+    assert_detected(&[("announced-awaited", 12)]);
 }
 
 #[test]
 fn broken_watches_ranges_and_leases_are_detected() {
-    assert_violate(
-        &["collections"],
-        &[
-            ("events-complete", 1),
-            ("events-once", 1),
-            ("events-ordered", 1),
-            ("ranges-atomic", 1),
-            ("lease-ttl-kept", 5),
-        ],
-    );
+    assert_detected(&[
+        ("events-complete", 2),
+        ("events-once", 1),
+        ("events-ordered", 1),
+        ("ranges-atomic", 1),
+        ("lease-ttl-kept", 2),
+    ]);
 }
 
 #[test]
 fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
-    assert_violate(&["synced quorum"], &[("batch-synced", 1), ("own-vote-synced", 1)]);
-    assert_violate(
-        &["synced votes"],
-        &[
-            ("prepare-synced", 1),
-            ("promise-synced", 1),
-            ("accepted-synced", 1),
-            ("snapshot-synced", 1),
-            ("announcement-synced", 1),
-        ],
-    );
-    assert_violate(
-        &["restart"],
-        &[("promises-stored", 1), ("decided-stored", 1), ("tombstones-stored", 5), ("boot-stored", 1)],
-    );
+    assert_detected(&[("batch-synced", 1), ("own-vote-synced", 1)]);
+    assert_detected(&[
+        ("prepare-synced", 1),
+        ("promise-synced", 1),
+        ("accepted-synced", 1),
+        ("snapshot-synced", 1),
+        ("announcement-synced", 1),
+    ]);
+    assert_detected(&[
+        ("promises-stored", 1),
+        ("decided-stored", 1),
+        ("tombstones-stored", 7),
+        ("boot-stored", 1),
+    ]);
 }
 
 #[test]
 fn wrong_ages_of_stale_reads_are_detected() {
-    assert_violate(&["stale reads"], &[("ages-true", 1), ("freshness-by-quorum", 1)]);
+    assert_detected(&[("ages-true", 8), ("freshness-by-quorum", 1)]);
 }
 
 #[test]
 fn broken_quotas_and_restores_are_detected_by_the_tenant() {
-    assert_violate(
-        &["key spaces"],
-        &[("quota-enforced", 1), ("restore-whole", 1), ("watchers-list-again", 1)],
-    );
+    assert_detected(&[("quota-enforced", 1), ("restore-whole", 1), ("watchers-list-again", 1)]);
 }
 
 #[test]
 #[ignore = "takes minutes: cargo test --release -p kvnode-sim --test sim seeds::mutation -- --ignored --nocapture"]
 fn all_but_the_rare_mutations_are_detected() {
-    let common = RULES.iter().filter(|rule| !RARE.contains(&rule.name));
-    let missed: Vec<_> =
-        common.filter(|rule| first_seen(rule, 1, |_| true).is_none()).map(|rule| rule.name).collect();
-    assert!(missed.is_empty(), "not noticed within {SEEDS} seeds: {missed:?}");
+    // `availability.rs` covers the other modes.
+    let common = RULES.iter().filter(|rule| rule.mode == Mode::Safety && !RARE.contains(&rule.name));
+    assert_detected(&common.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
 }
