@@ -8,7 +8,7 @@ use client::v1::{Impairment, Phase, StatusResponse};
 use harness::daemon::{Daemon, output, signal};
 use harness::place::Place;
 use harness::poll::{ensure, until};
-use harness::process::{CLIENT_PORT, io_threads_setting};
+use harness::process::CLIENT_PORT;
 use harness::{Res, Ring, binary, network, release};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -146,7 +146,6 @@ impl Fleet {
         if self.is_durable {
             command.args(["--replace-after", REPLACE_AFTER, "--data-dir"]).arg(&self.volumes[slot].data_dir);
         }
-        command.envs(io_threads_setting().filter(|_| release == Release::Current));
         self.members[slot].child = Some(Daemon::with_log(path, &mut command)?);
         Ok(())
     }

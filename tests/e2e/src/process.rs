@@ -74,14 +74,8 @@ pub fn ensure_free(ip: Ipv4Addr) -> Res<()> {
 }
 
 impl Node {
-    /// Starts a node on `ip` that joins at `join`; the first node of a ring joins at itself.
-    pub fn start(ip: Ipv4Addr, join: Ipv4Addr) -> Res<Node> {
-        ensure_free(ip)?;
-        Node::start_with(ip, &["--listen", &ip.to_string(), "--join", &join.to_string()], &[])
-    }
-
-    /// Starts a node that will be at `ip`, with these arguments and variables.
-    pub fn start_with(ip: Ipv4Addr, args: &[&str], env: &[(&str, &str)]) -> Res<Node> {
+    /// Starts a node that will be at `ip` without `--listen`, to test the other sources of its address.
+    pub fn spawn_without_listen(ip: Ipv4Addr, args: &[&str], env: &[(&str, &str)]) -> Res<Node> {
         Node::spawn(bare_command()?.args(args).envs(env.iter().copied()).stdin(Stdio::null()), ip)
     }
 

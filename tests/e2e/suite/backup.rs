@@ -99,7 +99,7 @@ pub(crate) fn bank() -> Res<()> {
             backup.join().map_err(|_| "the backup panicked")?
         })?;
         files.extend([calm, hit]);
-        let mut node = Node::start(ip, nodes[0].ip())?;
+        let mut node = Ring::single(ip).join(&[nodes[0].ip()])?;
         node.wait_ready()?;
         nodes.push(node);
         for node in &nodes {
@@ -111,8 +111,7 @@ pub(crate) fn bank() -> Res<()> {
     drop(nodes);
 
     for (path, last) in files.iter().zip(10..) {
-        let mut node = Node::start(loopback(last), loopback(last))?;
-        node.wait_ready()?;
+        let node = Ring::at(&[loopback(last)]).start_node()?;
         let restored = cli::json(&["restore", path, "--endpoint", &node.endpoint()])?;
         let total = runtime.block_on(async { total(&connect(&[node]).await?).await })?;
         println!("{path}: {} keys, total {total}", restored["keys"]);

@@ -2,7 +2,7 @@
 
 use harness::address::loopback;
 use harness::binary::{kvnode, scratch, workspace};
-use harness::process::{Node, ensure_free};
+use harness::process::ensure_free;
 use harness::python::{BROWSER, interpreter, run};
 use harness::{Res, Ring, cli, large_ring};
 use std::process::Command;
@@ -59,12 +59,8 @@ pub(crate) fn csrf_and_login() -> Res<()> {
         return Err(format!("no user was created: {}", root.stderr));
     }
     let tenant = cli::run(&["user", "--users", &path, "add", "red", "--etcd-key-space", "red"])?;
-    let mut open = Node::start(loopback(2), loopback(2))?;
-    let closed = loopback(3);
-    ensure_free(closed)?;
-    let mut closed = Node::start_with(closed, &["--listen", &closed.to_string(), "--users", &path], &[])?;
-    open.wait_ready()?;
-    closed.wait_ready()?;
+    let open = Ring::processes(1).start_node()?;
+    let closed = Ring::single(loopback(3)).flags(&["--users", &path]).start_node()?;
     let script = workspace().join("tests/e2e/suite").join("browser").join("doors.py");
     let arguments = [open.endpoint(), closed.endpoint(), root.stdout, tenant.stdout];
     let done = run(&interpreter(BROWSER)?, &script, &arguments.each_ref().map(String::as_str));

@@ -5,7 +5,7 @@ use harness::daemon::output;
 use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::process::Node;
-use harness::{Res, cli, http};
+use harness::{Res, Ring, cli, http};
 use serde_json::json;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream, UdpSocket};
@@ -64,12 +64,9 @@ pub(crate) fn register(endpoint: &str, instance: &str) -> Res<()> {
 
 /// Starts a lone node whose DNS port listens at `ip`.
 fn lone_node(ip: IpAddr) -> Res<Node> {
-    let (host, dns) = (HOST.to_string(), SocketAddr::new(ip, PORT).to_string());
+    let dns = SocketAddr::new(ip, PORT).to_string();
     // Through etcd's API a test can register hundreds of instances without a process for each.
-    let args = ["--listen", &host, "--dns-listen", &dns, "--etcd-collection", "services"];
-    let mut node = Node::start_with(HOST, &args, &[])?;
-    node.wait_ready()?;
-    Ok(node)
+    Ring::single(HOST).flags(&["--dns-listen", &dns, "--etcd-collection", "services"]).start_node()
 }
 
 /// A query for the A records of `name`.

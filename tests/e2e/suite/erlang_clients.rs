@@ -87,7 +87,7 @@ pub(crate) fn permissions() -> Res<()> {
         ("KVNODE_ERLANG_USER", "app"),
         ("KVNODE_ERLANG_COOKIE_FILE", &cookie),
     ];
-    let mut node = Node::start_with(Ipv4Addr::LOCALHOST, &["--erlang-listen", "127.0.0.1"], &env)?;
+    let mut node = Node::spawn_without_listen(Ipv4Addr::LOCALHOST, &["--erlang-listen", "127.0.0.1"], &env)?;
     node.wait_ready()?;
     scenario("permissions", CLIENT_ONLY, "a secret", &[&name(&node), &users])
 }
@@ -110,7 +110,7 @@ pub(crate) fn epmd_and_java() -> Res<()> {
         .map(Running)
         .map_err(|e| format!("epmd: {e}"))?;
     until("epmd listens", READY_WITHIN, || TcpStream::connect("127.0.0.1:4369").map_err(|e| e.to_string()))?;
-    let mut node = Node::start_with(Ipv4Addr::LOCALHOST, &["--erlang-listen", "0.0.0.0"], &[])?;
+    let mut node = Node::spawn_without_listen(Ipv4Addr::LOCALHOST, &["--erlang-listen", "0.0.0.0"], &[])?;
     node.wait_ready()?;
     let is_listed = || {
         run("epmd", &["-names"], "")

@@ -194,12 +194,7 @@ pub(crate) fn key_spaces() -> Res<()> {
     let blue = format!("--user=blue:{}", add(&["blue", "--etcd-key-space", "blue"])?);
     let ip = loopback(2);
     let listener = format!("{ip}:2381=events");
-    let mut node = Node::start_with(
-        ip,
-        &["--listen", &ip.to_string(), "--users", &users, "--etcd-listen", &listener],
-        &[],
-    )?;
-    node.wait_ready()?;
+    let node = Ring::single(ip).flags(&["--users", &users, "--etcd-listen", &listener]).start_node()?;
     let endpoint = node.endpoint();
     let admin =
         |args: &[&str]| kvnode(&[args, &["--endpoint", &endpoint]].concat(), &[("KVNODE_TOKEN", &root)]);

@@ -3,7 +3,7 @@
 use harness::daemon::output;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, bare_command};
-use harness::{Res, address, machines};
+use harness::{Res, Ring, address, machines};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::Command;
@@ -52,7 +52,7 @@ fn free() -> Res<()> {
 
 fn start() -> Res<Node> {
     let ip = address::loopback(2);
-    Node::start_with(ip, &["--listen", &ip.to_string(), "--data-dir", DATA_DIR], &[])
+    Ring::single(ip).flags(&["--data-dir", DATA_DIR]).spawn_node(0)
 }
 
 fn cli(node: &Node, args: &[&str]) -> Res<String> {

@@ -8,7 +8,7 @@ use harness::address::loopback;
 use harness::poll::{ensure, until};
 use harness::process::{CLIENT_PORT, Node, READY_WITHIN};
 use harness::python::{MANIFESTS, interpreter, run};
-use harness::{Res, binary, cli, grpc, http};
+use harness::{Res, Ring, binary, cli, grpc, http};
 use serde_json::Value;
 use std::net::SocketAddr;
 
@@ -47,7 +47,7 @@ pub(crate) fn manifest() -> Res<()> {
         let mut env: Vec<(&str, &str)> =
             variables.iter().map(|(name, value)| (name.as_str(), value.as_str().unwrap_or(&own))).collect();
         env.extend([("JOIN_IP", join.as_str()), ("KVNODE_DATA_DIR", volume)]);
-        Node::start_with(loopback(last), &[], &env)
+        Node::spawn_without_listen(loopback(last), &[], &env)
     };
     let probe = |node: &Node, expected: [u16; 2]| {
         texts(&spec["probes"]).into_iter().zip(expected).try_for_each(|(path, expected)| {
@@ -102,8 +102,8 @@ fn secured_by(spec: &Value, patch: &str, secret: &str) -> Res<()> {
         env.extend([("KVNODE_TLS", "mutual"), ("LISTEN_ADDRESS", own), ("JOIN_IP", &addresses[0])]);
         env
     });
-    let _first = Node::start_with(loopback(2), &["--data-dir", &new_volume(2)?], &stays)?;
-    let second = Node::start_with(loopback(3), &["--data-dir", &new_volume(3)?], &goes)?;
+    let _first = Node::spawn_without_listen(loopback(2), &["--data-dir", &new_volume(2)?], &stays)?;
+    let second = Node::spawn_without_listen(loopback(3), &["--data-dir", &new_volume(3)?], &goes)?;
     let succeeds = |words: &[&str], env: &[(&str, &str)]| {
         let out = cli::run_with(&words[1..], env)?;
         ensure(out.code == Some(0), || format!("{words:?} gave {out:?}")).map(|()| out.stdout)
@@ -135,7 +135,7 @@ pub(crate) fn cron_job() -> Res<()> {
     let output = run(&interpreter(MANIFESTS)?, &script, &[&file.to_string_lossy(), OLDEST])?;
     let job: Value = serde_json::from_str(&output).map_err(|e| format!("{e}: {output}"))?;
 
-    let node = Node::start(loopback(2), loopback(2))?;
+    let node = Ring::single(loopback(2)).join(&[loopback(2)])?;
     until("the node serves", READY_WITHIN, || Target::at(&node.endpoint()).succeeds(&["put", "k", "v"]))?;
     let volume = new_volume(2)?;
     std::fs::create_dir(&volume).map_err(|e| format!("{volume}: {e}"))?;

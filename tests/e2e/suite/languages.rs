@@ -194,8 +194,7 @@ fn run_examples(example: Example<'_>) -> Res<()> {
     // A new ring at the same address has other keys under similar revisions.
     let ip = nodes[1].ip();
     nodes.into_iter().try_for_each(Node::kill)?;
-    let mut recreated = Node::start(ip, ip)?;
-    recreated.wait_ready()?;
+    let _recreated = Ring::at(&[ip]).start_node()?;
     put("new")?;
     let shown = await_output(&watch, "put new v\n")?;
     ensure(shown.ends_with("delete listed\nlisting\nput new v\n"), || shown)

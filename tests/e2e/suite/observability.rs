@@ -60,9 +60,8 @@ pub(crate) fn public_without_authentication() -> Res<()> {
     let ip = Ipv4Addr::new(203, 0, 113, 7);
     let added = Command::new("ip").args(["address", "add", &format!("{ip}/32"), "dev", "lo"]).status();
     ensure(added.is_ok_and(|s| s.success()), || format!("this network does not take {ip}"))?;
-    let (public_warning, listen) = ("PUBLIC ADDRESS: anyone who can reach 203.0.113.7:8000", ip.to_string());
-    let mut node = Node::start_with(ip, &["--listen", &listen], &[])?;
-    node.wait_ready()?;
+    let public_warning = "PUBLIC ADDRESS: anyone who can reach 203.0.113.7:8000";
+    let node = Ring::single(ip).start_node()?;
     let warned = |node: &Node| node.log().lines().any(|l| l.contains(public_warning) && l.contains("WARN"));
     ensure(warned(&node), || format!("no warning in its output:\n{}", node.log()))?;
     let status = cli::run(&["status", "--endpoint", &node.endpoint()])?;
@@ -75,8 +74,7 @@ pub(crate) fn public_without_authentication() -> Res<()> {
     let users = users.to_string_lossy();
     let user_added = cli::run(&["user", "--users", &users, "add", "ann", "--write", "", "--administer"])?;
     ensure(user_added.code == Some(0), || format!("no user was created: {}", user_added.stderr))?;
-    let mut node = Node::start_with(ip, &["--listen", &listen, "--users", &users], &[])?;
-    node.wait_ready()?;
+    let node = Ring::single(ip).flags(&["--users", &users]).start_node()?;
     ensure(!warned(&node), || {
         format!("an authenticated port is reported as unauthenticated:\n{}", node.log())
     })?;
@@ -93,8 +91,7 @@ pub(crate) fn log_names_no_key() -> Res<()> {
     };
     for (last, level, has_debug) in [(2, "trace", true), (3, "info", false)] {
         let ip = loopback(last);
-        let mut node = Node::start_with(ip, &["--listen", &ip.to_string(), "--log", level], &[])?;
-        node.wait_ready()?;
+        let node = Ring::single(ip).flags(&["--log", level]).start_node()?;
         // A request that is not HTTP causes a line at the level DEBUG.
         let garbage = TcpStream::connect(node.client_addr()).and_then(|mut stream| {
             stream.write_all(b"\x01 is no method of HTTP at all\r\n\r\n")?;

@@ -60,7 +60,7 @@ pub(crate) fn joins_and_leaves() -> Res<()> {
                 least += held;
             }
             None => {
-                nodes.push(Node::start(loopback(last), nodes[0].ip())?);
+                nodes.push(Ring::single(loopback(last)).join(&[nodes[0].ip()])?);
                 counts = settled(&nodes)?;
                 least += counts[counts.len() - 1];
             }

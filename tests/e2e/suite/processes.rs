@@ -35,7 +35,7 @@ pub(crate) fn let_load_run() {
 pub(crate) fn lone() -> Res<()> {
     let localhost = Ipv4Addr::LOCALHOST;
     ensure_free(localhost)?;
-    let mut node = Node::start_with(localhost, &[], &[])?;
+    let mut node = Node::spawn_without_listen(localhost, &[], &[])?;
     node.wait_ready()?;
     // The default endpoint of the command line is the default address of a node.
     let out = cli::run(&["put", "greeting", "hello"])?;
@@ -60,7 +60,7 @@ pub(crate) fn both_families() -> Res<()> {
     let port = free.map_err(|e| format!("this machine has no IPv6: {e}"))?.port();
     let ip = loopback(2);
     let clients = format!("[::]:{port}");
-    let _node = Node::start_with(ip, &["--listen", &ip.to_string(), "--http-listen", &clients], &[])?;
+    let _node = Ring::single(ip).flags(&["--http-listen", &clients]).spawn_node(0)?;
     until("a write over IPv4", READY_WITHIN, || cli::put(&format!("127.0.0.1:{port}"), "greeting", "hello"))?;
     let read = cli::get(&format!("[::1]:{port}"), "greeting")?;
     ensure(read == "hello", || format!("over IPv6 it gives {read:?}"))
@@ -77,7 +77,7 @@ pub(crate) fn ready_with_data() -> Res<()> {
     let replaced = nodes.remove(1);
     let ip = replaced.ip();
     replaced.leave()?;
-    let new = Node::start(ip, loopback(2))?;
+    let new = Ring::single(ip).join(&[loopback(2)])?;
     until("the new node is ready", TRANSFER_TIMEOUT, || {
         match http::get(new.client_addr(), "/readyz?verbose")? {
             (200, _) => Ok(()),
@@ -123,7 +123,7 @@ pub(crate) fn grow_and_shrink() -> Res<()> {
     let mut nodes = Ring::processes(1).start_nodes()?;
     let load = Load::start("grow", &connect, &endpoints(&nodes), WRITERS, KEYS);
     for last in 3..11u8 {
-        let mut node = Node::start(loopback(last), loopback(2))?;
+        let mut node = Ring::single(loopback(last)).join(&[loopback(2)])?;
         node.wait_ready()?;
         nodes.push(node);
         for seen_by in &nodes {
@@ -163,7 +163,7 @@ pub(crate) fn kill_one() -> Res<()> {
         nodes.remove(victim).kill()?;
         let_load_run();
         let through = Instant::now();
-        let mut fourth = Node::start(loopback(9), nodes[0].ip())?;
+        let mut fourth = Ring::single(loopback(9)).join(&[nodes[0].ip()])?;
         fourth.wait_ready()?;
         nodes.push(fourth);
         for node in &nodes {
@@ -186,7 +186,7 @@ pub(crate) fn first_rejoins() -> Res<()> {
     cli::put(&nodes[1].endpoint(), "before", "crash")?;
     let ip = nodes[0].ip();
     nodes.remove(0).kill()?;
-    let first = Node::start(ip, ip)?;
+    let first = Ring::single(ip).join(&[ip])?;
     let read = until("a read at the first", READY_WITHIN, || {
         let out = cli::run(&["get", "--endpoint", &first.endpoint(), "before"])?;
         match out.code {

@@ -4,8 +4,7 @@ use harness::address::loopback;
 use harness::grpc::Grpc;
 use harness::http::{get, post};
 use harness::poll::{ensure, until};
-use harness::process::Node;
-use harness::{Res, cli};
+use harness::{Res, Ring, cli};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -13,12 +12,11 @@ const WITHIN: Duration = Duration::from_secs(30);
 
 /// With `KVNODE_CREATE=true` left on, and without any join address.
 pub(crate) fn a_restarted_first_node() -> Res<()> {
-    let (first, ip) = (loopback(2), loopback(2).to_string());
+    let first = loopback(2);
     let peer = loopback(3).to_string();
     let create = [("KVNODE_CREATE", "true")];
-    let mut node = Node::start_with(first, &["--listen", &ip, "--join", &peer], &create)?;
-    node.wait_ready()?;
-    let others = [Node::start(loopback(3), first)?, Node::start(loopback(4), first)?];
+    let mut node = Ring::single(first).flags(&["--join", &peer]).env(&create).start_node()?;
+    let others = [Ring::single(loopback(3)).join(&[first])?, Ring::single(loopback(4)).join(&[first])?];
     until("a write", WITHIN, || cli::put(&node.endpoint(), "key", "kept"))?;
     for (join, env) in [(peer.as_str(), &create[..]), ("", &create[..]), ("", &[][..])] {
         for n in others.iter().chain([&node]) {
@@ -26,7 +24,7 @@ pub(crate) fn a_restarted_first_node() -> Res<()> {
             n.wait_fully_replicated()?;
         }
         node.kill()?;
-        node = Node::start_with(first, &["--listen", &ip, "--join", join], env)?;
+        node = Ring::single(first).flags(&["--join", join]).env(env).spawn_node(0)?;
         let value = until("a read", WITHIN, || Grpc::new(&node.endpoint())?.value("key"))?;
         let is_own_ring = node.log().contains("creator");
         ensure(value.is_some() && !is_own_ring, || format!("--join '{join}', {env:?}: {}", node.log()))?;
@@ -38,7 +36,7 @@ pub(crate) fn a_restarted_first_node() -> Res<()> {
 pub(crate) fn early_clients() -> Res<()> {
     let ip = loopback(2);
     for interface in ["etcd", "readyz", "status", "put"] {
-        let node = Node::start_with(ip, &["--listen", &ip.to_string()], &[])?;
+        let node = Ring::single(ip).spawn_node(0)?;
         let at = node.client_addr();
         until("the port is open", WITHIN, || TcpStream::connect(at).map_err(|e| e.to_string()))?;
         let is_ok = |(status, body): (u16, String)| ensure(status == 200, || format!("{interface}: {body}"));

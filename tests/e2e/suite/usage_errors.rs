@@ -48,8 +48,8 @@ pub(crate) fn port_taken() -> Res<()> {
     for port in [OVERLAY_PORT, CLIENT_PORT] {
         let _holder =
             TcpListener::bind((loopback(2), port)).map_err(|e| format!("cannot take {port}: {e}"))?;
-        let ip = loopback(2).to_string();
-        let node = Node::start_with(loopback(2), &["--listen", &ip, "--join", &ip], &[])?;
+        let ip = loopback(2);
+        let node = Ring::at(&[ip]).spawn_node(0)?;
         fails_with(node, 10, &[&format!("{ip}:{port}")])?;
     }
     Ok(())
@@ -58,12 +58,12 @@ pub(crate) fn port_taken() -> Res<()> {
 pub(crate) fn foreign_address() -> Res<()> {
     // Reserved for documentation: never an address of a machine.
     let ip = Ipv4Addr::new(192, 0, 2, 1);
-    fails_with(Node::start(ip, ip)?, 10, &["192.0.2.1"])
+    fails_with(Ring::single(ip).join(&[ip])?, 10, &["192.0.2.1"])
 }
 
 pub(crate) fn unresolvable_host() -> Res<()> {
-    let args = ["--listen", &loopback(2).to_string(), "--join", "no-such-host.invalid"];
-    cannot_join(Node::start_with(loopback(2), &args, &[])?, &["no-such-host.invalid"])
+    let node = Ring::single(loopback(2)).flags(&["--join", "no-such-host.invalid"]).spawn_node(0)?;
+    cannot_join(node, &["no-such-host.invalid"])
 }
 
 pub(crate) fn host_of_another_kind() -> Res<()> {
@@ -78,14 +78,12 @@ pub(crate) fn host_of_another_kind() -> Res<()> {
             let _ = stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n");
         }
     });
-    cannot_join(Node::start(loopback(2), loopback(7))?, &[&loopback(7).to_string()])
+    cannot_join(Ring::single(loopback(2)).join(&[loopback(7)])?, &[&loopback(7).to_string()])
 }
 
 pub(crate) fn other_replication_factor() -> Res<()> {
     let nodes = Ring::processes(1).start_nodes()?;
-    let (ip, join) = (loopback(3).to_string(), loopback(2).to_string());
-    let args = ["--listen", &ip, "--join", &join, "--replication-factor", "5"];
-    let mut node = Node::start_with(loopback(3), &args, &[])?;
+    let mut node = Ring::single(loopback(3)).flags(&["--replication-factor", "5"]).join(&[loopback(2)])?;
     let (status, _) = node.wait_exit(REPORTS_WITHIN)?;
     let output = node.log();
     ensure(matches!(status.code(), Some(11 | 12)), || format!("it ended with {status}:\n{output}"))?;
@@ -122,13 +120,11 @@ pub(crate) fn value_too_long() -> Res<()> {
 pub(crate) fn two_rings_with_data() -> Res<()> {
     let put =
         |node: &Node, value| until("a write", REPORTS_WITHIN, || cli::put(&node.endpoint(), "whose", value));
-    let other = Node::start(loopback(4), loopback(4))?;
+    let other = Ring::single(loopback(4)).join(&[loopback(4)])?;
     put(&other, "other")?;
-    let (ip, join) = (loopback(2).to_string(), format!("{},{}", loopback(2), loopback(4)));
-    let args = ["--listen", &ip, "--join", &join, "--create"];
     // An empty ring would join the other one, so both get data before they discover each other.
     other.signal("STOP")?;
-    let one = Node::start_with(loopback(2), &args, &[])?;
+    let one = Ring::single(loopback(2)).flags(&["--create"]).join(&[loopback(2), loopback(4)])?;
     put(&one, "one")?;
     other.signal("CONT")?;
     for (node, value) in [(&other, "other"), (&one, "one")] {

@@ -3,7 +3,7 @@
 use harness::address::loopback;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, bare_command};
-use harness::{Res, binary, cli};
+use harness::{Res, Ring, binary, cli};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
@@ -105,9 +105,7 @@ pub(crate) fn streams_and_findings() -> Res<()> {
     let names = ["promoted", "narrowed", "removed", "demoted", "rotated"];
     let tokens = names.iter().map(|n| user(&file, &["add", n, "--read", ""])).collect::<Res<Vec<_>>>()?;
     let ip = loopback(2);
-    let mut node =
-        Node::start_with(ip, &["--listen", &ip.to_string(), "--users", &file.to_string_lossy()], &[])?;
-    node.wait_ready()?;
+    let node = Ring::single(ip).flags(&["--users", &file.to_string_lossy()]).start_node()?;
     let endpoint = node.endpoint();
     let as_root = |args: &[&str]| cli::run(&[args, &["--endpoint", &endpoint, "--token", &root]].concat());
     let put = |key: &str| as_root(&["put", key, "v", "--collection", "jobs"]);

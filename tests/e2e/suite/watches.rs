@@ -87,12 +87,11 @@ pub(crate) fn previous_release_recreated() -> Res<()> {
 
 /// The connection stays open while `kvnode dissolve` moves the node into another ring.
 pub(crate) fn dissolved() -> Res<()> {
-    let discarded = Node::start(loopback(4), loopback(4))?;
+    let discarded = Ring::single(loopback(4)).join(&[loopback(4)])?;
     put(&discarded, "")?;
     // Both rings need data before they meet, or the empty one joins the other by itself.
     discarded.signal("STOP")?;
-    let (ip, join) = (loopback(2).to_string(), format!("{},{}", loopback(2), loopback(4)));
-    let stays = Node::start_with(loopback(2), &["--listen", &ip, "--join", &join, "--create"], &[])?;
+    let stays = Ring::single(loopback(2)).flags(&["--create"]).join(&[loopback(2), loopback(4)])?;
     put(&stays, "")?;
     discarded.signal("CONT")?;
     let ring = until("the rings meet", READY_WITHIN, || {

@@ -88,6 +88,11 @@ impl Ring {
         Ring::in_places(ips.iter().copied().map(Place::Local).collect())
     }
 
+    /// One process at such an address, without `--join`.
+    pub fn single(ip: Ipv4Addr) -> Builder {
+        Ring::at(&[ip]).seeds(0)
+    }
+
     /// Processes in namespaces that exist already.
     pub fn in_places(places: Vec<Place>) -> Builder {
         Builder {
@@ -206,6 +211,12 @@ impl Builder {
         ring.spawn_missing().map(|()| ring.into_nodes())
     }
 
+    /// Starts the only node without waiting. It joins at `seeds`, which may belong to another ring.
+    pub fn join(&self, seeds: &[Ipv4Addr]) -> Res<Node> {
+        assert_eq!(self.prepare()?.size(), 1, "the other nodes would not start");
+        self.spawn_joining(0, seeds)
+    }
+
     /// Starts one node without waiting.
     pub fn spawn_node(&self, index: usize) -> Res<Node> {
         let seeds: Vec<Ipv4Addr> =
@@ -257,7 +268,7 @@ impl Builder {
                 };
                 let mut command = without_settings(place.command(program));
                 // Earlier releases do not have the setting.
-                let is_tested = matches!(place, Place::Local(_)) && kvnode() == Ok(program);
+                let is_tested = kvnode() == Ok(program);
                 command.envs(io_threads_setting().filter(|_| is_tested)).stdin(Stdio::null());
                 command
             }

@@ -5,7 +5,7 @@ use harness::daemon::{Daemon, output};
 use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::process::Node;
-use harness::{Res, cli};
+use harness::{Res, Ring, cli};
 use serde_json::{Value as Json, json};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -228,10 +228,8 @@ fn compare_blocking(node: &str) -> Res<()> {
 pub(super) fn start_both() -> Res<(Daemon, Node)> {
     let args = ["agent", "-dev", "-bind", "127.0.0.1", "-node", "agent", "-hcl", CONFIG];
     let consul = Daemon::start("consul", Command::new("consul").args(args))?;
-    let (host, dns) = (HOST.to_string(), format!("{HOST}:{PORT}"));
-    let mut node =
-        Node::start_with(HOST, &["--listen", &host, "--dns-listen", &dns, "--dns-zone", "consul"], &[])?;
-    node.wait_ready()?;
+    let dns = format!("{HOST}:{PORT}");
+    let node = Ring::single(HOST).flags(&["--dns-listen", &dns, "--dns-zone", "consul"]).start_node()?;
     until("Consul has registered itself", TIMEOUT, || {
         ensure(curl(CONSUL, "health/service/consul", &[])?.body.contains("serfHealth"), || consul.log())
     })?;
