@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod auth;
+mod fast_path;
 mod key_spaces;
 mod large;
 mod leader;
