@@ -174,6 +174,8 @@ catalogue! {
     TOO_MANY_KEYS = "KV-TX-003", ResourceExhausted, 413, Usage, NotDone;
     /// The Rust client did not commit a transaction, because its closure ignored the error of an operation.
     TRANSACTION_OPERATION_FAILED = "KV-TX-004", FailedPrecondition, 409, Condition, NotDone;
+    /// The ring cannot tell whether a repeated commit was applied. Repeating it again does not help.
+    COMMIT_UNKNOWN = "KV-TX-005", Unknown, 504, Timeout, Unknown;
     /// The requested revision has been compacted, or a watch has missed changes.
     REVISION_COMPACTED = "KV-COL-001", OutOfRange, 410, Condition, NotDone;
     /// The requested revision is in the future.
