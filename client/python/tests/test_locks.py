@@ -1,5 +1,6 @@
 """Leases and locks."""
 
+import multiprocessing
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -66,3 +67,28 @@ class Locks(Case):
         self.keys.lock("job", ttl=600)
         self.kv.close()
         self.client().collection(self.name).lock("job", timeout=0).release()
+
+    def test_what_ends_with_its_block_refuses_a_second_block(self):
+        for resource in (self.keys.lock("job"), self.keys.lease(), self.keys.watch(), self.keys.mirror()):
+            with self.subTest(type(resource).__name__):
+                with resource:
+                    self.assertRaisesRegex(RuntimeError, "already been used", resource.__enter__)
+                self.assertRaisesRegex(RuntimeError, "already been used", resource.__enter__)
+
+    def test_no_block_begins_without_its_lock(self):
+        released = self.keys.lock("job")
+        released.release()
+        self.assertRaises(RuntimeError, released.__enter__)
+
+        lock = self.keys.lock("job", ttl=600)
+        child = multiprocessing.get_context("fork").Process(
+            target=self.assertRaisesRegex, args=(RuntimeError, "parent process", lock.__enter__), daemon=True
+        )
+        child.start()
+        child.join(TIMEOUT_S)
+        self.assertEqual(child.exitcode, 0)
+
+        self.keys.delete(lock.key)
+        self.assertTrue(lock.wait_lost(TIMEOUT_S))
+        with self.fails(kvnode.LockLostError, "KV-COL-006"), lock:
+            self.fail("the block ran")

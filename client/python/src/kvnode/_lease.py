@@ -12,6 +12,7 @@ import os
 import threading
 import time
 
+from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
 from .errors import Error, NotFoundError
 
@@ -50,6 +51,7 @@ class Lease:
         self._expiry_lock = threading.Lock()
         self._ended = threading.Event()
         self._is_revoked = False
+        self._use = SingleUse("lease")
         self._pid = os.getpid()
         transport.dependents.add(self)
         threading.Thread(target=self._keep_alive, name="kvnode-lease", daemon=True).start()
@@ -116,6 +118,7 @@ class Lease:
             self._is_revoked = True
 
     def __enter__(self) -> "Lease":  # noqa: PYI034 - typing.Self needs Python 3.11
+        self._use.enter(has_ended=self._is_revoked)
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -11,6 +11,7 @@ import time
 
 from ._feed import CollectionFeed
 from ._lease import Lease
+from ._single_use import SingleUse
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, Value
@@ -23,7 +24,8 @@ PAUSE_S = 0.2
 class Lock:
     """A lock that is held until it is released, as at the end of a `with` block; see `Collection.lock`.
 
-    That block raises `LockLostError` if the lock was lost before its end.
+    That block raises `LockLostError` if the lock was lost before its end. Unlike a `threading.Lock`, the object stands
+    for one acquisition, so a second `with` block raises `RuntimeError`.
 
     Attributes:
         name: Its name.
@@ -42,6 +44,7 @@ class Lock:
         self.name = name
         self._transport = transport
         self._is_released = False
+        self._use = SingleUse("lock")
         self.lease = Lease(transport, collection, ttl)
         self.key = f"{name}/{self.lease.id:x}"
         try:
@@ -139,6 +142,10 @@ class Lock:
         self.lease.revoke()
 
     def __enter__(self) -> "Lock":  # noqa: PYI034 - typing.Self needs Python 3.11
+        self._use.enter(has_ended=self._is_released)
+        if self.is_lost:
+            self.lease.close()
+            raise self._lost("before its block began", "acquire it again, directly in the `with` statement")
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -146,6 +153,9 @@ class Lock:
         self._is_released = True
         self.lease.close()
         if was_lost and kind is None:
-            cause = "its lease was revoked or could not be renewed in time, or its key was deleted"
             fix = "check what the work has done; pass the token to the protected resource, or use a longer ttl"
-            raise LockLostError("KV-COL-006", f"the lock {self.name!r} was lost while it was in use", cause, fix)
+            raise self._lost("while it was in use", fix)
+
+    def _lost(self, when: str, fix: str) -> LockLostError:
+        cause = "its lease was revoked or could not be renewed in time, or its key was deleted"
+        return LockLostError("KV-COL-006", f"the lock {self.name!r} was lost {when}", cause, fix)

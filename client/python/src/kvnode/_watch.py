@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator, ItemsView, Iterator, KeysView, 
 from typing import Any
 
 from ._feed import PAUSE_MAX_S, Batch, Event, Feed
+from ._single_use import SingleUse
 from ._transport import jittered, log
 from .errors import HistoryGoneError
 
@@ -81,6 +82,7 @@ class Watch(Iterator[Event]):
 
     def __init__(self, feed: Feed) -> None:
         self._reader = _Reader(feed)
+        self._use = SingleUse("watch")
         weakref.finalize(self, self._reader.close)
         feed.transport.dependents.add(self)
         self._position: str | None = None
@@ -132,6 +134,7 @@ class Watch(Iterator[Event]):
         self._reader.close()
 
     def __enter__(self) -> "Watch":  # noqa: PYI034 - typing.Self needs Python 3.11
+        self._use.enter()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -213,6 +216,7 @@ class Mirror(Mapping[str, Any]):
 
     def __init__(self, new_feed: Callable[[], Feed]) -> None:
         self._copy = _Copy(new_feed)
+        self._use = SingleUse("mirror")
         weakref.finalize(self, self._copy.close)
         self._copy.feed.transport.dependents.add(self._copy)
 
@@ -266,6 +270,7 @@ class Mirror(Mapping[str, Any]):
         self._copy.close()
 
     def __enter__(self) -> "Mirror":  # noqa: PYI034 - typing.Self needs Python 3.11
+        self._use.enter()
         return self
 
     def __exit__(self, *_: object) -> None:
