@@ -115,6 +115,7 @@ fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
             Ok(Answer { version: r.version, value, existed: true })
         }
         Some(Done::AddDelOnList(r)) => plain(r.version),
+        Some(Done::Patch(r)) => plain(r.version),
         Some(Done::Error(e)) => Err(Error::from_result(e, endpoint)),
         None => Err(Error::malformed_response(endpoint, "a result without a kind")),
     }

@@ -4710,7 +4710,7 @@ pub struct PatchResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
     /// The operation.
-    #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<operation::Kind>,
 }
 /// Nested message and enum types in `Operation`.
@@ -4736,13 +4736,29 @@ pub mod operation {
         /// As Kv.AddDelOnList.
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListRequest),
+        /// As Kv.Patch. In a transaction it needs feature level 4.
+        #[prost(message, tag = "7")]
+        Patch(super::PatchRequest),
+        /// A put with a TTL. In a transaction it needs feature level 4.
+        #[prost(message, tag = "8")]
+        PutFor(super::PutForOperation),
     }
+}
+/// Writes a key with a TTL, in a batch or transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PutForOperation {
+    /// The write, as for Kv.Put.
+    #[prost(message, optional, tag = "1")]
+    pub put: ::core::option::Option<PutRequest>,
+    /// The key is deleted after this time, unless it is overwritten first.
+    #[prost(uint64, tag = "2")]
+    pub ttl_milliseconds: u64,
 }
 /// The result of one operation of a batch or transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperationResult {
     /// The response or the error.
-    #[prost(oneof = "operation_result::Kind", tags = "1, 2, 3, 4, 5, 6, 15")]
+    #[prost(oneof = "operation_result::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 15")]
     pub kind: ::core::option::Option<operation_result::Kind>,
 }
 /// Nested message and enum types in `OperationResult`.
@@ -4753,7 +4769,7 @@ pub mod operation_result {
         /// The response to get.
         #[prost(message, tag = "1")]
         Get(super::GetResponse),
-        /// The response to put.
+        /// The response to put and put_for.
         #[prost(message, tag = "2")]
         Put(super::PutResponse),
         /// The response to delete.
@@ -4768,6 +4784,9 @@ pub mod operation_result {
         /// The response to add_del_on_list.
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListResponse),
+        /// The response to patch.
+        #[prost(message, tag = "7")]
+        Patch(super::PatchResponse),
         /// The gRPC status that the operation would have returned as a single call.
         #[prost(message, tag = "15")]
         Error(super::OperationError),

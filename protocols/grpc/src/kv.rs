@@ -111,12 +111,20 @@ impl GrpcApi {
     /// Writes a key with a TTL.
     pub(super) async fn put_with_ttl(&self, r: Request<v1::PutForRequest>) -> RpcResult<v1::PutResponse> {
         let parent = self.parent(&r);
-        let v1::PutForRequest { put, ttl_milliseconds: ttl_ms } = r.into_inner();
+        let v1::PutForRequest { put, ttl_milliseconds } = r.into_inner();
+        self.run(parent, self.prepare_put_for(put, ttl_milliseconds)).await
+    }
+
+    fn prepare_put_for(
+        &self,
+        put: Option<v1::PutRequest>,
+        ttl_ms: u64,
+    ) -> Result<Prepared<v1::PutResponse>, ApiError> {
         let put = put.unwrap_or_default();
         let value = value_from_wire(put.value).map_err(malformed)?;
         let condition = condition_from_wire(put.condition).map_err(malformed)?;
         let change = Change::PutFor { value: self.check_value_size(value)?, condition, ttl_ms };
-        self.run(parent, self.change(&put.key, change, finish_put)).await
+        self.change(&put.key, change, finish_put)
     }
 
     pub(super) fn prepare_delete(
@@ -217,6 +225,8 @@ impl GrpcApi {
             Op::TestAndSet(r) => of(self.prepare_test_and_set(r)?, Done::TestAndSet),
             Op::AddOnNumber(r) => of(self.prepare_add_on_number(r)?, Done::AddOnNumber),
             Op::AddDelOnList(r) => of(self.prepare_add_del_on_list(r)?, Done::AddDelOnList),
+            Op::Patch(r) => of(self.prepare_patch(r)?, Done::Patch),
+            Op::PutFor(r) => with(self.prepare_put_for(r.put, r.ttl_milliseconds)?, Finisher::Put),
         })
     }
 }
