@@ -1,6 +1,8 @@
 //! Pins the commands of feature level 2, their effect, and snapshot metadata in parts. Peers exchange these bytes, and
 //! data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
 
+mod level_3;
+
 use crate::admin::AdminStep;
 use crate::backup::BackupEntry;
 use crate::restore::{RestoreId, RestoreStep};

@@ -5,7 +5,7 @@ use crate::version_4::{attempt, reply};
 use core::time::Duration;
 use filter::FilterSource;
 use messages::Message;
-use messages::collections::Query;
+use messages::collections::{Query, QueryData, QueryResult};
 use messages::find::{FindPage, FindQuery, FindScope, Found};
 use messages::key_watch::{ChangePoll, ChangePollReply, ChangeReport};
 use messages::message::{AttemptResult, PartitionOp, Rejection, WriteProbe};
@@ -13,8 +13,8 @@ use ring::members::{
     Claims, Fitness, Gossip, Health, Leadership, MemberInfo, MemberState, Standing, ZonePreference,
 };
 use ring::{NodeId, PartitionId};
-use store::collection::{KeyRange, PageBudget};
-use store::{Key, LeaseId, SessionSeq, Value};
+use store::collection::{KeyRange, PageBudget, VersionPage};
+use store::{Key, LeaseId, SessionSeq, StoreError, Value};
 
 const BUDGET: PageBudget = PageBudget { keys_max: 8, bytes_max: 9 };
 
@@ -29,6 +29,8 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         ("find-collection", find(FindScope::Collection { name: Key::new(b"c"), revision: 6 })),
         ("found", found()),
         ("versions", query(Query::Versions(Key::new(b"k"), 7, BUDGET))),
+        ("versions-reply", versions_reply()),
+        ("find-failed", reply(AttemptResult::Found(Box::new(Err(StoreError::Compacted(1)))))),
         ("change-poll", change_poll()),
         ("change-poll-reply", change_poll_reply()),
         ("no-claims", leadership(ZonePreference::Outside, [])),
@@ -62,6 +64,12 @@ fn found() -> Message {
         index: Some("a".to_owned()),
     };
     reply(AttemptResult::Found(Box::new(Ok(page))))
+}
+
+fn versions_reply() -> Message {
+    let versions = vec![Found::plain_item(Key::new(b"k"), 4, Some(Value::int(2)))];
+    let data = QueryData::Versions(VersionPage { versions, has_more: true, compacted: 3 });
+    reply(AttemptResult::Queried(Box::new(Ok(QueryResult { revision: 5, data }))))
 }
 
 fn change_poll() -> Message {
