@@ -14,6 +14,7 @@ use cut::Cut;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{Failure, Reply, RequestId};
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::compat::Capability;
 use messages::message::{AttemptResult, Rejection};
 use restore::RestorePhase;
 use ring::{NodeRef, PartitionId};
@@ -63,7 +64,7 @@ impl Backups {
         request: BackupRequest,
     ) {
         let next = match request {
-            _ if ctx.peers.feature_level == 0 => Next::Reply(Err(BackupError::UpgradeNotFinished)),
+            _ if !ctx.ring_has(Capability::Backups) => Next::Reply(Err(BackupError::UpgradeNotFinished)),
             BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
             BackupRequest::BeginCollection { collection } => {
                 match limits::check_edit(&ctx.config, &collection, None) {

@@ -1,7 +1,7 @@
 //! The limits and timeouts of the core, with their defaults.
 
 use core::time::Duration;
-use messages::storage::FEATURE_LEVEL_MAX;
+use messages::compat::{Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
 use ring::{NodeId, Profile, Zone};
@@ -140,18 +140,13 @@ pub struct Config {
     /// The release, as reported to peers.
     pub version: String,
     /// The newest peer protocol that this node speaks. The simulator lowers it to imitate an older release.
-    pub peer_protocol_max: u32,
-}
-
-/// The highest feature level of the releases whose newest peer protocol this is.
-pub(crate) fn feature_level_of_protocol(protocol: u32) -> u32 {
-    protocol.saturating_sub(2).min(FEATURE_LEVEL_MAX)
+    pub peer_protocol_max: Protocol,
 }
 
 impl Config {
     /// The newest feature level that this node supports.
-    pub fn feature_level_max(&self) -> u32 {
-        feature_level_of_protocol(self.peer_protocol_max)
+    pub fn feature_level_max(&self) -> Level {
+        self.peer_protocol_max.level_max()
     }
 
     /// Whether a write of this size has to leave room for small ones.
@@ -257,7 +252,7 @@ impl Default for Config {
             restart_delay: Duration::from_secs(2),
             ttl_checkpoint_interval: Duration::from_secs(300),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            peer_protocol_max: 5,
+            peer_protocol_max: Protocol::NEWEST,
         }
     }
 }

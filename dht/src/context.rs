@@ -1,6 +1,7 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 
 pub(crate) mod boots;
+mod capabilities;
 pub(crate) mod disk;
 pub(crate) mod fitness;
 pub(crate) mod journal;

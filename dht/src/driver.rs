@@ -5,6 +5,7 @@ use crate::context::memory::MemoryUsage;
 use crate::node::DhtNode;
 use core::time::Duration;
 use messages::api::AddressReport;
+use messages::compat::Protocol;
 use messages::link::LinkEvent;
 use messages::storage::{WalSpace, WriteBatch};
 use messages::tx_report::TxReport;
@@ -46,7 +47,7 @@ pub trait Core {
     fn handle_address(&mut self, _now: Time, _addr: SocketAddr, _report: AddressReport) {}
 
     /// Reports the protocol version that a handshake with a peer has negotiated.
-    fn handle_peer_protocol(&mut self, _peer: NodeRef, _protocol: u32) {}
+    fn handle_peer_protocol(&mut self, _peer: NodeRef, _protocol: Protocol) {}
 
     /// Returns the next batch for the WAL, if none is in flight.
     fn poll_write(&mut self) -> Option<WriteBatch> {
@@ -145,7 +146,7 @@ impl Core for DhtNode {
         DhtNode::handle_address(self, now, addr, report);
     }
 
-    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: Protocol) {
         DhtNode::handle_peer_protocol(self, peer, protocol);
     }
 

@@ -59,6 +59,7 @@ use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::collections::Query;
+use messages::compat::{Capability, Level, Protocol};
 use messages::find::FindQuery;
 use messages::key_watch::KeyWatch;
 use messages::keys::KeyQuery;
@@ -152,10 +153,13 @@ impl DhtNode {
             is_full: false,
             scheduling_delay_ms: 0,
             packet_bytes_max: 0,
-            profile: (config.peer_protocol_max >= 3).then(|| Arc::new(config.profile(me.id))),
+            profile: config
+                .peer_protocol_max
+                .has(Capability::Profiles)
+                .then(|| Arc::new(config.profile(me.id))),
             load: ring::Load::default(),
             health: None,
-            leadership: (config.peer_protocol_max >= 5).then(Arc::default),
+            leadership: config.peer_protocol_max.has(Capability::LeadershipReports).then(Arc::default),
         };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
@@ -290,7 +294,7 @@ impl DhtNode {
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
     fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
-        if ctx.peers.feature_level > 0 && ctx.peers.is_legacy(from.id) {
+        if ctx.ring_has(Capability::Greetings) && ctx.peers.is_legacy(from.id) {
             return true;
         }
         let is_dropped = ctx.peers.retired.contains(&from.id)
@@ -304,11 +308,11 @@ impl DhtNode {
     }
 
     /// Records the protocol version that a handshake with `peer` has negotiated.
-    pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+    pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: Protocol) {
         if let Some(forgotten) = self.ctx.peers.set_protocol(peer.id, protocol) {
             self.ctx.process.set_takes_partial_promises(forgotten, true);
         }
-        self.ctx.process.set_takes_partial_promises(peer.id, protocol >= 4);
+        self.ctx.process.set_takes_partial_promises(peer.id, protocol.has(Capability::PartialPromises));
     }
 
     /// Handles a request from a client or from the server process.
@@ -514,6 +518,11 @@ impl DhtNode {
         self.ctx.phase
     }
 
+    /// The ring's feature level, as far as this node has learnt it.
+    pub fn feature_level(&self) -> Level {
+        self.ctx.peers.feature_level
+    }
+
     /// Whether this node is neither coordinating nor recovering a transaction.
     pub fn has_no_transactions(&self) -> bool {
         self.tx.is_idle() && self.tx_recovery.is_idle()
@@ -597,7 +606,7 @@ impl DhtNode {
     }
 
     fn begin_key_watch(&mut self, id: RequestId, watch: KeyWatch) {
-        let is_too_new = self.ctx.has_member_below(limits::DOCUMENTS_PROTOCOL);
+        let is_too_new = !self.ctx.all_have(Capability::Documents);
         match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
             None => self.subscriber.begin(&mut self.ctx, &self.replicas, id, watch),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),

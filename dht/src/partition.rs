@@ -29,6 +29,7 @@ use find::RunningFind;
 use freshness::Freshness;
 use index::Indexes;
 use messages::backup::BackupOp;
+use messages::compat::Capability;
 use messages::link::size::size_estimate;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
@@ -116,9 +117,6 @@ pub(crate) const RECOVERY_EPOCH_SHIFT: u32 = 52;
 pub(crate) fn recovery_epoch(index: Index) -> u64 {
     index >> RECOVERY_EPOCH_SHIFT
 }
-
-/// Followers understand a leader's announcement of its sync from this peer protocol on.
-const ANNOUNCEMENT_PROTOCOL: u32 = 4;
 
 /// Larger entries are accounted for individually instead of by the average size.
 const LARGE_ENTRY_BYTES: usize = 64 << 10;
@@ -410,7 +408,8 @@ impl Partition {
                     AttemptEffect::Nothing
                 }
                 None => {
-                    if ctx.peers.feature_level >= 2 && self.may_compact_first_revision(&action) {
+                    if ctx.ring_has(Capability::FirstRevisionKept) && self.may_compact_first_revision(&action)
+                    {
                         self.propose_internal(Command::KeepFirstRevision);
                     }
                     self.propose(ctx, caller, Command::Execute { seq, action })
@@ -445,7 +444,7 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
-        if is_awaited && ctx.journal.is_some() && ctx.peers.protocol(caller.node.id) >= ANNOUNCEMENT_PROTOCOL
+        if is_awaited && ctx.journal.is_some() && ctx.peer_has(caller.node.id, Capability::SyncAnnouncements)
         {
             self.log.announce_to(caller.node.id, index);
         }

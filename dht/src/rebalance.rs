@@ -29,6 +29,7 @@ use crate::rebalance::room::{has_room, is_last_copy};
 use crate::rebalance::snapshot_sender::SnapshotSender;
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::counters::RoundKind;
 use messages::message::Message;
 use ring::members::{Member, MemberState};
@@ -180,7 +181,7 @@ impl Rebalancer {
                 |id: &PartitionId| self.unplaced.get(id).is_some_and(|nodes| nodes.contains(&to));
             let unplaced: Vec<PartitionId> = partitions.iter().copied().filter(lacks_room).collect();
             ctx.send(to, Message::LeaderHint { partitions });
-            if !unplaced.is_empty() && ctx.peers.protocol(to.id) >= 4 {
+            if !unplaced.is_empty() && ctx.peer_has(to.id, Capability::SnapshotNotices) {
                 ctx.send(to, Message::NoRoom { partitions: unplaced });
             }
         }

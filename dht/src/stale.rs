@@ -19,6 +19,7 @@ use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
 use messages::collections::Query;
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use messages::stale::{StaleAnswer, StaleData, StaleTarget, Staleness};
 use messages::{Failure, Message, Reply, RequestId};
@@ -82,7 +83,7 @@ pub(crate) struct Components<'a> {
 
 /// Whether a node is a live peer that knows the messages of stale reads.
 fn can_ask(ctx: &Context, id: NodeId) -> bool {
-    id != ctx.me.id && ctx.is_live(id) && !ctx.peers.is_legacy(id)
+    id != ctx.me.id && ctx.is_live(id) && ctx.peer_has(id, Capability::StaleReads)
 }
 
 /// The nodes that should have a replica, with the one to ask first at the end.

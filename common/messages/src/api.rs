@@ -19,6 +19,7 @@ pub use status::{
 };
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
+use crate::compat::Level;
 use crate::find::{FindPage, FindQuery, IndexDefinition};
 use crate::key_watch::{KeyChanges, KeyWatch};
 use crate::keys::{KeyPage, KeyQuery};
@@ -528,12 +529,12 @@ pub enum Event {
     /// The ring is at a feature level that this release does not support. The node has stopped.
     FeatureLevelUnsupported {
         /// The ring's level.
-        level: u32,
+        level: Level,
     },
     /// The ring's feature level was raised, so its nodes can no longer be rolled back.
     FeatureLevelRaised {
         /// The new level.
-        level: u32,
+        level: Level,
     },
     /// A node of an older release was not admitted, because it does not support the ring's feature level.
     OldNodeRefused(NodeRef),

@@ -1,5 +1,6 @@
 //! What two members tell each other about themselves, beyond their entries in the member table.
 
+use crate::compat::Level;
 use ring::NodeId;
 use ring::members::MemberInfo;
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,9 @@ pub struct Greeting {
     /// Its release.
     pub version: String,
     /// The feature level of its ring.
-    pub feature_level: u32,
+    pub feature_level: Level,
     /// The highest level that it supports.
-    pub feature_level_max: u32,
+    pub feature_level_max: Level,
     /// Its boot, and its last synced batch.
     pub mark: BootMark,
     /// Whether it is stopping or has a stalled disk.

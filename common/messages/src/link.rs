@@ -16,8 +16,6 @@ pub const PAYLOAD_BYTES_MIN: usize = 1 << 10;
 pub const SMALL_BYTES_MAX: usize = 16 << 10;
 /// The size limit of [`Class::Medium`].
 pub const MEDIUM_BYTES_MAX: usize = 512 << 10;
-/// The peer protocol from which messages travel in fragments, attempts are probed, and transfers are aborted explicitly.
-pub const FLOW_CONTROL_PROTOCOL: u32 = 5;
 
 /// The messages of one lane arrive in order. Those of different lanes may overtake each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

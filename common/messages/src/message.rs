@@ -17,12 +17,13 @@
 
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
-use crate::collections::{LegacyListing, LocalCollections, Query, QueryData, QueryResult};
+use crate::collections::{LegacyListing, LocalCollections, Query, QueryResult};
+use crate::compat::Level;
 use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
 use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
-use crate::stale::{StaleAnswer, StaleData, StaleTarget};
+use crate::stale::{StaleAnswer, StaleTarget};
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
 use ring::members::{Gossip, MemberInfo};
@@ -368,7 +369,7 @@ pub enum Message {
         start_index: Index,
     },
     /// Like `JoinAccepted`, with a feature level above 0 and the founders' profiles at bootstrap. Needs protocol 3.
-    JoinAcceptedAtLevel(Box<JoinGrant>, u32, Vec<(NodeId, Profile)>),
+    JoinAcceptedAtLevel(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>),
     /// The sender's version, boot and feature level. Needs protocol 3.
     Greeting(Box<Greeting>),
     /// Asks where the receiver's votes end, in all partitions that it shares with the sender. Needs protocol 3.
@@ -459,138 +460,6 @@ impl Message {
             return Some(*partition);
         }
         None
-    }
-
-    /// The oldest peer protocol that has this message. It is dropped on a connection with an older one.
-    pub fn protocol_min(&self) -> u32 {
-        if let Message::Relay { messages, .. } = self {
-            return messages.iter().map(Message::protocol_min).fold(4, u32::max);
-        }
-        let needs_version_5 = matches!(
-            self,
-            Message::SnapshotAbort { .. }
-                | Message::ChangePoll(_)
-                | Message::ChangePollReply(_)
-                | Message::Attempt { op: PartitionOp::Probe(_) | PartitionOp::Find(_), .. }
-                | Message::Attempt {
-                    op: PartitionOp::Query(_, Query::LeaseOutside(..) | Query::Versions(..)),
-                    ..
-                }
-                | Message::AttemptReply {
-                    result: AttemptResult::Rejected(Rejection::NotReceived) | AttemptResult::Found(_),
-                    ..
-                }
-        ) || matches!(self, Message::AttemptReply { result: AttemptResult::Queried(result), .. }
-            if matches!(**result, Ok(QueryResult { data: QueryData::Versions(_), .. })));
-        if needs_version_5 || self.members().iter().any(|m| m.leadership.is_some()) {
-            return 5;
-        }
-        let needs_version_4 = matches!(
-            self,
-            Message::NoRoom { .. }
-                | Message::LastCopy { .. }
-                | Message::LocalCollections { .. }
-                | Message::AttemptReply {
-                    result: AttemptResult::Rejected(Rejection::Overloaded | Rejection::QuotaExceeded),
-                    ..
-                }
-                | Message::Attempt { op: PartitionOp::Query(_, Query::Summary), .. }
-                | Message::Attempt { op: PartitionOp::Keys(_), .. }
-                | Message::AttemptReply { result: AttemptResult::Keys(_), .. }
-                | Message::StaleReadReply { answer: StaleAnswer::Data(StaleData::Keys(_), _), .. }
-                | Message::Log {
-                    message: PaxosMessage {
-                        body: PaxosBody::PartialPromise { .. } | PaxosBody::Synced { .. },
-                        ..
-                    },
-                    ..
-                }
-        ) || matches!(self, Message::StaleRead { target, .. } if matches!(**target, StaleTarget::Keys(_)));
-        let has_metadata_part =
-            matches!(self, Message::SnapshotChunk { chunk, .. } if chunk.has_metadata_part());
-        let is_new_offer = matches!(self, Message::Balance(offer) if matches!(**offer, BalanceMessage::OfferCollections { .. }));
-        let has_summary = matches!(self, Message::AttemptReply { result: AttemptResult::Queried(result), .. }
-            if matches!(**result, Ok(QueryResult { data: QueryData::Summary(_), .. })));
-        if needs_version_4
-            || has_metadata_part
-            || has_summary
-            || is_new_offer
-            || self.members().iter().any(|m| m.health.is_some())
-        {
-            return 4;
-        }
-        let is_new = matches!(
-            self,
-            Message::JoinAcceptedAtLevel(..)
-                | Message::Greeting(_)
-                | Message::FreshnessCheck { .. }
-                | Message::FreshnessCheckReply { .. }
-                | Message::StaleRead { .. }
-                | Message::StaleReadReply { .. }
-                | Message::Balance(_)
-                | Message::JoinDenied(JoinRefusal::UpgradeNotFinished)
-        );
-        if is_new || self.members().iter().any(|m| m.profile.is_some()) { 3 } else { 2 }
-    }
-
-    /// The member table entries in this message.
-    #[allow(clippy::wildcard_enum_match_arm, reason = "few messages have any")]
-    fn members(&self) -> &[MemberInfo] {
-        match self {
-            Message::Join { info, .. } => core::slice::from_ref(info),
-            Message::JoinAccepted(grant) => &grant.members,
-            Message::JoinAcceptedAtLevel(grant, ..) => &grant.members,
-            Message::Greeting(greeting) => core::slice::from_ref(&greeting.info),
-            Message::Gossip(gossip) => gossip.members(),
-            _ => &[],
-        }
-    }
-
-    #[allow(clippy::wildcard_enum_match_arm, reason = "few messages have any")]
-    fn members_mut(&mut self) -> &mut [MemberInfo] {
-        match self {
-            Message::Join { info, .. } => core::slice::from_mut(info),
-            Message::JoinAccepted(grant) => &mut grant.members,
-            Message::JoinAcceptedAtLevel(grant, ..) => &mut grant.members,
-            Message::Greeting(greeting) => core::slice::from_mut(&mut greeting.info),
-            Message::Gossip(gossip) => gossip.members_mut(),
-            _ => &mut [],
-        }
-    }
-
-    /// Adapts the message to a connection's protocol, and returns whether it can be sent there. A joining node cannot
-    /// know the receiver's release, so its profile is left out here if necessary.
-    pub fn adapt_to(&mut self, protocol: u32) -> bool {
-        if let (Message::Join { info, .. }, ..3) = (&mut *self, protocol) {
-            info.profile = None;
-        }
-        if protocol < 5 {
-            self.members_mut().iter_mut().for_each(|m| m.leadership = None);
-            if let Message::Attempt { op: PartitionOp::Query(_, query), .. } = self
-                && let Query::LeaseOutside(lease, _) = *query
-            {
-                *query = Query::Lease(lease);
-            }
-            if let Message::Relay { messages, .. } = self {
-                messages.retain_mut(|m| m.adapt_to(protocol));
-            }
-        }
-        if protocol < 4 {
-            self.members_mut().iter_mut().for_each(|m| m.health = None);
-            if let Message::AttemptReply {
-                result: AttemptResult::Rejected(r @ Rejection::Overloaded), ..
-            } = self
-            {
-                *r = Rejection::Busy;
-            }
-            if let Message::LocalCollections { listing, local } = self {
-                *self = Message::ListCollectionsReply {
-                    listing: *listing,
-                    collections: LegacyListing::of(&local.listing),
-                };
-            }
-        }
-        self.protocol_min() <= protocol
     }
 
     /// Whether the message is a request on behalf of an operation, and so carries its trace context. Replies

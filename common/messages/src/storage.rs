@@ -9,19 +9,13 @@
 //!
 //! Source: `docs/design/protocol.md`, "Durability".
 
+use crate::compat::Level;
 use crate::greeting::BootMark;
 use crate::message::RingInfo;
 use paxos::{Index, LogSnapshot, LogUpdate};
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use store::{Command, SnapshotChunk};
-
-/// The newest feature level that this release supports. Level 0 is that of peer protocol 2. Level 1 adds durable
-/// nodes and the placement by zones and memory limits, and level 2 the commands of peer protocol 4. Level 3 needs peer
-/// protocol 5.
-pub const FEATURE_LEVEL_MAX: u32 = 3;
-/// The feature level from which the ring's own collection can be written.
-pub const RING_COLLECTION_LEVEL: u32 = 3;
 
 /// The records of one group commit.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,7 +82,7 @@ pub struct NodeRecord {
     /// Whether the node has handed over all replicas and left its ring.
     pub has_left: bool,
     /// The feature level of its ring.
-    pub feature_level: u32,
+    pub feature_level: Level,
     /// Its ring, once it is a member.
     pub ring: Option<RingRecord>,
     /// The rings for which it has created initial replicas.

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::membership::greetings;
 use core::time::Duration;
 use messages::api::{Failure, Phase, Reply, RequestId, UpgradeReport};
+use messages::compat::Level;
 use ring::{NodeRef, Time};
 
 /// How long members may take to acknowledge a greeting.
@@ -18,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 struct PendingUpgrade {
     request: RequestId,
     is_dry_run: bool,
-    level_before: u32,
+    level_before: Level,
     deadline: Time,
 }
 
@@ -50,7 +51,7 @@ impl Upgrade {
         if !is_answered && ctx.now < u.deadline && ctx.phase != Phase::Left {
             return;
         }
-        let is_due = ctx.peers.feature_level < ctx.config.feature_level_max();
+        let is_due = !ctx.peers.feature_level.includes(ctx.config.feature_level_max());
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = deadline_after(ctx, ROUND_TIMEOUT);
@@ -74,7 +75,10 @@ impl Upgrade {
 fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
     let is_legacy = |n: &NodeRef| {
         ctx.peers.is_legacy(n.id)
-            || ctx.peers.report(n.id).is_some_and(|r| r.feature_level_max < ctx.config.feature_level_max())
+            || ctx
+                .peers
+                .report(n.id)
+                .is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))
     };
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);

@@ -5,13 +5,14 @@ use super::{Next, Phase, Results, answer};
 use crate::context::Context;
 use crate::gateway::{GatewayOp, limits};
 use messages::api::backup::{BackupError, BackupReply};
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use store::admin::AdminStep;
 use store::restore::RESTORED_VERSION_MAX;
 use store::{Action, CommandResult, Key};
 
 pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<Next, BackupError> {
-    if ctx.peers.feature_level < 2 {
+    if !ctx.ring_has(Capability::CollectionAdmin) {
         return Err(BackupError::UpgradeNotFinished);
     } else if let Some(failure) = limits::check_edit(&ctx.config, collection, None) {
         return Err(BackupError::Failed(failure));

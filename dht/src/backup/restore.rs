@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::gateway::{GatewayOp, limits};
 use messages::api::backup::{BackupError, BackupReply};
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use paxos::Index;
 use rand_core::RngCore;
@@ -30,7 +31,7 @@ pub(super) enum RestorePhase {
 pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
     if first_version > RESTORED_VERSION_MAX {
         return Next::Reply(Err(BackupError::VersionTooHigh));
-    } else if first_version > FIRST_VERSION_MAX && ctx.peers.feature_level < 2 {
+    } else if first_version > FIRST_VERSION_MAX && !ctx.ring_has(Capability::HighVersions) {
         return Next::Reply(Err(BackupError::UpgradeNotFinished));
     }
     run(RestorePhase::Inspect { backup, first_version }, on_all_leaders(ctx, &BackupOp::Inspect))
@@ -57,7 +58,7 @@ pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<()
             return Err(BackupError::Failed(failure));
         } else if entry.version() >= RESTORED_VERSION_MAX {
             return Err(BackupError::VersionTooHigh);
-        } else if matches!(entry, BackupEntry::Quota { .. }) && ctx.peers.feature_level < 2 {
+        } else if matches!(entry, BackupEntry::Quota { .. }) && !ctx.ring_has(Capability::CollectionAdmin) {
             return Err(BackupError::UpgradeNotFinished);
         }
     }

@@ -36,18 +36,6 @@ impl Context {
         }
     }
 
-    /// Whether some live member, which may be this node, has a protocol in which nodes do not gossip their health.
-    pub(crate) fn has_member_without_health(&self) -> bool {
-        self.has_member_below(4)
-    }
-
-    /// Whether some live member, which may be this node, speaks only an older peer protocol.
-    pub(crate) fn has_member_below(&self, protocol: u32) -> bool {
-        self.config.peer_protocol_max < protocol
-            || self.peers.knows_older_node()
-                && self.members.live_infos().any(|m| self.peers.protocol(m.node.id) < protocol)
-    }
-
     /// Whether a member is live, and its votes get synced.
     pub(crate) fn can_vote(&self, id: NodeId) -> bool {
         self.is_live(id) && matches!(self.impairment(id), None | Some(Impairment::DiskFull))

@@ -1,12 +1,11 @@
 //! What this node knows about other members from their greetings, and what it has to tell them.
 //! `membership::greetings` has the protocol.
 
+use messages::compat::{Capability, Level, Protocol};
 use messages::greeting::BootMark;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The newest peer protocol.
-const PROTOCOL_NEWEST: u32 = 5;
 /// The most nodes of an older protocol that are remembered as such.
 const OLDER_PEERS_MAX: usize = 16_384;
 
@@ -17,7 +16,7 @@ pub(crate) struct PeerReport {
     pub(crate) token: u64,
     pub(crate) revision: u64,
     pub(crate) version: String,
-    pub(crate) feature_level_max: u32,
+    pub(crate) feature_level_max: Level,
     pub(crate) avoids_leading: bool,
     /// Whether this boot of the member began before this node's last shutdown.
     pub(crate) has_kept_running: bool,
@@ -52,14 +51,14 @@ pub(crate) struct PendingRemoval {
 pub(crate) struct Peers {
     pub(crate) states: BTreeMap<NodeId, PeerState>,
     /// The nodes that speak an older peer protocol than the newest, each with its version.
-    older: BTreeMap<NodeId, u32>,
+    older: BTreeMap<NodeId, Protocol>,
     /// The nodes that were removed, and the durable nodes that have left. It only grows.
     pub(crate) retired: BTreeSet<NodeId>,
     /// The members whose removal is pending. See `admin::removal`.
     pub(crate) pending_removals: BTreeMap<NodeId, PendingRemoval>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
     pub(crate) to_greet: Vec<NodeRef>,
-    pub(crate) feature_level: u32,
+    pub(crate) feature_level: Level,
     pub(crate) is_stopping: bool,
     /// Whether this node's disk has stalled recently.
     pub(crate) has_slow_disk: bool,
@@ -74,8 +73,8 @@ impl Peers {
     }
 
     /// The protocol of the last handshake with a node, or the newest if there was none.
-    pub(crate) fn protocol(&self, id: NodeId) -> u32 {
-        self.older.get(&id).copied().unwrap_or(PROTOCOL_NEWEST)
+    pub(crate) fn protocol(&self, id: NodeId) -> Protocol {
+        self.older.get(&id).copied().unwrap_or(Protocol::NEWEST)
     }
 
     /// Whether any node has negotiated a protocol other than the newest.
@@ -85,12 +84,12 @@ impl Peers {
 
     /// Whether a node speaks only peer protocol 2.
     pub(crate) fn is_legacy(&self, id: NodeId) -> bool {
-        self.protocol(id) < 3
+        !self.protocol(id).has(Capability::Greetings)
     }
 
     /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back. Returns the node that was forgotten to make room, if any.
-    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: u32) -> Option<NodeId> {
-        if protocol >= PROTOCOL_NEWEST {
+    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: Protocol) -> Option<NodeId> {
+        if protocol == Protocol::NEWEST {
             self.older.remove(&id);
         } else if self.older.insert(id, protocol).is_none() && self.older.len() > OLDER_PEERS_MAX {
             return self.older.pop_first().map(|(id, _)| id);

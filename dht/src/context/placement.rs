@@ -2,6 +2,7 @@
 
 use super::Context;
 use super::overrides::Overrides;
+use messages::compat::{Capability, Level};
 use ring::lookup_cache::LookupCache;
 use ring::members::{MemberInfo, MemberState};
 use ring::profile::Overlap;
@@ -79,9 +80,10 @@ impl Context {
 
     /// Sets the feature level. From level 1 on this node publishes its profile, so a profile in the member table
     /// proves that its node no longer follows the placement rule of level 0.
-    pub(crate) fn set_feature_level(&mut self, level: u32) {
+    pub(crate) fn set_feature_level(&mut self, level: Level) {
         self.peers.feature_level = level;
-        let profile = (level > 0).then(|| Arc::new(self.config.profile(self.me.id)));
+        let profile =
+            level.has(Capability::BalancedPlacement).then(|| Arc::new(self.config.profile(self.me.id)));
         self.members.update_me(self.now, |m| m.profile = profile);
     }
 

@@ -10,6 +10,7 @@
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};
 use crate::replication::Replicas;
+use messages::compat::Capability;
 use ring::PartitionId;
 
 /// What a chunk and its checkpoint cost apart from the data.
@@ -70,10 +71,10 @@ fn next_stream(
         journal.head.position.saturating_sub(pin.position) > length_max && pin.batch <= last_change;
     let partition = if is_too_long { oldest } else { slowest_to_replay(ctx, journal, replicas)? };
     let unique = ctx.next_id();
+    let may_split = ctx.ring_has(Capability::StoredMetadataParts);
     let journal = ctx.journal.as_mut()?;
     let stream = journal.open_stream(partition, StreamKind::Local, unique);
     if let Some(p) = replicas.get_mut(partition) {
-        let may_split = ctx.peers.feature_level >= 2;
         p.records.begin_bounded_snapshot(snapshot_id(stream), ctx.config.metadata_bytes_max(), may_split);
     }
     journal.rewrite = Some(stream);

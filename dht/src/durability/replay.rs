@@ -10,6 +10,7 @@
 use crate::context::journal::{Journal, Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
 use core::fmt;
+use messages::compat::Level;
 use messages::greeting::BootMark;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
@@ -35,7 +36,7 @@ pub enum RestoreError {
     /// A peer has shown that the directory is an old copy.
     Outdated,
     /// The ring is at this feature level, which this release does not support.
-    FeatureLevel(u32),
+    FeatureLevel(Level),
     /// The WAL belongs to this other node.
     WrongNode(NodeId),
     /// The records are intact, but contradict each other.

@@ -4,21 +4,18 @@ use crate::config::Config;
 use crate::context::Context;
 use messages::api::Failure;
 use messages::collections::Query;
+use messages::compat::{Capability, Level, LevelMin};
 use messages::find::{FindQuery, FindScope};
 use messages::keys::KeyQuery;
-use messages::storage::RING_COLLECTION_LEVEL;
 use ring::PartitionId;
 use store::backup::BackupEntry;
 use store::collection::{CompareOperand, Op, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
-/// The peer protocol that has finds, the versions of a key, and watches of plain keys.
-pub(crate) const DOCUMENTS_PROTOCOL: u32 = 5;
-
 /// Gives a transaction's updates this node's limit, and lowers its comparisons to the ring's feature level. Returns the reason to
 /// reject it, if there is one.
 pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
-    let is_current = ctx.peers.feature_level >= 3;
+    let is_current = ctx.ring_has(Capability::CollectionUpdates);
     for compare in txn.compares.iter_mut().filter(|_| !is_current) {
         if let CompareOperand::Text { text, .. } = &compare.target {
             compare.target = CompareOperand::Value(text.clone());
@@ -43,7 +40,7 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
     let failure = key_too_long(&ctx.config, &query.span.from)
         .or_else(|| check(&ctx.config, query.collection()?, None))
         .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
-        .or_else(|| ctx.has_member_below(DOCUMENTS_PROTOCOL).then_some(Failure::UpgradeNotFinished));
+        .or_else(|| (!ctx.all_have(Capability::Documents)).then_some(Failure::UpgradeNotFinished));
     failure.map_or(Ok(partition), Err)
 }
 
@@ -70,9 +67,8 @@ pub(crate) fn check_edit(
 
 /// The reason to reject a query of this collection, if there is one.
 pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
-    // The protocol that gossips health is the first that has summaries.
-    let is_too_new = matches!(query, Query::Summary) && ctx.has_member_without_health()
-        || matches!(query, Query::Versions(..)) && ctx.has_member_below(DOCUMENTS_PROTOCOL);
+    let is_too_new = matches!(query, Query::Summary) && !ctx.all_have(Capability::CollectionSummaries)
+        || matches!(query, Query::Versions(..)) && !ctx.all_have(Capability::Documents);
     check(&ctx.config, collection, None).or(is_too_new.then_some(Failure::UpgradeNotFinished))
 }
 
@@ -110,13 +106,14 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
 }
 
 /// The reason to reject a change that not every node of a ring at this feature level can apply.
-pub(crate) fn check_feature_level(level: u32, change: &Change) -> Option<Failure> {
-    (level == 0 && matches!(change, Change::Patch { .. })).then_some(Failure::UpgradeNotFinished)
+pub(crate) fn check_feature_level(level: Level, change: &Change) -> Option<Failure> {
+    (!level.includes(change.level_min())).then_some(Failure::UpgradeNotFinished)
 }
 
 /// The reason to reject an edit of a collection that not every node of a ring at this feature level keeps apart from clients' data.
-pub(crate) fn check_collection_level(level: u32, collection: &Key) -> Option<Failure> {
-    (level < RING_COLLECTION_LEVEL && collection.is_ring_collection()).then_some(Failure::UpgradeNotFinished)
+pub(crate) fn check_collection_level(level: Level, collection: &Key) -> Option<Failure> {
+    (!level.has(Capability::RingCollection) && collection.is_ring_collection())
+        .then_some(Failure::UpgradeNotFinished)
 }
 
 /// The partition of a query of plain keys, or the reason to reject it.
@@ -129,8 +126,7 @@ pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<Partiti
         .or_else(|| key_too_long(&ctx.config, after?))
         // The caller has counted the partitions of a ring that this node is no longer in.
         .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
-        // The protocol that gossips health is the first that has this query.
-        .or_else(|| ctx.has_member_without_health().then_some(Failure::UpgradeNotFinished));
+        .or_else(|| (!ctx.all_have(Capability::KeyQueries)).then_some(Failure::UpgradeNotFinished));
     failure.map_or(Ok(partition), Err)
 }
 

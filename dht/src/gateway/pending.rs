@@ -4,7 +4,8 @@ use super::{GatewayOp, LARGE_BYTES, OperationResult, Waiter};
 use crate::context::Context;
 use core::time::Duration;
 use messages::collections::Query;
-use messages::link::{Class, FLOW_CONTROL_PROTOCOL, Lane, PAYLOAD_BYTES_MIN};
+use messages::compat::Capability;
+use messages::link::{Class, Lane, PAYLOAD_BYTES_MIN};
 use messages::message::{PartitionOp, Rejection, WriteProbe};
 use messages::trace::Trace;
 use ring::members::for_retries;
@@ -89,7 +90,7 @@ impl PendingOperation {
             && self.wanted_by.take() != Some(target)
             && target != ctx.me.id
             && self.is_probed(ctx)
-            && ctx.peers.protocol(target).min(ctx.config.peer_protocol_max) >= FLOW_CONTROL_PROTOCOL;
+            && ctx.peer_has(target, Capability::FlowControl);
         if probes {
             *op = PartitionOp::Probe(WriteProbe { seq, size_bytes: ring::to_u64(self.size) });
         }

@@ -21,6 +21,7 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
+use messages::compat::Level;
 use messages::message::{JoinGrant, Message, RingInfo};
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
@@ -231,7 +232,7 @@ impl Bootstrap {
         let founders = self.founders.clone();
         let grant = JoinGrant { info, position, members, founders };
         match ctx.peers.feature_level {
-            0 => ctx.send(to, Message::JoinAccepted(grant)),
+            Level::L0 => ctx.send(to, Message::JoinAccepted(grant)),
             level => ctx.send(
                 to,
                 Message::JoinAcceptedAtLevel(Box::new(grant), level, self.founder_profiles.clone()),

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::context::peers::PeerReport;
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::compat::{Capability, Level};
 use messages::greeting::Greeting;
 use messages::{Event, Message};
 use ring::members::Gossip;
@@ -42,7 +43,7 @@ impl Greetings {
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
         let is_needed =
             ctx.placement.has_durable() || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
-        if is_needed && ctx.config.peer_protocol_max >= 3 {
+        if is_needed && ctx.config.peer_protocol_max.has(Capability::Greetings) {
             self.next_round = Some(ctx.now + delay);
         }
     }
@@ -132,7 +133,8 @@ fn greet(ctx: &mut Context, to: NodeRef) {
         feature_level_max: ctx.config.feature_level_max(),
         mark: ctx.boots.current(),
         // An older protocol has no other way to say that the disk is full.
-        avoids_leading: ctx.avoids_leading(ctx.me.id) || ctx.disk.is_full() && ctx.peers.protocol(to.id) < 4,
+        avoids_leading: ctx.avoids_leading(ctx.me.id)
+            || ctx.disk.is_full() && !ctx.peer_has(to.id, Capability::HealthReports),
         retired: ctx.peers.retired.iter().copied().collect(),
         revision: ctx.peers.revision,
     };
@@ -148,7 +150,7 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     if greeting.retired.contains(&ctx.me.id) {
         ctx.peers.retired.insert(ctx.me.id);
         return ctx.halt(Event::Retired);
-    } else if greeting.feature_level > ctx.config.feature_level_max() {
+    } else if !ctx.config.feature_level_max().includes(greeting.feature_level) {
         return ctx.halt(Event::FeatureLevelUnsupported { level: greeting.feature_level });
     } else if is_reply && greeting.remembered.is_some_and(|mark| !ctx.boots.includes(mark)) {
         ctx.boots.is_outdated = true;
@@ -222,8 +224,8 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
 }
 
 /// Adopts a feature level that every member supports.
-pub(crate) fn raise_feature_level(ctx: &mut Context, level: u32) {
-    if level > ctx.peers.feature_level {
+pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
+    if !ctx.peers.feature_level.includes(level) {
         ctx.set_feature_level(level);
         ctx.refresh_placement();
         ctx.peers.revision += 1;

@@ -24,6 +24,7 @@ use crate::membership::greetings;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
+use messages::compat::Level;
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use other_rings::Sightings;
 use ring::members::{MemberInfo, MemberState};
@@ -233,7 +234,7 @@ impl Joining {
         replicas: &mut Replicas,
         by: SocketAddr,
         grant: JoinGrant,
-        feature_level: u32,
+        feature_level: Level,
         founder_profiles: Vec<(NodeId, Profile)>,
     ) -> bool {
         let JoinGrant { info, position, members, founders } = grant;
@@ -268,7 +269,7 @@ impl Joining {
         };
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
-        if feature_level > ctx.config.feature_level_max() {
+        if !ctx.config.feature_level_max().includes(feature_level) {
             ctx.halt(Event::FeatureLevelUnsupported { level: feature_level });
             return false;
         }

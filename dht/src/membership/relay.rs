@@ -11,6 +11,7 @@
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
 use crate::context::Context;
+use messages::compat::Capability;
 use messages::{Effect, Message};
 use ring::NodeRef;
 
@@ -22,8 +23,8 @@ pub(crate) fn is_relayable(message: &Message) -> bool {
 pub(crate) fn route(ctx: &Context, effect: Effect) -> Effect {
     let Effect::Send { to, message, .. } = &effect else { return effect };
     let Some(via) = ctx.members.relay_to(to.id) else { return effect };
-    let can_relay = |id| ctx.peers.protocol(id) >= 4;
-    if !is_relayable(message) || !can_relay(to.id) || !can_relay(via.id) || ctx.config.peer_protocol_max < 4 {
+    let can_relay = |id| ctx.peer_has(id, Capability::Relays);
+    if !is_relayable(message) || !can_relay(to.id) || !can_relay(via.id) {
         return effect;
     }
     let Effect::Send { to, message, .. } = effect else { return effect };

@@ -17,6 +17,7 @@ use crate::replication::PartitionNotice;
 use crate::stale::{self, Components, freshness};
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
+use messages::compat::{Capability, Level};
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use ring::members::{Member, MemberEvent, MembersOutput};
@@ -45,7 +46,7 @@ impl DhtNode {
                     self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
                 }
             }
-            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, 0, Vec::new()),
+            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, Level::L0, Vec::new()),
             Message::JoinAcceptedAtLevel(grant, level, profiles) => {
                 self.on_join_accepted(from, *grant, level, profiles)
             }
@@ -187,7 +188,7 @@ impl DhtNode {
         &mut self,
         from: NodeRef,
         grant: JoinGrant,
-        level: u32,
+        level: Level,
         profiles: Vec<(NodeId, Profile)>,
     ) {
         if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, level, profiles)
@@ -466,7 +467,7 @@ impl DhtNode {
         let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
         // A member of an older protocol does not learn that this node is impaired.
-        let is_full = is_full || ctx.disk.is_full() && ctx.has_member_without_health();
+        let is_full = is_full || ctx.disk.is_full() && !ctx.all_have(Capability::HealthReports);
         let (late_ms, packet_bytes) =
             (self.eligibility.scheduling_delay_ms(ctx.now), self.eligibility.packet_bytes_max(ctx));
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);

@@ -8,6 +8,7 @@ use crate::durability::WalWriter;
 use crate::durability::replay::{Replay, RestoreError};
 use crate::membership::greetings;
 use messages::api::Phase;
+use messages::compat::Capability;
 use messages::storage::{NodeRecord, RingRecord, WalSpace, WriteBatch};
 use rand_core::RngCore;
 use ring::members::{Member, MemberInfo, MemberState};
@@ -122,7 +123,7 @@ impl DhtNode {
         }
         // The other leaders go on using this node's reserve until they know.
         self.next_load_report = ctx.now;
-        if ctx.has_member_without_health() {
+        if !ctx.all_have(Capability::HealthReports) {
             ctx.peers.revision += 1;
         }
     }
@@ -210,7 +211,7 @@ fn outdate(mut member: MemberInfo) -> MemberInfo {
 fn check(config: &Config, stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
     if stored.id != me.id {
         Err(RestoreError::WrongNode(stored.id))
-    } else if stored.feature_level > config.feature_level_max() {
+    } else if !config.feature_level_max().includes(stored.feature_level) {
         Err(RestoreError::FeatureLevel(stored.feature_level))
     } else if stored.has_left {
         Err(RestoreError::HasLeft)

@@ -11,6 +11,7 @@ use super::configurations::{Configuration, do_all_claim, is_predecessor, live_cl
 use super::{DhtNode, health};
 use crate::context::Context;
 use crate::rebalance::room::FillStage;
+use messages::compat::Capability;
 use ring::{NodeId, NodeKind, PartitionId};
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ pub(super) struct MissingReplicas {
 
 /// Whether a node has started without the replicas that an earlier process may have held.
 fn has_started_empty(ctx: &Context) -> bool {
-    ctx.config.peer_protocol_max >= 5
+    ctx.config.peer_protocol_max.has(Capability::LeadershipReports)
         && ctx.me.id.kind() != NodeKind::Gateway
         && ctx.boots.current().boot == 0
 }

@@ -8,6 +8,7 @@ use crate::partition::Partition;
 use core::time::Duration;
 use messages::Event;
 use messages::api::AvailabilityStatus;
+use messages::compat::Capability;
 use paxos::Index;
 use ring::members::{Health, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -97,7 +98,8 @@ impl DhtNode {
         };
         self.report_links(&health.relayed);
         self.react_to_stopped_replicas();
-        (health != Health::default() && self.ctx.config.peer_protocol_max >= 4).then(|| Arc::new(health))
+        (health != Health::default() && self.ctx.config.peer_protocol_max.has(Capability::HealthReports))
+            .then(|| Arc::new(health))
     }
 
     /// The partitions that this node leads, and whose members other nodes cannot derive from the target placement. A member

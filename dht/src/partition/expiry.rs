@@ -12,6 +12,7 @@ use super::{Caller, Partition, ReadTarget};
 use crate::config::Config;
 use crate::context::Context;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::message::Rejection;
 use paxos::Index;
 use ring::{NodeRef, Time};
@@ -21,8 +22,6 @@ use store::expiry::{Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints}
 use store::ttl::LeaseCheckpoint;
 use store::{Action, Change, CollectionEdit, Command, Key, LeaseId};
 
-/// The feature level of the commands that log remaining times.
-const CHECKPOINT_LEVEL: u32 = 2;
 /// The size of one round of expiries, and of one checkpoint entry. All partitions may propose one at the same time.
 const ROUND_BYTES_MAX: usize = 64 << 10;
 /// While a leadership check is pending, the timers are looked at this often.
@@ -297,7 +296,7 @@ impl Partition {
         }
         let Some(timers) = &mut expiry.timers else { return };
         let mut commands = timers.expiries(began, &self.records, round_bytes_max(config));
-        if timers.take_checkpoint_due(began, &self.records) && ctx.peers.feature_level >= CHECKPOINT_LEVEL {
+        if timers.take_checkpoint_due(began, &self.records) && ctx.ring_has(Capability::LoggedTimes) {
             commands.extend(timers.checkpoints(began, &self.records, true, round_bytes_max(config)));
         }
         for command in commands {
@@ -319,7 +318,7 @@ impl Partition {
                 return true;
             }
         }
-        let may_log = ctx.peers.feature_level >= CHECKPOINT_LEVEL
+        let may_log = ctx.ring_has(Capability::LoggedTimes)
             && !self.pending.holds.is_active()
             && self.hears_quorum(ctx);
         let Some(timers) = self.expiry.timers.as_mut().filter(|_| may_log) else { return true };

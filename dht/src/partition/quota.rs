@@ -7,6 +7,7 @@
 
 use super::Partition;
 use crate::context::Context;
+use messages::compat::Capability;
 use messages::message::Rejection;
 use paxos::EntryPayload;
 use std::collections::BTreeMap;
@@ -21,9 +22,7 @@ impl Partition {
     pub(crate) fn check_quota(&self, ctx: &Context, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let Action::Edit { collection: name, edit } = action else { return None };
         let collection = self.records.collections().get(name);
-        if name.as_bytes() == SERVICE_REGISTRY
-            && ctx.members.live_infos().all(|m| ctx.peers.protocol(m.node.id) >= 5)
-        {
+        if name.as_bytes() == SERVICE_REGISTRY && ctx.all_have(Capability::RegistryQuotaAtGateway) {
             return None;
         } else if !self.log.is_serving() {
             // A new leader has yet to apply the last writes, and perhaps a new quota.

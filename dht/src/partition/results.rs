@@ -6,11 +6,9 @@
 
 use super::Caller;
 use crate::context::Context;
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use store::{Command, CommandResult};
-
-/// Gateways recognise truncated results from this peer protocol on.
-const TRUNCATION_PROTOCOL: u32 = 4;
 
 impl Caller {
     pub(super) fn respond_applied(self, ctx: &mut Context, command: &Command, answer: &CommandResult) {
@@ -19,7 +17,7 @@ impl Caller {
         let answer = if fits { answer.clone() } else { answer.truncated() };
         let is_truncated = matches!(command, Command::Execute { action, .. } if answer.is_truncated(action));
         // Without a reply, the gateway reports an unknown outcome at its deadline.
-        if !is_truncated || is_local || ctx.peers.protocol(self.node.id) >= TRUNCATION_PROTOCOL {
+        if !is_truncated || is_local || ctx.peer_has(self.node.id, Capability::TruncatedResults) {
             self.respond(ctx, AttemptResult::Applied(answer));
         }
     }

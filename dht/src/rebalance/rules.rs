@@ -6,10 +6,9 @@
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::room::REPLICA_ROOM_PER_MILLE;
+use messages::compat::Capability;
 use ring::Load;
 
-/// From this feature level on, collections spread by size, and leaders by rate instead of by number.
-const SPREAD_LEVEL: u32 = 2;
 /// The receiver of a replica stays at or below this share of the sender's data.
 const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
 /// The same for a leadership and the sender's rate. It is closer, because such a move copies no data and has only R - 1 receivers.
@@ -35,32 +34,32 @@ pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
 /// Whether a partition's collections, times `factor`, are large enough to be placed by size.
 pub(super) fn is_placed_by_size(ctx: &Context, p: &Partition, factor: usize) -> bool {
     let data_bytes = p.records.collections().iter().map(|(_, c)| c.data_bytes()).sum::<usize>();
-    ctx.peers.feature_level >= SPREAD_LEVEL
+    ctx.ring_has(Capability::BalanceBySize)
         && data_bytes.saturating_mul(factor) >= ctx.config.spread_bytes_min
 }
 
 /// Whether moving `bytes` evens out the data of two nodes, of which the receiver does not become short of memory.
 pub(super) fn evens_data(ctx: &Context, sender: Load, receiver: Load, bytes: u64) -> bool {
-    ctx.peers.feature_level >= SPREAD_LEVEL
+    ctx.ring_has(Capability::BalanceBySize)
         && share_with(receiver, bytes) * 100 <= share_with(sender, 0) * REPLICA_RECEIVER_PERCENT_MAX
         && receiver.per_mille_with(bytes) <= ctx.config.shed_above_per_mille.min(REPLICA_ROOM_PER_MILLE)
 }
 
 /// The rate from which a partition counts towards its leader's load.
 pub(super) fn busy_rate(ctx: &Context) -> u64 {
-    let divisor = if ctx.peers.feature_level >= SPREAD_LEVEL { COUNTED_RATE_DIVISOR } else { 1 };
+    let divisor = if ctx.ring_has(Capability::BalanceBySize) { COUNTED_RATE_DIVISOR } else { 1 };
     ctx.config.busy_operations_per_second.div_ceil(divisor)
 }
 
 /// What a busy partition adds to [`Load::leader_load`].
 pub(super) fn leader_load(ctx: &Context, rate: u64) -> u32 {
-    if ctx.peers.feature_level >= SPREAD_LEVEL { u32::try_from(rate).unwrap_or(u32::MAX) } else { 1 }
+    if ctx.ring_has(Capability::BalanceBySize) { u32::try_from(rate).unwrap_or(u32::MAX) } else { 1 }
 }
 
 /// Whether moving the leadership of a partition with this rate evens out the leader loads of two nodes.
 pub(super) fn evens_leaders(ctx: &Context, sender: u32, receiver: u32, rate: u64) -> bool {
     let (sender, after) = (u128::from(sender), u128::from(receiver) + u128::from(leader_load(ctx, rate)));
-    if ctx.peers.feature_level >= SPREAD_LEVEL {
+    if ctx.ring_has(Capability::BalanceBySize) {
         after * 100 <= sender * LEADER_RECEIVER_PERCENT_MAX
     } else {
         after < sender

@@ -15,7 +15,8 @@ use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::TransferStatus;
-use messages::link::{Class, FLOW_CONTROL_PROTOCOL};
+use messages::compat::Capability;
+use messages::link::Class;
 use messages::message::Message;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -45,7 +46,7 @@ pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
 }
 
 pub(super) fn aborts_explicitly(ctx: &Context, id: NodeId) -> bool {
-    ctx.peers.protocol(id).min(ctx.config.peer_protocol_max) >= FLOW_CONTROL_PROTOCOL
+    ctx.peer_has(id, Capability::FlowControl)
 }
 
 /// Whether a transfer with a suspected node has come too far to start again.

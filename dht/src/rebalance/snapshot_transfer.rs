@@ -21,6 +21,7 @@ use crate::rebalance::snapshot_sender::{
 };
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::link::Lane;
 use messages::message::Message;
 use paxos::{Index, LogSnapshot};
@@ -308,7 +309,7 @@ impl SnapshotTransfers {
 
 /// Whether a sender is leaving, and too old to say which of its snapshots are last copies.
 fn is_leaving_without_notice(ctx: &Context, from: NodeRef) -> bool {
-    ctx.peers.protocol(from.id) < 4
+    !ctx.peer_has(from.id, Capability::SnapshotNotices)
         && ctx.member_info(from.id).is_some_and(|m| m.state == MemberState::Leaving)
 }
 

@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::Message;
+use messages::compat::Capability;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ impl FreshnessChecks {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        if replicas.is_empty() || ctx.config.peer_protocol_max < 3 {
+        if replicas.is_empty() || !ctx.config.peer_protocol_max.has(Capability::StaleReads) {
             self.next = None;
         } else if self.next.is_none_or(|at| at <= ctx.now) {
             (self.last, self.next) = (ctx.now, Some(ctx.now + interval(ctx)));

@@ -15,7 +15,7 @@ use dht::Replay;
 use errors::text::shell_path;
 use errors::{Diagnostic, NODE_ID_IN_USE};
 use messages::api::Phase;
-use messages::storage::FEATURE_LEVEL_MAX;
+use messages::compat::Level;
 use messages::{Reply, Request};
 use ring::{NodeId, NodeRef};
 use runtime::handle::NodeHandle;
@@ -39,7 +39,8 @@ pub(super) async fn needs_new_id(
     sockets: &Sockets,
 ) -> Result<bool, RunError> {
     let Some(node) = replay.node() else { return Ok(false) };
-    let is_refused = node.is_outdated || node.retired.contains(&id) || node.feature_level > FEATURE_LEVEL_MAX;
+    let is_refused =
+        node.is_outdated || node.retired.contains(&id) || !Level::NEWEST.includes(node.feature_level);
     if is_refused || node.has_left || node.ring.as_ref().is_some_and(|ring| !ring.members.is_empty()) {
         return Ok(false);
     }

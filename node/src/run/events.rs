@@ -75,7 +75,10 @@ impl NodeProcess {
             }
             Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
             Event::FeatureLevelRaised { level } => {
-                info!(level, "the ring's feature level was raised: its nodes can no longer be rolled back")
+                info!(
+                    level = level.number(),
+                    "the ring's feature level was raised: its nodes can no longer be rolled back"
+                )
             }
             Event::OldNodeRefused(node) => {
                 warn!(node = %node, fix = "upgrade that node", "refused a node whose release does not support the ring's feature level")

@@ -12,6 +12,7 @@ use core::time::Duration;
 use dht::{Config, DhtNode, Replay, RestoreError};
 use errors::text::shell_path;
 use errors::{DATA_DAMAGED, DATA_NEWER, Diagnostic, NODE_REMOVED};
+use messages::compat::Level;
 use ring::{NodeId, NodeKind, NodeRef};
 use runtime::event_loop::Clock;
 use runtime::wal::{self, WalPort, WalSizes, WalThreads};
@@ -242,11 +243,9 @@ pub(super) fn removed(id: NodeId, dir: Option<&Path>) -> RunError {
 }
 
 /// The error of a node whose ring has finished an upgrade to a later release.
-pub(super) fn unsupported_level(level: u32) -> RunError {
-    let cause = format!(
-        "the ring is at feature level {level}, and this release supports up to {}",
-        messages::storage::FEATURE_LEVEL_MAX
-    );
+pub(super) fn unsupported_level(level: Level) -> RunError {
+    let cause =
+        format!("the ring is at feature level {level}, and this release supports up to {}", Level::NEWEST);
     let fix = "run the release that the other nodes run; there is no rollback after an upgrade is finished";
     Diagnostic::new(DATA_NEWER, "the ring needs a newer release", cause, fix).into()
 }

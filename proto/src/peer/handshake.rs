@@ -5,15 +5,16 @@
 
 use super::{PeerWireError, address, wire};
 use bytes::Bytes;
+use messages::compat::{Capability, Protocol};
 use prost::Message as _;
 use ring::{NodeId, NodeKind, NodeRef, RingId};
 
 /// The oldest protocol version that this program supports.
-pub const PROTOCOL_MIN: u32 = 2;
+pub const PROTOCOL_MIN: u32 = Protocol::OLDEST.number();
 /// The newest protocol version that this program supports.
-pub const PROTOCOL_MAX: u32 = 5;
+pub const PROTOCOL_MAX: u32 = Protocol::NEWEST.number();
 /// The first protocol version whose nodes know that a node can return with its id, or hold no replicas.
-const PROTOCOL_DURABLE: u32 = 3;
+const PROTOCOL_DURABLE: u32 = Capability::DurableNodes.protocol().number();
 
 /// The oldest and newest protocol version that the node `me` offers.
 pub fn offered_protocols(me: NodeId) -> (u32, u32) {
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn another_version_or_another_node_is_refused() {
-        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(5));
+        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(PROTOCOL_MAX));
         assert_eq!(hello(2, (2, 4)).respond(node(2), None).result, Ok(4));
         assert_eq!(hello(0, (2, 2)).respond(node(2), None).result, Ok(2));
         assert_eq!(hello(2, (1, 1)).respond(node(2), None).result, Err(HandshakeRejection::Version));

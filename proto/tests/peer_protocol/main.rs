@@ -15,6 +15,7 @@ mod version_5;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
+use messages::compat::Protocol;
 use messages::{Message, Trace};
 use proto::peer::{
     HandshakeRejection, Hello, Welcome, decode_frame, put_padding, put_ring, put_traced_message,
@@ -73,30 +74,33 @@ fn assert_frames(section: &str, samples: &[(String, Message)]) {
 #[test]
 fn every_message_keeps_its_bytes() {
     assert_frames("message", &samples::all());
-    assert!(samples::all().iter().all(|(_, message)| message.protocol_min() == 2));
+    assert!(samples::all().iter().all(|(_, message)| message.protocol_min() == Protocol::V2));
 }
 
 #[test]
 fn the_messages_of_version_3_keep_their_bytes_and_need_it() {
     assert_frames("message-3", &samples::version_3());
-    assert!(samples::version_3().iter().all(|(_, message)| message.protocol_min() == 3));
+    assert!(samples::version_3().iter().all(|(_, message)| message.protocol_min() == Protocol::V3));
 }
 
 #[test]
 fn stale_reads_keep_their_bytes_and_need_version_3() {
     assert_frames("stale", &stale::all());
-    assert!(stale::all().iter().all(|(_, message)| message.protocol_min() == 3));
+    assert!(stale::all().iter().all(|(_, message)| message.protocol_min() == Protocol::V3));
 }
 
 #[test]
 fn the_messages_of_versions_4_and_5_keep_their_bytes_and_need_their_version() {
-    for (version, samples) in [(4, version_4::all()), (5, version_5::all())] {
+    for (version, samples) in [(Protocol::V4, version_4::all()), (Protocol::V5, version_5::all())] {
         assert_frames(&format!("message-{version}"), &samples);
         for (label, message) in samples {
             assert_eq!(message.protocol_min(), version, "{label}");
             let mut adapted = message.clone();
             assert!(adapted.adapt_to(version) && adapted == message, "{label}");
-            assert!(!adapted.adapt_to(version - 1) || adapted != message, "{label}");
+            assert!(
+                !adapted.adapt_to(Protocol::from_number(version.number() - 1)) || adapted != message,
+                "{label}"
+            );
         }
     }
 }
@@ -115,6 +119,7 @@ fn patches_keep_their_bytes_and_their_effect() {
 #[test]
 fn updates_in_a_collection_keep_their_bytes_and_their_effect() {
     assert_frames("update", &update::all());
+    assert!(update::all().iter().all(|(_, message)| message.protocol_min() == Protocol::V5));
 }
 
 #[test]
@@ -126,8 +131,8 @@ fn a_placement_override_keeps_its_bytes() {
 fn a_join_request_reaches_a_node_of_version_2_without_its_profile() {
     let (_, mut join) =
         samples::version_3().into_iter().find(|s| s.0 == "join-with-profile").expect("a sample");
-    assert!(join.adapt_to(3) && join.protocol_min() == 3);
-    assert!(join.adapt_to(2) && join.protocol_min() == 2);
+    assert!(join.adapt_to(Protocol::V3) && join.protocol_min() == Protocol::V3);
+    assert!(join.adapt_to(Protocol::V2) && join.protocol_min() == Protocol::V2);
 }
 
 /// Old and new replicas apply the same log, so the effect of a command is part of the protocol.

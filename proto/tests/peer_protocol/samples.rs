@@ -6,6 +6,7 @@ use messages::Message;
 use messages::balance::{BalanceMessage, PlacementOverride};
 use messages::collections::LegacyListing;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
+use messages::compat::Level;
 use messages::greeting::{BootMark, Greeting};
 use messages::message::{
     AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaKeyState, ReplicaSummary, RingInfo,
@@ -131,8 +132,8 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
         Message::Greeting(Box::new(Greeting {
             info: member(MemberState::Alive),
             version: "1.2.3".to_owned(),
-            feature_level: 8,
-            feature_level_max: 9,
+            feature_level: Level::from_number(8),
+            feature_level_max: Level::from_number(9),
             mark: BootMark { boot: 10, token: 11, batch: 12 },
             avoids_leading: flag == 0,
             retired: vec![NodeId(13), NodeId(14)],
@@ -153,7 +154,7 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
     let samples = [
         (
             "join-accepted-at-level",
-            Message::JoinAcceptedAtLevel(Box::new(grant), 1, vec![(NodeId(7), profile)]),
+            Message::JoinAcceptedAtLevel(Box::new(grant), Level::L1, vec![(NodeId(7), profile)]),
         ),
         ("join-with-profile", Message::Join { info: info.clone(), replication_factor: None, has_ring: true }),
         ("gossip-with-profile", Message::Gossip(Gossip::Table { members: vec![info], has_data: true })),

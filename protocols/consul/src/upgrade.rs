@@ -5,13 +5,13 @@
 use crate::response::Error;
 use core::time::Duration;
 use messages::api::Phase;
+use messages::compat::Capability;
 use messages::{Failure, Reply, Request};
 use parking_lot::Mutex;
 use service::Api;
 use service::error::{closed, failure, unexpected};
 use tokio::time::Instant;
 
-const FEATURE_LEVEL: u32 = 3;
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The last answer of the node, and its time.
@@ -26,7 +26,7 @@ impl Upgrade {
         }
         let reply = api.handle().request(Request::Status).await.map_err(closed)?;
         let Reply::Status(status) = reply else { return Err(unexpected(&reply).into()) };
-        let is_finished = status.durability.feature_level >= FEATURE_LEVEL;
+        let is_finished = status.durability.feature_level.has(Capability::Agents);
         if status.phase == Phase::Member {
             *self.0.lock() = Some((is_finished, Instant::now()));
         }

@@ -33,9 +33,9 @@ pub const FIRST_FORMAT: u32 = 1;
 /// The first format that can hold quotas.
 const QUOTAS_FORMAT: u32 = 2;
 
-/// The newest format for a ring at this feature level, which every release that the ring can be rolled back to reads.
-pub fn format_for(feature_level: u32) -> u32 {
-    if feature_level < 2 { FIRST_FORMAT } else { QUOTAS_FORMAT }
+/// The newest format that every release reads to which a ring can be rolled back.
+pub fn format_for(ring_supports_quotas: bool) -> u32 {
+    if ring_supports_quotas { QUOTAS_FORMAT } else { FIRST_FORMAT }
 }
 
 /// The first bytes of a file. A transfer in text mode changes the first or the last.

@@ -148,7 +148,7 @@ fn the_golden_file_of_format_2_is_read_and_written() {
 
 #[test]
 fn a_ring_that_can_be_rolled_back_gets_format_1_which_has_no_quotas() {
-    assert_eq!([0, 1, 2].map(format_for), [1, 1, 2]);
+    assert_eq!([false, true].map(format_for), [1, 2]);
     assert_eq!(check(FORMAT_1).unwrap().format, Some(1));
     let written = Writer::new(&header(), 1).write(&[quota(b"etcd", 1)]);
     assert!(matches!(written, Err(FileError::QuotaUnsupported(1))));

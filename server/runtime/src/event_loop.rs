@@ -38,6 +38,7 @@ use core::time::Duration;
 use dht::{Core, PREFETCHED_MESSAGES_MAX};
 use fair_queue::{FairQueue, Turn};
 use io_loop::ReplySender;
+use messages::compat::Protocol;
 use messages::counters::MessageKind;
 use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId, Trace};
 use platform::Alarm;
@@ -210,7 +211,9 @@ impl EventLoop {
                     }
                 }
             }
-            PeerInput::Protocol(peer, protocol) => state.core.handle_peer_protocol(peer, protocol),
+            PeerInput::Protocol(peer, protocol) => {
+                state.core.handle_peer_protocol(peer, Protocol::from_number(protocol))
+            }
             PeerInput::Activity(peer) => state.core.handle_peer_activity(now, peer),
             PeerInput::Link(peer, event) => state.core.handle_link(now, peer, event),
             PeerInput::Lost(peer) => state.core.handle_connection_lost(now, peer),

@@ -403,9 +403,9 @@ impl Api {
         let reply = self.call_core(Request::FinishUpgrade { is_dry_run }).await?;
         let Reply::Upgrade(r) = reply else { return Err(unexpected(&reply)) };
         Ok(v1::FinishUpgradeResponse {
-            executed: !is_dry_run && r.level > r.level_before,
-            feature_level: r.level,
-            feature_level_max: r.level_max,
+            executed: !is_dry_run && r.is_raised(),
+            feature_level: r.level.number(),
+            feature_level_max: r.level_max.number(),
             old: r.old.iter().copied().map(node).collect(),
             silent: r.silent.iter().copied().map(node).collect(),
         })

@@ -4,7 +4,7 @@ use crate::convert::{kind, node, to_u32};
 use errors::{Diagnostic, count_text};
 use formats::health::Line;
 use messages::api::{Impairment, MemberView, NodeStatus};
-use messages::storage::FEATURE_LEVEL_MAX;
+use messages::compat::Level;
 use proto::v1;
 use ring::NodeKind;
 use ring::members::MemberState;
@@ -20,8 +20,8 @@ pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durabili
     v1::Durability {
         pending_removals: d.pending_removals.iter().copied().map(node).collect(),
         kind: i32::from(kind(s.node.id)),
-        feature_level: d.feature_level,
-        feature_level_max: FEATURE_LEVEL_MAX,
+        feature_level: d.feature_level.number(),
+        feature_level_max: Level::NEWEST.number(),
         members_durable: to_u32(d.members_durable),
         absent: d.absent.iter().copied().map(node).collect(),
         survives_restart: s.ring.is_some()

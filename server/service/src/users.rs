@@ -18,7 +18,7 @@ use auth::ring_users::{PREFIX, Record, RingUser, Role};
 use core::time::Duration;
 use errors::{Diagnostic, key_text};
 use messages::api::Phase;
-use messages::storage::RING_COLLECTION_LEVEL;
+use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::offload;
@@ -53,7 +53,7 @@ pub async fn follow(api: Api) {
             Err(_) => return,
         }
     };
-    if feature_level < RING_COLLECTION_LEVEL {
+    if !feature_level.has(Capability::RingCollection) {
         access.update_ring_users([]);
     }
     let mut changes = api.ring_collection.subscribe(PREFIX.as_bytes());

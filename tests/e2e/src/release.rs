@@ -2,10 +2,11 @@
 
 use crate::Res;
 use crate::binary::target_dir;
+use messages::compat::{Capability, Level};
 use std::path::PathBuf;
 
 /// The feature level of a ring that the program under test has created, or whose upgrade it has finished.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = Level::NEWEST.number();
 
 /// The variable that names the commit of the release to upgrade from.
 const RELEASE_VARIABLE: &str = "WIRE_TEST_PREVIOUS_RELEASE";
@@ -42,12 +43,12 @@ impl Release {
 
     /// Whether its nodes can have a data directory. Its deployments then have one.
     pub fn has_data_dirs(self) -> bool {
-        self.feature_level >= 1
+        Level::from_number(self.feature_level).has(Capability::DurableNodes)
     }
 
     /// Whether its rings can store users.
     pub fn has_ring_users(self) -> bool {
-        self.feature_level >= 3
+        Level::from_number(self.feature_level).has(Capability::RingCollection)
     }
 }
 

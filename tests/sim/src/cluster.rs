@@ -21,6 +21,7 @@ pub use residue::Residue;
 use crate::coverage::Coverage;
 use crate::invariants::{InvariantChecker, Violation, violated};
 use crate::layout::Layout;
+use crate::levels::LevelChecker;
 use crate::machine::Machine;
 use crate::names;
 use crate::network::{Network, address};
@@ -116,6 +117,7 @@ pub struct Cluster<M> {
     network: Network,
     bandwidth: Bandwidth,
     invariants: InvariantChecker,
+    levels: LevelChecker,
     coverage: Coverage,
     transcript: Transcript,
     draw: SimRng,
@@ -173,6 +175,7 @@ impl<M: Machine> Cluster<M> {
             network: Network::new(settings.reliable_network(), SimRng::new(seed, RngStream::Network)),
             bandwidth: Bandwidth::default(),
             invariants: InvariantChecker::default(),
+            levels: LevelChecker::default(),
             coverage: Coverage::default(),
             transcript: Transcript::new(is_printed),
             draw: SimRng::new(seed, RngStream::Nodes),
@@ -537,6 +540,9 @@ impl<M: Machine> Cluster<M> {
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         let ring = p.ring_of_replicas();
         self.invariants.check_node(node, ring, p.machine.partitions())?;
+        if let Some((ring, core)) = ring.zip(p.machine.core()) {
+            self.levels.check(ring, core.feature_level(), core.partitions())?;
+        }
         if !self.volumes.is_empty() {
             p.machine.partitions().try_for_each(|p| self.sync_rules.check_decided(node, p))?;
         }

@@ -19,6 +19,7 @@ pub mod hosts;
 pub mod invariants;
 mod key_spaces;
 pub mod layout;
+pub mod levels;
 pub mod linearizability;
 pub mod liveness;
 pub mod machine;

@@ -25,6 +25,7 @@ use core::mem;
 use dht::partition::Partition;
 use dht::{Core, DhtNode, Replay, RestoreError};
 use durable::EarlySync;
+use messages::compat::Protocol;
 use messages::link::LinkEvent;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::stale::StaleAnswer;
@@ -407,7 +408,7 @@ impl Core for MutantNode {
     fn set_wal_space(&mut self, space: WalSpace) {
         self.node.set_wal_space(space);
     }
-    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: u32) {
+    fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: Protocol) {
         self.node.handle_peer_protocol(peer, protocol);
     }
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {

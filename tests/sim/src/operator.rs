@@ -173,7 +173,7 @@ impl Operator {
         if matches!(reply, Some(Reply::Removed(RemoveOutcome::Removed(_) | RemoveOutcome::AlreadyGone))) {
             self.removals.retain(|r| !r.requests.contains(&id));
         } else if let (Some(Reply::Upgrade(report)), Some(upgrade)) = (reply, &mut self.upgrade) {
-            upgrade.level = upgrade.level.max(report.level);
+            upgrade.level = if report.level.includes(upgrade.level) { report.level } else { upgrade.level };
         }
     }
 

@@ -9,6 +9,7 @@
 use crate::machine::Machine;
 use crate::volume::VolumeId;
 use core::time::Duration;
+use messages::compat::{Capability, Protocol};
 use messages::link::LinkEvent;
 use messages::{Message, Request, RequestId};
 use ring::{NodeId, NodeRef, RingId, Time};
@@ -29,11 +30,11 @@ pub enum Release {
 
 impl Release {
     /// The newest peer protocol that it offers.
-    pub fn protocol_max(self) -> u32 {
+    pub fn protocol_max(self) -> Protocol {
         match self {
-            Release::V0_3 => 3,
-            Release::V0_4 => 4,
-            Release::Current => 5,
+            Release::V0_3 => Protocol::V3,
+            Release::V0_4 => Protocol::V4,
+            Release::Current => Protocol::NEWEST,
         }
     }
 }
@@ -52,17 +53,17 @@ pub enum ProcessKind {
 }
 
 impl ProcessKind {
-    /// The oldest peer protocol that it offers.
-    pub fn protocol_min(self) -> u32 {
+    /// Whether it accepts a connection with this protocol.
+    pub fn accepts(self, protocol: Protocol) -> bool {
         match self {
-            ProcessKind::Old | ProcessKind::Memory => 2,
-            ProcessKind::Gateway | ProcessKind::Durable(_) => 3,
+            ProcessKind::Old | ProcessKind::Memory => true,
+            ProcessKind::Gateway | ProcessKind::Durable(_) => protocol.has(Capability::DurableNodes),
         }
     }
 
     /// The newest peer protocol that it offers on a host with this release.
-    pub fn protocol_max(self, release: Release) -> u32 {
-        if self == ProcessKind::Old { 2 } else { release.protocol_max() }
+    pub fn protocol_max(self, release: Release) -> Protocol {
+        if self == ProcessKind::Old { Protocol::V2 } else { release.protocol_max() }
     }
 }
 
@@ -74,7 +75,7 @@ pub struct Origin {
     /// Its kind.
     pub kind: ProcessKind,
     /// The newest peer protocol that it offers.
-    pub protocol_max: u32,
+    pub protocol_max: Protocol,
 }
 
 /// An input to a process.
@@ -115,7 +116,7 @@ pub enum Input {
         /// The peer at the other end.
         peer: NodeRef,
         /// The negotiated protocol.
-        protocol: u32,
+        protocol: Protocol,
     },
     /// Its batch is durable.
     Synced {
@@ -177,7 +178,7 @@ pub struct Process<M> {
     /// Its kind.
     pub kind: ProcessKind,
     /// The newest peer protocol that it offers.
-    pub protocol_max: u32,
+    pub protocol_max: Protocol,
     /// The serial number of each node's newest process with which it has had a handshake.
     pub connections: BTreeMap<NodeId, u64>,
     /// The node that it runs.

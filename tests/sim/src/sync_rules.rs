@@ -270,7 +270,7 @@ fn lost_fact(before: &NodeRecord, after: &NodeRecord) -> Option<&'static str> {
     let keeps = |old: &[NodeId], new: &[NodeId]| old.iter().all(|id| new.contains(id));
     let has = |(id, at): &(PartitionId, Index)| new.removed_at.iter().any(|t| t.0 == *id && t.1 >= *at);
     [
-        ("its feature level", after.feature_level >= before.feature_level),
+        ("its feature level", after.feature_level.includes(before.feature_level)),
         ("a retired id", keeps(&before.retired, &after.retired)),
         ("the knowledge that its ring has data", new.info.has_data || !old.info.has_data),
         ("a tombstone", old.removed_at.iter().all(has)),

@@ -3,7 +3,8 @@
 use crate::output::{Output, columns, print_stderr, rows};
 use dht::{Replay, ReplaySummary};
 use errors::{Diagnostic, Exit};
-use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord};
+use messages::compat::Level;
+use messages::storage::NodeRecord;
 use runtime::wal::diagnose;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
@@ -55,7 +56,7 @@ impl Survey {
             }
         });
         let (report, summary) = (report.map_err(|e| diagnose(&e))?, replay.summary());
-        if let Some(node) = summary.node.as_ref().filter(|node| node.feature_level > FEATURE_LEVEL_MAX) {
+        if let Some(node) = summary.node.as_ref().filter(|node| !Level::NEWEST.includes(node.feature_level)) {
             return Err(Diagnostic::new(
                 errors::DATA_NEWER,
                 "a newer release wrote the data directory",
@@ -136,7 +137,7 @@ impl Survey {
             ("ring", node.and_then(|n| n.ring.as_ref()).map(|r| r.info.ring.to_string()).into()),
             ("has_left", node.map(|n| n.has_left).into()),
             ("format", FORMAT_VERSION.into()),
-            ("feature_level", node.map(|n| n.feature_level).into()),
+            ("feature_level", node.map(|n| n.feature_level.number()).into()),
             ("replicas", summary.replicas.into()),
             ("log_damaged", is_log_damaged.into()),
             ("replicas_damaged", damaged.into()),

@@ -7,6 +7,7 @@ use crate::backups::retry::is_transient;
 use crate::output::Output;
 use client::{Client, v1};
 use errors::Diagnostic;
+use messages::compat::{Capability, Level};
 use serde_json::json;
 
 /// A restore that has closed the ring.
@@ -69,7 +70,7 @@ impl Job<'_> {
     async fn check_quota_support(&self) -> Result<(), Diagnostic> {
         if self.summary.counts.quotas > 0
             && let Ok(upgrade) = self.client.finish_upgrade(false).await
-            && Some(backup::format_for(upgrade.feature_level)) < self.summary.format
+            && !Level::from_number(upgrade.feature_level).has(Capability::CollectionAdmin)
         {
             return Err(Diagnostic::new(
                 errors::UPGRADE_UNFINISHED,

@@ -12,7 +12,7 @@ use crate::user_change::report_where_not_in_force;
 use auth::ring_users::{self, Record, RingUser};
 use backup::ring_records::{self, INDEX_PREFIX};
 use errors::{Diagnostic, count_text};
-use messages::storage::RING_COLLECTION_LEVEL;
+use messages::compat::{Capability, Level};
 use proto::v1;
 use serde_json::json;
 
@@ -23,12 +23,14 @@ impl Job<'_> {
 
     async fn check_feature_level(&self, what: &str) -> Result<(), Diagnostic> {
         match self.client.finish_upgrade(false).await {
-            Ok(upgrade) if upgrade.feature_level < RING_COLLECTION_LEVEL => Err(Diagnostic::new(
-                errors::UPGRADE_UNFINISHED,
-                format!("the ring cannot hold the backup's {what} yet; nothing was changed"),
-                "it is at the feature level of an earlier release",
-                "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
-            )),
+            Ok(upgrade) if !Level::from_number(upgrade.feature_level).has(Capability::RingCollection) => {
+                Err(Diagnostic::new(
+                    errors::UPGRADE_UNFINISHED,
+                    format!("the ring cannot hold the backup's {what} yet; nothing was changed"),
+                    "it is at the feature level of an earlier release",
+                    "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
+                ))
+            }
             _ => Ok(()),
         }
     }

@@ -1,6 +1,7 @@
 //! Status reports about a node and its ring.
 
 use super::{AvailabilityStatus, LinkStatus, Phase, TransferStatus};
+use crate::compat::Level;
 use crate::counters::{Rounds, Totals};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
@@ -57,22 +58,29 @@ pub enum RemoveOutcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpgradeReport {
     /// The ring's feature level before the request.
-    pub level_before: u32,
+    pub level_before: Level,
     /// Its level now.
-    pub level: u32,
+    pub level: Level,
     /// The newest level that this node supports.
-    pub level_max: u32,
+    pub level_max: Level,
     /// Members that do not support that level.
     pub old: Vec<NodeRef>,
     /// Members that did not say what they support.
     pub silent: Vec<NodeRef>,
 }
 
+impl UpgradeReport {
+    /// Whether the level has risen since the request.
+    pub fn is_raised(&self) -> bool {
+        !self.level_before.includes(self.level)
+    }
+}
+
 /// What a ring stores on disk, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DurabilityStatus {
     /// The ring's feature level.
-    pub feature_level: u32,
+    pub feature_level: Level,
     /// Live members with a data directory.
     pub members_durable: usize,
     /// Durable members that are down and were not removed.

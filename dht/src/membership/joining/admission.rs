@@ -1,11 +1,11 @@
 //! Admitting other nodes to this node's ring.
 
 use super::{Joining, may_abandon_ring, probation_period};
-use crate::config::feature_level_of_protocol;
 use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
+use messages::compat::Capability;
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
@@ -25,9 +25,9 @@ impl Joining {
         let from = info.node;
         if ctx.peers.retired.contains(&from.id) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
-        } else if ctx.ring.is_some() && ctx.peers.feature_level == 0 && from.id.is_durable() {
+        } else if ctx.ring.is_some() && !ctx.ring_has(Capability::DurableNodes) && from.id.is_durable() {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
-        } else if ctx.peers.feature_level > feature_level_of_protocol(ctx.peers.protocol(from.id)) {
+        } else if !ctx.peers.protocol(from.id).level_max().includes(ctx.peers.feature_level) {
             return self.refuse_old_node(ctx, from);
         }
         let admits = ctx.phase == Phase::Member || admits_while_leaving;

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::room::is_last_copy;
 use crate::replication::Replicas;
+use messages::compat::Capability;
 use messages::link::Class;
 use messages::link::size::size_estimate;
 use messages::message::Message;
@@ -132,8 +133,8 @@ impl OutgoingTransfer {
     ) -> OutgoingTransfer {
         let id = ctx.next_id();
         // A durable receiver writes the chunks to its WAL, which the previous release may still have to read.
-        let may_split =
-            ctx.peers.protocol(to.id) >= 4 && (!to.id.is_durable() || ctx.peers.feature_level >= 2);
+        let may_split = ctx.peer_has(to.id, Capability::MetadataParts)
+            && (!to.id.is_durable() || ctx.ring_has(Capability::StoredMetadataParts));
         p.records.begin_bounded_snapshot(id, ctx.config.metadata_bytes_max(), may_split);
         OutgoingTransfer {
             id,
@@ -199,7 +200,7 @@ impl OutgoingTransfer {
             self.build_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
         }
         let partition = self.partition;
-        if self.is_last_copy && self.sent == 0 && ctx.peers.protocol(lane.to.id) >= 4 {
+        if self.is_last_copy && self.sent == 0 && ctx.peer_has(lane.to.id, Capability::SnapshotNotices) {
             lane.send(ctx, Message::LastCopy { partition });
         }
         let next = self

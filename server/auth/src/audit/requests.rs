@@ -231,7 +231,7 @@ fn outcome_of(request: &Request, reply: &Reply) -> Outcome {
         Reply::Backup(result) => applied_if(result.is_ok()),
         Reply::Removed(outcome) => applied_if(matches!(outcome, RemoveOutcome::Removed(_))),
         Reply::Recovered(report) => applied_if(!report.is_refused && report.partitions > 0),
-        Reply::Upgrade(report) => applied_if(report.level > report.level_before),
+        Reply::Upgrade(report) => applied_if(report.is_raised()),
         Reply::Dissolved(report) => {
             applied_if(report.other.is_some() && *request == Request::Dissolve { ring: report.ring })
         }

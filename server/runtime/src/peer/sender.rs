@@ -14,8 +14,9 @@ use crate::budget::Grant;
 use crate::offload;
 use bytes::{Buf, Bytes};
 use core::time::Duration;
+use messages::compat::{Capability, Protocol};
 use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
-use messages::link::{Class, FLOW_CONTROL_PROTOCOL, LinkReport, PerClass};
+use messages::link::{Class, LinkReport, PerClass};
 use messages::{Message, Trace};
 use ring::{NodeId, NodeRef, Time};
 use std::io;
@@ -99,7 +100,7 @@ enum ClassState {
 #[derive(Debug)]
 pub(super) struct Sender {
     pub(super) peer: NodeRef,
-    protocol: u32,
+    protocol: Protocol,
     pub(super) writer: Writer,
     queue: SendQueue<Attachment>,
     classes: PerClass<ClassState>,
@@ -128,7 +129,7 @@ impl Sender {
         writer.limit_unsent(UnsentLimit::INITIAL.bytes());
         Sender {
             peer: connection.peer,
-            protocol: connection.protocol,
+            protocol: Protocol::from_number(connection.protocol),
             writer,
             queue: SendQueue::new(limits),
             classes: PerClass::default(),
@@ -174,7 +175,7 @@ impl Sender {
     ) -> bool {
         let bypasses = !self.is_full
             && self.frames.len() < self.unsent_limit.bytes()
-            && (self.protocol == proto::peer::PROTOCOL_MAX || message.protocol_min() <= self.protocol)
+            && self.protocol.carries(message)
             && self.queue.may_bypass(message, size_bytes);
         if bypasses {
             self.frames.put(message, trace, peers, self.peer);
@@ -281,7 +282,7 @@ impl Sender {
     fn begin_batch(&mut self, now: Instant, class: Class, peers: &Peers) {
         let batch =
             self.queue.begin(self.time(now), class).expect("an idle class has a turn only if it has a batch");
-        let has_fragments = self.protocol >= FLOW_CONTROL_PROTOCOL;
+        let has_fragments = self.protocol.has(Capability::FlowControl);
         let compresses = has_fragments && class == Class::Snapshot && now - self.full_at < COMPRESSES_FOR;
         if class <= Class::Small || batch.size_bytes <= self.unsent_limit.bytes() / 2 && !compresses {
             let before = self.frames.len();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::api::{NodeStatus, Phase};
-use messages::storage::RING_COLLECTION_LEVEL;
+use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::budget::{Account, Class};
@@ -114,7 +114,7 @@ impl Api {
     }
 
     async fn store_last_backup(&self, now_s: u64) -> Result<(), ApiError> {
-        if self.node_status().await?.durability.feature_level < RING_COLLECTION_LEVEL {
+        if !self.node_status().await?.durability.feature_level.has(Capability::RingCollection) {
             return Ok(());
         }
         // A record would make an empty ring count as one with data, which never gives way to another.
@@ -130,7 +130,7 @@ impl Api {
     pub(crate) async fn last_backup_age_s(&self, status: &NodeStatus) -> Option<u64> {
         let can_load = status.phase == Phase::Member
             && status.partitions_without_quorum == 0
-            && status.durability.feature_level >= RING_COLLECTION_LEVEL;
+            && status.durability.feature_level.has(Capability::RingCollection);
         if can_load && self.ring_collection.copy().is_none() {
             _ = timeout(LAST_BACKUP_TIMEOUT, self.ring_collection.sync()).await;
         }

@@ -15,7 +15,7 @@ use core::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use messages::Request;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
-use messages::storage::RING_COLLECTION_LEVEL;
+use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1::BackupChunk;
 use runtime::handle::HandleError;
@@ -80,7 +80,7 @@ impl Api {
         let send_all = async {
             let status = node.node_status().await?;
             let has_records =
-                collection.is_none() && status.durability.feature_level >= RING_COLLECTION_LEVEL;
+                collection.is_none() && status.durability.feature_level.has(Capability::RingCollection);
             let header = Header {
                 ring_records: if has_records { node.ring_records_for_backup().await? } else { Bytes::new() },
                 time_ms: Moment::now().unix_ms(),
@@ -89,7 +89,8 @@ impl Api {
                 release: self.info.version.to_owned(),
                 collection: collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned()),
             };
-            let mut format = backup::format_for(status.durability.feature_level);
+            let mut format =
+                backup::format_for(status.durability.feature_level.has(Capability::CollectionAdmin));
             // The request does not say which formats the client reads, so it gets the oldest that holds the ring.
             if collection.is_none() && format > FIRST_FORMAT && !node.may_have_quotas().await {
                 format = FIRST_FORMAT;

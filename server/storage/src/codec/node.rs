@@ -2,6 +2,7 @@
 
 use super::{DecodeError, schema};
 use bytes::Buf;
+use messages::compat::Level;
 use messages::greeting::BootMark;
 use messages::message::RingInfo;
 use messages::storage::{NodeRecord, RingRecord};
@@ -16,7 +17,7 @@ pub(super) fn encode(node: &NodeRecord) -> schema::Node {
         boots: node.boots.iter().map(encode_mark).collect(),
         is_outdated: node.is_outdated,
         has_left: node.has_left,
-        feature_level: node.feature_level,
+        feature_level: node.feature_level.number(),
         ring: node.ring.as_ref().map(encode_ring),
         bootstrapped: node.bootstrapped.iter().map(|ring| ring.0).collect(),
         dead: node.dead.iter().map(|id| id.0).collect(),
@@ -30,7 +31,7 @@ pub(super) fn decode(node: schema::Node) -> Result<NodeRecord, DecodeError> {
         boots: node.boots.iter().map(decode_mark).collect(),
         is_outdated: node.is_outdated,
         has_left: node.has_left,
-        feature_level: node.feature_level,
+        feature_level: Level::from_number(node.feature_level),
         ring: node.ring.map(decode_ring).transpose()?,
         bootstrapped: node.bootstrapped.into_iter().map(RingId).collect(),
         dead: node.dead.into_iter().map(NodeId).collect(),

@@ -1,5 +1,6 @@
 //! Batches to store.
 
+use messages::compat::Level;
 use messages::greeting::BootMark;
 use messages::message::RingInfo;
 use messages::storage::{NodeRecord, RingRecord, WalRecord, WriteBatch};
@@ -72,7 +73,7 @@ pub(crate) fn node_record() -> NodeRecord {
         boots: vec![BootMark { boot: 4, token: 5, batch: 6 }],
         is_outdated: true,
         has_left: false,
-        feature_level: 1,
+        feature_level: Level::L1,
         ring: Some(RingRecord {
             info,
             position: (12 << 64) + 13,

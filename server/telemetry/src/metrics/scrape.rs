@@ -8,7 +8,7 @@ use crate::disk::DiskStats;
 use messages::api::{
     AvailabilityStatus, Impairment, LinkStatus, MemberView, NodeStats, NodeStatus, Phase, TransferStatus,
 };
-use messages::storage::FEATURE_LEVEL_MAX;
+use messages::compat::Level;
 use ring::members::MemberState;
 use ring::to_u64;
 use std::collections::BTreeMap;
@@ -112,8 +112,8 @@ fn status(e: &mut Exposition, s: &NodeStatus) {
 fn durability(e: &mut Exposition, s: &NodeStatus) {
     let d = &s.durability;
     e.count("kvnode_durable", &[], u64::from(s.node.id.is_durable()));
-    e.count("kvnode_feature_level", &[], u64::from(d.feature_level));
-    e.count("kvnode_feature_level_max", &[], u64::from(FEATURE_LEVEL_MAX));
+    e.count("kvnode_feature_level", &[], u64::from(d.feature_level.number()));
+    e.count("kvnode_feature_level_max", &[], u64::from(Level::NEWEST.number()));
     e.count("kvnode_members_durable", &[], to_u64(d.members_durable));
     e.count("kvnode_members_absent", &[], to_u64(d.absent.len()));
     e.count("kvnode_partitions_volatile", &[], to_u64(d.partitions_volatile));

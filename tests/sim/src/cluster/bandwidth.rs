@@ -13,9 +13,10 @@ use crate::process::Input;
 use crate::resources::size::encoded_bytes;
 use core::time::Duration;
 use messages::Message;
+use messages::compat::Capability;
 use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
 use messages::link::size::size_estimate;
-use messages::link::{Class, FLOW_CONTROL_PROTOCOL, Lane, LinkEvent, PerClass};
+use messages::link::{Class, Lane, LinkEvent, PerClass};
 use ring::{NodeRef, Time, to_u64};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -164,7 +165,7 @@ impl<M: Machine> Cluster<M> {
         }
         let has_fragments = [from, to]
             .iter()
-            .all(|n| self.processes.get(&n.id).is_some_and(|p| p.protocol_max >= FLOW_CONTROL_PROTOCOL));
+            .all(|n| self.processes.get(&n.id).is_some_and(|p| p.protocol_max.has(Capability::FlowControl)));
         let crossed: Vec<_> =
             core::iter::from_fn(|| c.buffer.pop_front_if(|f| f.crossed_at <= now)).collect();
         let had_backlog = !c.queue.is_empty();

@@ -12,6 +12,7 @@ use crate::network::address;
 use crate::process::{Input, Origin, ProcessKind, Release};
 use crate::settings::Settings;
 use messages::Message;
+use messages::compat::Protocol;
 use ring::NodeRef;
 use std::net::SocketAddr;
 
@@ -28,9 +29,9 @@ impl<M: Machine> Cluster<M> {
         settings
     }
 
-    pub(super) fn protocol_max(&self, kind: ProcessKind, addr: SocketAddr) -> u32 {
+    pub(super) fn protocol_max(&self, kind: ProcessKind, addr: SocketAddr) -> Protocol {
         let release = self.releases.get(&addr).copied().unwrap_or(Release::Current);
-        kind.protocol_max(release).min(self.settings.config.peer_protocol_max)
+        kind.protocol_max(release).common(self.settings.config.peer_protocol_max)
     }
 
     /// Performs the handshake unless it has happened. Returns whether the message can be delivered.
@@ -42,8 +43,8 @@ impl<M: Machine> Cluster<M> {
         message: &mut Message,
     ) -> Result<bool, Violation> {
         let Some(target) = self.processes.get(&to.id).map(|p| p.origin()) else { return Ok(false) };
-        let protocol = origin.protocol_max.min(target.protocol_max);
-        if protocol < origin.kind.protocol_min().max(target.kind.protocol_min()) {
+        let protocol = origin.protocol_max.common(target.protocol_max);
+        if !origin.kind.accepts(protocol) || !target.kind.accepts(protocol) {
             self.coverage.count("handshake without a common protocol");
             if let Some(at) = self.network.hint(self.now) {
                 self.queue_at(at, Queued::Input { to: from, input: Input::Lost { peer: to } });

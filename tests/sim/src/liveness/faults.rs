@@ -9,11 +9,12 @@ use crate::cluster::{Cluster, Outage};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::host;
-use crate::process::{Process, ProcessKind, Release};
+use crate::process::{Process, ProcessKind};
 use crate::rng::SimRng;
 use crate::settings::Settings;
 use crate::volume::VolumeId;
 use core::time::Duration;
+use messages::compat::Capability;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -137,11 +138,11 @@ pub struct LastingFaults {
 impl LastingFaults {
     /// No faults: all running nodes are the core.
     pub fn none<M: Machine>(cluster: &Cluster<M>) -> LastingFaults {
-        let is_mixed = cluster.processes().any(|p| p.protocol_max < Release::V0_4.protocol_max());
+        let is_mixed = cluster.processes().any(|p| !p.protocol_max.has(Capability::Relays));
         LastingFaults {
             core: cluster.processes().map(|p| p.me).collect(),
             is_mixed,
-            has_standings: cluster.processes().all(|p| p.protocol_max == Release::Current.protocol_max()),
+            has_standings: cluster.processes().all(|p| p.protocol_max.has(Capability::LeadershipReports)),
             ..LastingFaults::default()
         }
     }

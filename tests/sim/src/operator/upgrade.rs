@@ -14,6 +14,7 @@ use crate::process::{ProcessKind, Release};
 use crate::volume::{Exit, VolumeId};
 use core::time::Duration;
 use messages::Request;
+use messages::compat::Level;
 use ring::Time;
 
 const ROLLBACKS_MAX: u8 = 2;
@@ -29,7 +30,7 @@ pub(super) struct Upgrade {
     /// Whether `kvnode upgrade finish` has been run.
     is_finishing: bool,
     /// The highest feature level that the command has reported.
-    pub(super) level: u32,
+    pub(super) level: Level,
     /// A node whose replacement was started first.
     superseded: Option<VolumeId>,
     /// The steps that are left until it pauses, if it is to pause.
@@ -44,7 +45,7 @@ impl Upgrade {
             next_step: Time(0),
             rollbacks: 0,
             is_finishing: false,
-            level: 0,
+            level: Level::L0,
             superseded: None,
             pause_after,
         }
@@ -120,7 +121,7 @@ impl Operator {
             self.count("node upgraded");
             return self.reinstall(cluster, id, from.kind().and(Some(ProcessKind::Memory)), Release::Current);
         }
-        if upgrade.level < self.settings.config.feature_level_max() {
+        if !upgrade.level.includes(self.settings.config.feature_level_max()) {
             (upgrade.is_finishing, upgrade.next_step) = (true, now + FINISH_RETRY_DELAY);
             self.count("upgrade finish");
             if let Some(at) = self.draw.pick(&cluster.serving()) {

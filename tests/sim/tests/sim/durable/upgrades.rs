@@ -3,8 +3,9 @@
 use super::support::{ALL, assert_has_all, config, hosts, node_record, ring, stats, write_keys};
 use core::time::Duration;
 use dht::Config;
+use messages::compat::Level;
 use messages::message::JoinRefusal;
-use messages::storage::{FEATURE_LEVEL_MAX, NodeRecord, WalRecord, WriteBatch};
+use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Event, Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
@@ -49,7 +50,7 @@ fn a_durable_node_is_refused_until_the_upgrade_is_finished() {
     let is_refusal =
         |e: &Event| matches!(e, Event::JoinDenied { refusal: JoinRefusal::UpgradeNotFinished, .. });
     assert!(h.events(5).iter().any(is_refusal) && h.status(5).ring.is_none());
-    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
     h.until("the durable node joins", |h| h.is_fully_replicated(4));
 }
 
@@ -70,10 +71,10 @@ fn a_fully_upgraded_ring_can_be_rolled_back_until_the_upgrade_is_finished() {
     let mut h = old_ring(hosts());
     upgrade(&mut h, &ALL);
     h.advance_ms(5000);
-    assert_eq!(h.finish_upgrade(1, true).level, 0);
+    assert_eq!(h.finish_upgrade(1, true).level, Level::L0);
     roll(&mut h, &[2], |h, host| h.start_old(host, &ALL, false));
     let report = h.finish_upgrade(1, false);
-    assert_eq!((report.level, report.old.len()), (0, 1));
+    assert_eq!((report.level, report.old.len()), (Level::L0, 1));
     roll(&mut h, &[1, 3], |h, host| h.start_old(host, &ALL, false));
     assert!(h.has(1, "first"));
 }
@@ -82,7 +83,10 @@ fn a_fully_upgraded_ring_can_be_rolled_back_until_the_upgrade_is_finished() {
 fn a_node_does_not_start_at_a_feature_level_that_it_does_not_know() {
     let mut h = ring(hosts(), 1);
     h.cut_power(1);
-    let record = NodeRecord { feature_level: FEATURE_LEVEL_MAX + 1, ..node_record(&mut h, 1) };
+    let record = NodeRecord {
+        feature_level: Level::from_number(Level::NEWEST.number() + 1),
+        ..node_record(&mut h, 1)
+    };
     let mut batch =
         WriteBatch { number: 0, retain_from: 0, records: vec![WalRecord::Node(Box::new(record))] };
     let dir = DataDir::open(Arc::new(h.volume(1).disk().clone()), Path::new(DATA_DIR)).expect("it opens");
@@ -122,15 +126,15 @@ fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_i
     let mut h = ring(h, 3);
     reinstall(&mut h, &ALL, Release::Current);
     let mut keys = write_keys(&mut h, 1, "upgraded", 5);
-    assert_eq!(h.status(1).durability.feature_level, 1);
+    assert_eq!(h.status(1).durability.feature_level, Level::L1);
 
     reinstall(&mut h, &[2], Release::V0_3);
     let report = h.finish_upgrade(1, false);
-    assert_eq!((report.level, report.old.len()), (1, 1));
+    assert_eq!((report.level, report.old.len()), (Level::L1, 1));
     keys.extend(write_keys(&mut h, 2, "rolled back", 5));
 
     reinstall(&mut h, &[2], Release::Current);
-    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
     h.until("the level is stored", Hosts::are_disks_idle);
     h.stop(3);
     h.install(&[3], Release::V0_3);
@@ -148,7 +152,7 @@ fn member_changes_on_the_old_release_hold_after_the_upgrade_and_a_restart() {
     let keys = write_keys(&mut h, 2, "key", 10);
     let members = [2, 3, 4];
     upgrade(&mut h, &members);
-    assert_eq!(h.finish_upgrade(2, false).level, FEATURE_LEVEL_MAX);
+    assert_eq!(h.finish_upgrade(2, false).level, Level::NEWEST);
     roll(&mut h, &members, |h, host| h.start_durable(host, &members));
     let mut ids = members.map(|host| h.at(host));
     ids.sort_unstable();
@@ -184,7 +188,7 @@ fn an_old_node_catches_up_from_a_new_one_and_its_late_messages_do_no_harm() {
 
     upgrade(&mut h, &[3]);
     h.heal();
-    assert_eq!(h.finish_upgrade(1, false).level, FEATURE_LEVEL_MAX);
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
     keys.extend(write_keys(&mut h, 3, "later", 5));
     h.advance_ms(20_000);
     assert_has_all(&mut h, 3, &keys);

@@ -4,6 +4,7 @@ use core::time::Duration;
 use dht::{Config, DhtNode};
 use messages::api::{AddressReport, Phase, RemoveOutcome};
 use messages::collections::{Query, QueryData};
+use messages::compat::{Level, Protocol};
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, RingId, Time};
 use sim::hosts::{Hosts, PARTITIONS};
@@ -223,15 +224,15 @@ fn another_ring_is_reported_once_it_stays_at_a_known_address() {
 #[test]
 fn a_node_of_protocol_3_is_told_that_the_ring_is_too_new_and_never_becomes_a_member() {
     let mut ring = Driven::start(1, &[1], Config::default());
-    let mut old = Driven::start(2, &[1], Config { peer_protocol_max: 3, ..Config::default() });
-    ring.core.handle_peer_protocol(old.me, 3);
+    let mut old = Driven::start(2, &[1], Config { peer_protocol_max: Protocol::V3, ..Config::default() });
+    ring.core.handle_peer_protocol(old.me, Protocol::V3);
     for _ in 0..40 {
         old.deliver_to(&mut ring);
-        assert!(ring.sent.iter().all(|(_, message)| message.protocol_min() <= 3));
+        assert!(ring.sent.iter().all(|(_, message)| Protocol::V3.carries(message)));
         ring.deliver_to(&mut old);
         [&mut ring, &mut old].into_iter().for_each(|n| n.advance_ms(50));
     }
-    assert_eq!(old.events.last(), Some(&Event::FeatureLevelUnsupported { level: 3 }));
+    assert_eq!(old.events.last(), Some(&Event::FeatureLevelUnsupported { level: Level::NEWEST }));
     assert!(ring.events.contains(&Event::OldNodeRefused(old.me)));
     assert!(matches!(ring.request(Request::Members), Reply::Members(members) if members.len() == 1));
 }

@@ -2,6 +2,7 @@
 
 use dht::Config;
 use messages::api::{TxOutcome, TxRequest};
+use messages::compat::Protocol;
 use messages::keys::{KeyInfo, KeyQuery};
 use messages::stale::{StaleTarget, Staleness};
 use messages::tx::Step;
@@ -49,7 +50,7 @@ fn the_keys_of_an_acknowledged_transaction_are_listed_while_they_are_still_locke
 
 #[test]
 fn a_ring_with_an_older_protocol_refuses_the_query_at_once() {
-    let config = Config { partitions: PARTITIONS, peer_protocol_max: 3, ..Config::default() };
+    let config = Config { partitions: PARTITIONS, peer_protocol_max: Protocol::V3, ..Config::default() };
     let mut h = Hosts::with(1, config).formed(3);
     let query = KeyQuery::One(Key::new(b"k"));
     let stale = Request::ReadStale {

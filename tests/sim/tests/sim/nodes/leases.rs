@@ -3,6 +3,7 @@
 use core::time::Duration;
 use dht::Config;
 use messages::collections::{Query, QueryData};
+use messages::compat::Protocol;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -183,7 +184,7 @@ fn a_leader_that_stops_passes_on_the_remaining_times() {
 
 #[test]
 fn nothing_is_logged_while_the_previous_release_may_read_the_log() {
-    let mut h = durable_ring(Config { peer_protocol_max: 3, ..config() });
+    let mut h = durable_ring(Config { peer_protocol_max: Protocol::V3, ..config() });
     grant_both(&mut h, 60);
     h.advance_ms(25_000);
     let [leader, a, _] = h.roles();

@@ -2,8 +2,10 @@
 
 use core::time::Duration;
 use dht::Config;
+use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, durable_config, get};
+use sim::levels::LevelChecker;
 use sim::network::NetworkConditions;
 use store::patch::{COPIED_BYTES_MAX, Patch};
 use store::{Change, Condition, Data, Key, Value};
@@ -83,7 +85,7 @@ fn a_patch_needs_feature_level_1() {
     assert_eq!(h.call(2, merge("a", Data::Bool(true))), Reply::Failed(Failure::UpgradeNotFinished));
     h.leave(1);
     h.advance_ms(2000);
-    assert_eq!(h.finish_upgrade(2, false).level, 3);
+    assert_eq!(h.finish_upgrade(2, false).level, Level::NEWEST);
     assert!(matches!(h.call(2, merge("a", Data::Bool(true))), Reply::Changed { .. }));
 }
 
@@ -111,4 +113,17 @@ fn concurrent_copies_stay_within_the_memory_limit() {
     assert!(replies.iter().any(|reply| matches!(reply, Some(Reply::Changed { .. }))));
     assert!(replies.contains(&Some(Reply::Failed(Failure::Full))));
     assert!(h.replica(1).is_some_and(|p| p.records.bytes() <= memory_bytes_max));
+}
+
+#[test]
+fn the_simulator_rejects_a_patch_that_is_proposed_at_level_0() {
+    let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(3);
+    h.write(1, "session");
+    let ([leader, ..], ring) = (h.roles(), h.cluster.ring().expect("a ring"));
+    let passes =
+        |h: &Hosts, level| LevelChecker::default().check(ring, level, h.node(leader).partitions()).is_ok();
+    assert!(passes(&h, Level::L0));
+    h.submit(1, merge("a", Data::Bool(true)));
+    h.step_until("the proposal is rejected", |h| !passes(h, Level::L0));
+    assert!(passes(&h, Level::L1));
 }

@@ -1,6 +1,7 @@
 //! The computed placement: zones, virtual nodes, convergence, and the change of rule at `kvnode upgrade finish`.
 
 use dht::Config;
+use messages::compat::Level;
 use messages::{Reply, Request};
 use ring::{NodeRef, PartitionId};
 use sim::hosts::Hosts;
@@ -187,7 +188,7 @@ fn the_new_rule_starts_when_every_node_has_finished_the_upgrade() {
     h.step_until("the level is raised", is_raised);
     h.mute(&[1, 2, 3, 4, 5], &[6], "Greeting");
     h.advance_ms(5000);
-    assert_eq!([5, 6].map(|host| h.status(host).durability.feature_level), [3, 0]);
+    assert_eq!([5, 6].map(|host| h.status(host).durability.feature_level), [Level::NEWEST, Level::L0]);
     assert_eq!(memberships(&h), before, "nothing moves while a node follows the old rule");
     h.heal();
     settle(&mut h, &up_to(6));

@@ -1,0 +1,256 @@
+//! The table of what each peer protocol and each feature level can do.
+//!
+//! Invariants:
+//! 1. Only this module orders protocols and levels. Other code asks for a [`Capability`].
+//! 2. Every variant of a message or a command is classified, or this module does not compile.
+//! 3. What a released capability needs never changes.
+//!
+//! Source: `docs/design/protocol.md`, "Feature levels".
+
+mod adapt;
+mod commands;
+mod messages;
+
+pub use commands::LevelMin;
+
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+/// Something that not every supported release can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Capability {
+    /// Nodes greet each other, and know that a node can return with its id or hold no replicas.
+    Greetings,
+    /// A member's entry can have its zone and memory limit.
+    Profiles,
+    /// Replicas answer reads without a quorum.
+    StaleReads,
+
+    /// Members gossip their impairments.
+    HealthReports,
+    /// Messages are relayed around a broken link.
+    Relays,
+    /// Plain keys can be listed, and read with their TTLs.
+    KeyQueries,
+    /// A collection's size and quota can be queried.
+    CollectionSummaries,
+    /// An overloaded leader says so, instead of calling itself busy.
+    OverloadRejections,
+    /// A promise can arrive in several messages.
+    PartialPromises,
+    /// A leader announces its syncs to followers.
+    SyncAnnouncements,
+    /// A gateway recognises a result that has lost its keys and values.
+    TruncatedResults,
+    /// A leader says that a snapshot would not fit, or that it is the last copy.
+    SnapshotNotices,
+    /// A snapshot's metadata can arrive in parts.
+    MetadataParts,
+
+    /// Messages travel in fragments, attempts are probed, and transfers are aborted explicitly.
+    FlowControl,
+    /// Members gossip what they lead, and how well they would lead.
+    LeadershipReports,
+    /// Documents can be found, a key's versions listed, and plain keys watched.
+    Documents,
+    /// The query of a lease can leave out keys.
+    LeaseFilters,
+    /// Gateways enforce the quota of the service registry, so its leader does not.
+    RegistryQuotaAtGateway,
+
+    /// Nodes can have data directories.
+    DurableNodes,
+    /// The placement follows zones and memory limits, and can be overridden.
+    BalancedPlacement,
+    /// A part of a document can be changed.
+    Patches,
+    /// The ring can be backed up and restored.
+    Backups,
+
+    /// The remaining times of leases and keys are logged.
+    LoggedTimes,
+    /// A WAL can hold a snapshot's metadata in parts.
+    StoredMetadataParts,
+    /// Versions above 2^62 can be restored.
+    HighVersions,
+    /// A collection can have a quota, and can be restored or deleted by itself.
+    CollectionAdmin,
+    /// New collections start without a compacted revision.
+    FirstRevisionKept,
+    /// Collections spread by size, and leaders by rate instead of by number.
+    BalanceBySize,
+
+    /// The ring's own collection can be written.
+    RingCollection,
+    /// A collection's transactions can update keys, and compare typed values with JSON.
+    CollectionUpdates,
+    /// Agents run checks, and Consul's sessions end with their checks.
+    Agents,
+}
+
+/// What a capability depends on.
+enum Need {
+    /// It works between the nodes that speak this protocol.
+    Protocol(Protocol),
+    /// It changes what replicas apply or store, so it waits until the ring is at this level.
+    Level(Level),
+}
+
+impl Capability {
+    const fn need(self) -> Need {
+        match self {
+            Self::Greetings | Self::Profiles | Self::StaleReads => Need::Protocol(Protocol::V3),
+            Self::HealthReports
+            | Self::Relays
+            | Self::KeyQueries
+            | Self::CollectionSummaries
+            | Self::OverloadRejections
+            | Self::PartialPromises
+            | Self::SyncAnnouncements
+            | Self::TruncatedResults
+            | Self::SnapshotNotices
+            | Self::MetadataParts => Need::Protocol(Protocol::V4),
+            Self::FlowControl
+            | Self::LeadershipReports
+            | Self::Documents
+            | Self::LeaseFilters
+            | Self::RegistryQuotaAtGateway => Need::Protocol(Protocol::V5),
+
+            Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
+                Need::Level(Level::L1)
+            }
+            Self::LoggedTimes
+            | Self::StoredMetadataParts
+            | Self::HighVersions
+            | Self::CollectionAdmin
+            | Self::FirstRevisionKept
+            | Self::BalanceBySize => Need::Level(Level::L2),
+            Self::RingCollection | Self::CollectionUpdates | Self::Agents => Need::Level(Level::L3),
+        }
+    }
+
+    /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.
+    pub const fn needs_level(self) -> bool {
+        matches!(self.need(), Need::Level(_))
+    }
+
+    /// The oldest protocol whose nodes know it.
+    pub const fn protocol(self) -> Protocol {
+        match self.need() {
+            Need::Protocol(protocol) => protocol,
+            Need::Level(level) => level.protocol_min(),
+        }
+    }
+
+    /// The lowest level at which every member has it.
+    const fn level(self) -> Level {
+        self.protocol().level_max()
+    }
+}
+
+/// A version of the peer protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Protocol(u32);
+
+impl Protocol {
+    /// The protocol of release 0.2.
+    pub const V2: Protocol = Protocol(2);
+    /// The protocol of release 0.3.
+    pub const V3: Protocol = Protocol(3);
+    /// The protocol of release 0.4.
+    pub const V4: Protocol = Protocol(4);
+    /// The protocol of release 0.5.
+    pub const V5: Protocol = Protocol(5);
+    /// The oldest protocol that this release speaks.
+    pub const OLDEST: Protocol = Protocol::V2;
+    /// The newest protocol that this release speaks.
+    pub const NEWEST: Protocol = Protocol::V5;
+
+    /// The protocol with the number that a handshake has negotiated.
+    pub const fn from_number(number: u32) -> Protocol {
+        Protocol(number)
+    }
+
+    /// Its number, for handshakes.
+    pub const fn number(self) -> u32 {
+        self.0
+    }
+
+    /// Whether its nodes know a capability.
+    pub const fn has(self, capability: Capability) -> bool {
+        self.0 >= capability.protocol().0
+    }
+
+    /// The highest feature level of the release that introduced it. Each release has added one protocol and one level.
+    pub const fn level_max(self) -> Level {
+        Level(self.0.saturating_sub(Protocol::V2.0))
+    }
+
+    /// The protocol that two nodes with these newest protocols negotiate.
+    pub fn common(self, other: Protocol) -> Protocol {
+        Protocol(self.0.min(other.0))
+    }
+
+    /// The protocol that has all that either has.
+    fn and(self, other: Protocol) -> Protocol {
+        Protocol(self.0.max(other.0))
+    }
+}
+
+/// A ring's feature level. It is encoded as its number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Level(u32);
+
+impl Level {
+    /// The level of release 0.2.
+    pub const L0: Level = Level(0);
+    /// The level of release 0.3.
+    pub const L1: Level = Level(1);
+    /// The level of release 0.4.
+    pub const L2: Level = Level(2);
+    /// The level of release 0.5.
+    pub const L3: Level = Level(3);
+    /// The highest level that this release supports.
+    pub const NEWEST: Level = Protocol::NEWEST.level_max();
+
+    /// The level with a stored or reported number, which may be of a later release.
+    pub const fn from_number(number: u32) -> Level {
+        Level(number)
+    }
+
+    /// Its number, for files and reports.
+    pub const fn number(self) -> u32 {
+        self.0
+    }
+
+    /// Whether a ring at this level has a capability.
+    pub const fn has(self, capability: Capability) -> bool {
+        self.includes(capability.level())
+    }
+
+    /// Whether it has all that `other` has. This is for upgrades; a feature asks [`Level::has`].
+    pub const fn includes(self, other: Level) -> bool {
+        self.0 >= other.0
+    }
+
+    const fn protocol_min(self) -> Protocol {
+        Protocol(self.0.saturating_add(Protocol::V2.0))
+    }
+
+    /// The level that has all that either has.
+    fn and(self, other: Level) -> Level {
+        Level(self.0.max(other.0))
+    }
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

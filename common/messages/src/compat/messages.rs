@@ -1,0 +1,459 @@
+//! The peer protocol of each message. No match here has a wildcard arm, so a new variant must be classified.
+//!
+//! The contents of a snapshot are not classified: they result from commands that the ring's level has allowed.
+
+use super::{Capability, LevelMin, Protocol};
+use crate::backup::{BackupOp, BackupOpResult};
+use crate::balance::BalanceMessage;
+use crate::collections::{Query, QueryData, QueryResult};
+use crate::find::FindScope;
+use crate::keys::KeyQuery;
+use crate::message::{AttemptResult, JoinRefusal, Message, PartitionOp, Rejection, ReplicaKeyState};
+use crate::stale::{StaleAnswer, StaleData, StaleTarget};
+use paxos::{Entry, EntryPayload, PaxosBody};
+use ring::ChordMessage;
+use ring::members::{Gossip, Impairment, MemberInfo, MemberState, ZonePreference};
+use store::backup::BackupPosition;
+use store::collection::TxnOpResult;
+use store::patch::PatchReason;
+use store::restore::RestoreState;
+use store::{ChangeRefusal, Command, CommandResult, EditResult, StoreError, TxnStatus};
+
+impl Protocol {
+    /// Whether a connection with this protocol can carry the message as it is.
+    pub fn carries(self, message: &Message) -> bool {
+        self == Protocol::NEWEST || self.0 >= message.protocol_min().0
+    }
+}
+
+impl Message {
+    /// The oldest peer protocol that has this message. It is dropped on a connection with an older one.
+    pub fn protocol_min(&self) -> Protocol {
+        self.needs()
+    }
+}
+
+/// A message, or a part of one.
+trait Wire {
+    /// The oldest protocol that can decode it.
+    fn needs(&self) -> Protocol;
+}
+
+fn all<'a, T: Wire + 'a>(parts: impl IntoIterator<Item = &'a T>) -> Protocol {
+    parts.into_iter().map(T::needs).fold(Protocol::OLDEST, Protocol::and)
+}
+
+impl<T: Wire> Wire for Result<T, StoreError> {
+    fn needs(&self) -> Protocol {
+        self.as_ref().map_or_else(StoreError::needs, T::needs)
+    }
+}
+
+impl Wire for Message {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Join { info, .. } => info.needs(),
+            Self::JoinAccepted(grant) => all(&grant.members),
+            Self::JoinDenied(refusal) => refusal.needs(),
+            Self::Gossip(gossip) => gossip.needs(),
+            Self::Chord(message) => message.needs(),
+            Self::Log { message, .. } => message.body.needs(),
+            Self::Attempt { op, .. } => op.needs(),
+            Self::AttemptReply { result, .. } => result.needs(),
+            Self::InspectReply { state, .. } => state.needs(),
+            Self::SnapshotChunk { chunk, .. } if chunk.has_metadata_part() => {
+                Capability::MetadataParts.protocol()
+            }
+            Self::RejoinProbe { .. }
+            | Self::RejoinDenied(_)
+            | Self::Dissolve { .. }
+            | Self::IdentityProbe { .. }
+            | Self::IdentityReply { .. }
+            | Self::LeadershipCheck { .. }
+            | Self::LeadershipCheckReply { .. }
+            | Self::SnapshotRequest { .. }
+            | Self::SnapshotChunk { .. }
+            | Self::SnapshotAck { .. }
+            | Self::LeaderHint { .. }
+            | Self::Inspect { .. }
+            | Self::ListCollections { .. }
+            | Self::ListCollectionsReply { .. }
+            | Self::RecoverySurvey { .. }
+            | Self::RecoverySurveyReply { .. }
+            | Self::ForceRecovery { .. } => Protocol::OLDEST,
+            Self::JoinAcceptedAtLevel(grant, ..) => Capability::Profiles.protocol().and(all(&grant.members)),
+            Self::Greeting(greeting) => Capability::Greetings.protocol().and(greeting.info.needs()),
+            Self::FreshnessCheck { .. } | Self::FreshnessCheckReply { .. } => {
+                Capability::StaleReads.protocol()
+            }
+            Self::StaleRead { target, .. } => target.needs(),
+            Self::StaleReadReply { answer, .. } => answer.needs(),
+            Self::Balance(message) => message.needs(),
+            Self::Relay { messages, .. } => Capability::Relays.protocol().and(all(messages)),
+            Self::NoRoom { .. } | Self::LastCopy { .. } => Capability::SnapshotNotices.protocol(),
+            Self::LocalCollections { .. } => Capability::CollectionSummaries.protocol(),
+            Self::SnapshotAbort { .. } => Capability::FlowControl.protocol(),
+            Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
+        }
+    }
+}
+
+impl Wire for PartitionOp {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Read(_)
+            | Self::TxnStatus(_)
+            | Self::ReadIndex
+            | Self::OpenSession(_)
+            | Self::FinishTxn(..) => Protocol::OLDEST,
+            Self::Query(_, query) => query.needs(),
+            Self::Execute(_, action) => action.level_min().protocol_min(),
+            Self::Backup(op) => op.needs(),
+            Self::Keys(query) => query.needs(),
+            Self::Probe(_) => Capability::FlowControl.protocol(),
+            Self::Find(query) => query.scope.needs().and(query.span.level_min().protocol_min()),
+        }
+    }
+}
+
+impl Wire for AttemptResult {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Read { .. } | Self::ReadIndex(_) | Self::LeadershipLost => Protocol::OLDEST,
+            Self::TxnStatus(status) => status.needs(),
+            Self::Queried(result) => result.needs(),
+            Self::Applied(result) => result.needs(),
+            Self::Rejected(rejection) => rejection.needs(),
+            Self::Backup(result) => result.needs(),
+            Self::Keys(_) => Capability::KeyQueries.protocol(),
+            Self::Found(result) => Capability::Documents.protocol().and(all(result.as_ref().as_ref().err())),
+        }
+    }
+}
+
+impl Wire for Rejection {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::NotLeader(_) | Self::Full | Self::Busy | Self::Locked => Protocol::OLDEST,
+            Self::Overloaded => Capability::OverloadRejections.protocol(),
+            Self::QuotaExceeded => Capability::CollectionAdmin.protocol(),
+            Self::NotReceived => Capability::FlowControl.protocol(),
+        }
+    }
+}
+
+impl Wire for TxnStatus {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Committed | Self::Aborted | Self::Pending => Protocol::OLDEST,
+        }
+    }
+}
+
+impl Wire for CommandResult {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Done { .. }
+            | Self::Conflict(_)
+            | Self::Locked(_)
+            | Self::Aborted
+            | Self::Committed
+            | Self::Closed => Protocol::OLDEST,
+            Self::Refused { refusal, .. } => refusal.needs(),
+            Self::Edited(result) => result.needs(),
+        }
+    }
+}
+
+impl Wire for ChangeRefusal {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::NotFound
+            | Self::Exists
+            | Self::VersionDiffers
+            | Self::ValueDiffers
+            | Self::WrongType { .. }
+            | Self::TooLarge { .. }
+            | Self::Locked => Protocol::OLDEST,
+            Self::Patch(error) => error.reason.needs(),
+        }
+    }
+}
+
+impl Wire for PatchReason {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::NotOperations
+            | Self::UnknownOp
+            | Self::InvalidPath
+            | Self::InvalidFrom
+            | Self::NoValue
+            | Self::MovedIntoItself
+            | Self::RootRemoved
+            | Self::PathNotFound
+            | Self::FromNotFound
+            | Self::TestFailed
+            | Self::TooManyOperations
+            | Self::TooMuchCopied
+            | Self::TooMuchWork
+            | Self::TooDeep => Capability::Patches.protocol(),
+        }
+    }
+}
+
+impl Wire for EditResult {
+    fn needs(&self) -> Protocol {
+        all(self.txn.iter().flat_map(|txn| &txn.results))
+    }
+}
+
+impl Wire for TxnOpResult {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Range(_) | Self::Put { .. } | Self::Deleted { .. } => Protocol::OLDEST,
+            Self::Txn(txn) => all(&txn.results),
+            Self::Updated { .. } => Capability::CollectionUpdates.protocol(),
+        }
+    }
+}
+
+impl Wire for StoreError {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Compacted(_)
+            | Self::FutureRevision(_)
+            | Self::LeaseNotFound
+            | Self::LeaseExists
+            | Self::KeyNotFound
+            | Self::TooLarge => Protocol::OLDEST,
+            Self::Refused { refusal, .. } => Capability::CollectionUpdates.protocol().and(refusal.needs()),
+            Self::TooMuchUpdated => Capability::CollectionUpdates.protocol(),
+        }
+    }
+}
+
+impl Wire for Query {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Page(range, _) => range.level_min().protocol_min(),
+            Self::Changes { .. } | Self::Leases | Self::Lease(_) | Self::Renew(_) => Protocol::OLDEST,
+            Self::Summary => Capability::CollectionSummaries.protocol(),
+            Self::LeaseOutside(..) => Capability::LeaseFilters.protocol(),
+            Self::Versions(..) => Capability::Documents.protocol(),
+        }
+    }
+}
+
+impl Wire for QueryResult {
+    fn needs(&self) -> Protocol {
+        match self.data {
+            QueryData::Page(_)
+            | QueryData::Changes { .. }
+            | QueryData::Leases(_)
+            | QueryData::Lease(_)
+            | QueryData::Renewed(_) => Protocol::OLDEST,
+            QueryData::Summary(_) => Capability::CollectionSummaries.protocol(),
+            QueryData::Versions(_) => Capability::Documents.protocol(),
+        }
+    }
+}
+
+impl Wire for KeyQuery {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::One(_) | Self::Page { .. } => Capability::KeyQueries.protocol(),
+        }
+    }
+}
+
+impl Wire for FindScope {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Plain(_) | Self::Collection { .. } => Capability::Documents.protocol(),
+        }
+    }
+}
+
+impl Wire for BackupOp {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Pin { .. } | Self::Confirm(_) | Self::Inspect | Self::KeepAlive(_) | Self::Release(_) => {
+                Capability::Backups.protocol()
+            }
+            Self::Page { after, .. } => Capability::Backups.protocol().and(all(after)),
+        }
+    }
+}
+
+impl Wire for BackupOpResult {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Pinned(..) | Self::Confirmed(_) | Self::Done | Self::Restoring | Self::Lost => {
+                Capability::Backups.protocol()
+            }
+            Self::Inspected { restore, .. } => restore.needs(),
+            Self::Page(page) => Capability::Backups
+                .protocol()
+                .and(page.entries.level_min().protocol_min())
+                .and(all(&page.next)),
+        }
+    }
+}
+
+impl Wire for BackupPosition {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Lease(..) | Self::Key(_) | Self::Item(..) => Capability::Backups.protocol(),
+            Self::Quota(_) => Capability::CollectionAdmin.protocol(),
+        }
+    }
+}
+
+impl Wire for RestoreState {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::None | Self::Loading(_) | Self::Finished(_) => Capability::Backups.protocol(),
+        }
+    }
+}
+
+impl Wire for StaleTarget {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Key(_) | Self::Leases(_) => Capability::StaleReads.protocol(),
+            Self::Page(_, range, _) => {
+                Capability::StaleReads.protocol().and(range.level_min().protocol_min())
+            }
+            Self::Keys(query) => query.needs(),
+        }
+    }
+}
+
+impl Wire for StaleAnswer {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Data(StaleData::Key(_), _) | Self::Behind(_) | Self::NoReplica => {
+                Capability::StaleReads.protocol()
+            }
+            Self::Data(StaleData::Queried(result), _) => {
+                Capability::StaleReads.protocol().and(result.needs())
+            }
+            Self::Data(StaleData::Keys(_), _) => Capability::KeyQueries.protocol(),
+        }
+    }
+}
+
+impl Wire for PaxosBody<Command> {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Prepare { .. }
+            | Self::Nack { .. }
+            | Self::Accepted { .. }
+            | Self::CatchUpRequest { .. }
+            | Self::CatchUpHint { .. }
+            | Self::Removed { .. }
+            | Self::TransferLeadership => Protocol::OLDEST,
+            Self::Accept { entries, .. } | Self::Decided { entries, .. } => {
+                all(entries.iter().map(|entry| &**entry))
+            }
+            Self::Promise { entries, .. } => all(entries.iter().map(|(_, entry)| &**entry)),
+            Self::PartialPromise { entries, .. } => {
+                Capability::PartialPromises.protocol().and(all(entries.iter().map(|(_, entry)| &**entry)))
+            }
+            Self::Synced { .. } => Capability::SyncAnnouncements.protocol(),
+        }
+    }
+}
+
+impl Wire for Entry<Command> {
+    fn needs(&self) -> Protocol {
+        match &self.command {
+            EntryPayload::NewLeader | EntryPayload::Reconfigure(_) => Protocol::OLDEST,
+            EntryPayload::Apply(command) => command.level_min().protocol_min(),
+        }
+    }
+}
+
+impl Wire for BalanceMessage {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::OfferReplica { .. }
+            | Self::MoveReplica { .. }
+            | Self::OfferLeadership { .. }
+            | Self::MoveLeadership { .. }
+            | Self::Overrides(_) => Capability::BalancedPlacement.protocol(),
+            Self::OfferCollections { .. } => Capability::BalanceBySize.protocol(),
+        }
+    }
+}
+
+impl Wire for ReplicaKeyState {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::NoResponse | Self::NotMember | Self::Absent | Self::Record { .. } => Protocol::OLDEST,
+        }
+    }
+}
+
+impl Wire for JoinRefusal {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::NotReady | Self::FormerRing | Self::ReplicationFactor { .. } | Self::IdTaken => {
+                Protocol::OLDEST
+            }
+            Self::UpgradeNotFinished => Capability::DurableNodes.protocol(),
+        }
+    }
+}
+
+impl Wire for ChordMessage {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::FindSuccessor { .. }
+            | Self::Found { .. }
+            | Self::Closer { .. }
+            | Self::GetNeighbours { .. }
+            | Self::Neighbours { .. }
+            | Self::Introduce { .. }
+            | Self::Leave { .. } => Protocol::OLDEST,
+        }
+    }
+}
+
+impl Wire for Gossip {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Ping { .. }
+            | Self::Ack { .. }
+            | Self::PingRequest { .. }
+            | Self::IndirectAck { .. }
+            | Self::Table { .. } => all(self.members()),
+            Self::Digest { entries, .. } => all(entries.iter().map(|(_, _, state)| state)),
+        }
+    }
+}
+
+impl Wire for MemberInfo {
+    fn needs(&self) -> Protocol {
+        let profile = self.profile.as_ref().map(|_| Capability::Profiles.protocol());
+        let health = self.health.as_ref().map(|health| match health.impairment {
+            None | Some(Impairment::DiskStalled | Impairment::DiskFull | Impairment::DiskGone) => {
+                Capability::HealthReports.protocol()
+            }
+        });
+        let leadership = self.leadership.as_ref().map(|leadership| match leadership.fitness.standing.zone {
+            ZonePreference::Inside | ZonePreference::Unset | ZonePreference::Outside => {
+                Capability::LeadershipReports.protocol()
+            }
+        });
+        [profile, health, leadership].into_iter().flatten().fold(self.state.needs(), Protocol::and)
+    }
+}
+
+impl Wire for MemberState {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Alive | Self::Leaving | Self::Left | Self::Dead => Protocol::OLDEST,
+        }
+    }
+}

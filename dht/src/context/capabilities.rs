@@ -1,0 +1,27 @@
+//! Whether a capability can be used with one peer, with all members, or in the ring's logs.
+
+use super::Context;
+use messages::compat::Capability;
+use ring::NodeId;
+
+impl Context {
+    /// Whether this node can use a capability with another. A node that it has not yet talked to is assumed to have it.
+    pub(crate) fn peer_has(&self, id: NodeId, capability: Capability) -> bool {
+        self.config.peer_protocol_max.common(self.peers.protocol(id)).has(capability)
+            && (!capability.needs_level() || self.ring_has(capability))
+    }
+
+    /// Whether every live member has a capability, including this node.
+    pub(crate) fn all_have(&self, capability: Capability) -> bool {
+        if self.peers.knows_older_node() {
+            self.members.live_infos().all(|m| self.peer_has(m.node.id, capability))
+        } else {
+            self.peer_has(self.me.id, capability)
+        }
+    }
+
+    /// Whether the ring's feature level has a capability, so that no member can lack it now or after a rollback.
+    pub(crate) fn ring_has(&self, capability: Capability) -> bool {
+        self.peers.feature_level.has(capability)
+    }
+}

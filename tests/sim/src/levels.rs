@@ -1,0 +1,51 @@
+//! Checks that no leader proposes a command before its ring has reached the command's feature level.
+//!
+//! A ring's level is the highest that any of its nodes has had, because a gateway may learn it before the leader does.
+
+use crate::invariants::{Violation, violated};
+use dht::partition::Partition;
+use messages::compat::{Level, LevelMin};
+use paxos::{Ballot, EntryPayload, Index};
+use ring::{PartitionId, RingId};
+use std::collections::BTreeMap;
+
+/// The level of each ring, and how far its logs have been checked.
+#[derive(Debug, Default)]
+pub struct LevelChecker {
+    levels: BTreeMap<RingId, Level>,
+    checked: BTreeMap<(RingId, PartitionId, Ballot), Index>,
+}
+
+impl LevelChecker {
+    /// Checks the new proposals of a node that knows of this level.
+    pub fn check<'a>(
+        &mut self,
+        ring: RingId,
+        known: Level,
+        partitions: impl Iterator<Item = &'a Partition>,
+    ) -> Result<(), Violation> {
+        let level = self.levels.entry(ring).or_default();
+        if known.includes(*level) {
+            *level = known;
+        }
+        if *level == Level::NEWEST {
+            return Ok(());
+        }
+        for p in partitions.filter(|p| p.log.is_leader()) {
+            if self.checked.insert((ring, p.id, p.log.promised()), p.log.last()) == Some(p.log.last()) {
+                continue;
+            }
+            for (index, entry) in p.log.retained() {
+                if let EntryPayload::Apply(command) = &entry.command
+                    && !level.includes(command.level_min())
+                {
+                    return violated(
+                        "feature level",
+                        format!("entry {index} of {} is too new for level {level}: {command:?}", p.id),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}
