@@ -86,6 +86,9 @@ pub enum Capability {
     CollectionUpdates,
     /// Agents run checks, and Consul's sessions end with their checks.
     Agents,
+
+    /// Transactions share the locks of keys that they only read, and settle conflicts by age.
+    SharedLocks,
 }
 
 /// What a capability depends on.
@@ -126,6 +129,7 @@ impl Capability {
             | Self::FirstRevisionKept
             | Self::BalanceBySize => Need::Level(Level::L2),
             Self::RingCollection | Self::CollectionUpdates | Self::Agents => Need::Level(Level::L3),
+            Self::SharedLocks => Need::Level(Level::L4),
         }
     }
 
@@ -161,10 +165,12 @@ impl Protocol {
     pub const V4: Protocol = Protocol(4);
     /// The protocol of release 0.5.
     pub const V5: Protocol = Protocol(5);
+    /// The protocol of release 0.6.
+    pub const V6: Protocol = Protocol(6);
     /// The oldest protocol that this release speaks.
     pub const OLDEST: Protocol = Protocol::V2;
     /// The newest protocol that this release speaks.
-    pub const NEWEST: Protocol = Protocol::V5;
+    pub const NEWEST: Protocol = Protocol::V6;
 
     /// The protocol with the number that a handshake has negotiated.
     pub const fn from_number(number: u32) -> Protocol {
@@ -210,6 +216,8 @@ impl Level {
     pub const L2: Level = Level(2);
     /// The level of release 0.5.
     pub const L3: Level = Level(3);
+    /// The level of release 0.6.
+    pub const L4: Level = Level(4);
     /// The highest level that this release supports.
     pub const NEWEST: Level = Protocol::NEWEST.level_max();
 

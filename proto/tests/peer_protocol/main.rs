@@ -1,4 +1,4 @@
-//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that versions 3 to 5 add.
+//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that versions 3 to 6 add.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
@@ -12,6 +12,7 @@ mod stale;
 mod update;
 mod version_4;
 mod version_5;
+mod version_6;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
@@ -32,6 +33,7 @@ fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
         include_str!("version-3.txt"),
         include_str!("version-4.txt"),
         include_str!("version-5.txt"),
+        include_str!("version-6.txt"),
     ];
     let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
         let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
@@ -90,8 +92,10 @@ fn stale_reads_keep_their_bytes_and_need_version_3() {
 }
 
 #[test]
-fn the_messages_of_versions_4_and_5_keep_their_bytes_and_need_their_version() {
-    for (version, samples) in [(Protocol::V4, version_4::all()), (Protocol::V5, version_5::all())] {
+fn the_messages_of_later_versions_keep_their_bytes_and_need_their_version() {
+    for (version, samples) in
+        [(Protocol::V4, version_4::all()), (Protocol::V5, version_5::all()), (Protocol::V6, version_6::all())]
+    {
         assert_frames(&format!("message-{version}"), &samples);
         for (label, message) in samples {
             assert_eq!(message.protocol_min(), version, "{label}");

@@ -24,6 +24,8 @@ pub enum Release {
     V0_3,
     /// Release 0.4, with peer protocol 4 and feature level 2.
     V0_4,
+    /// Release 0.5, with peer protocol 5 and feature level 3.
+    V0_5,
     /// This release.
     Current,
 }
@@ -34,6 +36,7 @@ impl Release {
         match self {
             Release::V0_3 => Protocol::V3,
             Release::V0_4 => Protocol::V4,
+            Release::V0_5 => Protocol::V5,
             Release::Current => Protocol::NEWEST,
         }
     }

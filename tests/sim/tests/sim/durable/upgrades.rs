@@ -121,23 +121,28 @@ fn reinstall(h: &mut Hosts, hosts: &[u16], release: Release) {
 
 #[test]
 fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_is_finished() {
+    roll_back_and_finish(Release::V0_3, Level::L1);
+    roll_back_and_finish(Release::V0_5, Level::L3);
+}
+
+fn roll_back_and_finish(previous: Release, level: Level) {
     let mut h = hosts();
-    h.install(&ALL, Release::V0_3);
+    h.install(&ALL, previous);
     let mut h = ring(h, 3);
     reinstall(&mut h, &ALL, Release::Current);
     let mut keys = write_keys(&mut h, 1, "upgraded", 5);
-    assert_eq!(h.status(1).durability.feature_level, Level::L1);
+    assert_eq!(h.status(1).durability.feature_level, level);
 
-    reinstall(&mut h, &[2], Release::V0_3);
+    reinstall(&mut h, &[2], previous);
     let report = h.finish_upgrade(1, false);
-    assert_eq!((report.level, report.old.len()), (Level::L1, 1));
+    assert_eq!((report.level, report.old.len()), (level, 1));
     keys.extend(write_keys(&mut h, 2, "rolled back", 5));
 
     reinstall(&mut h, &[2], Release::Current);
     assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
     h.until("the level is stored", Hosts::are_disks_idle);
     h.stop(3);
-    h.install(&[3], Release::V0_3);
+    h.install(&[3], previous);
     assert_eq!(h.start_from(3, 3, &[]), Err(Exit::FeatureLevel));
     assert_has_all(&mut h, 2, &keys);
 }

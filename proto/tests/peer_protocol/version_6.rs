@@ -1,0 +1,8 @@
+//! Samples of the messages that version 6 adds.
+
+use messages::Message;
+
+pub(crate) fn all() -> Vec<(String, Message)> {
+    let samples: Vec<(&str, Message)> = vec![];
+    samples.into_iter().map(|(label, message)| (label.to_owned(), message)).collect()
+}
