@@ -6,6 +6,7 @@ mod hosts;
 mod keys;
 mod lists;
 mod registration;
+mod restores;
 mod tenants;
 
 use crate::common::folder::Folder;

@@ -49,9 +49,9 @@ pub(crate) async fn read(
         view = current;
     }
     let (changed_at, is_upgraded) = (selection.changed_at(&view), upgrade.is_finished(api).await?);
-    let indexing = |view: &View| Indexing::new(is_upgraded, view.revisions(), selection.changed_at(view));
-    if !indexing(&view).blocks(params.index) {
-        if indexing(&view).is_uncertain(params.index) {
+    let before = indexing(is_upgraded, floor, selection, &view, Duration::ZERO).await;
+    if !before.blocks(params.index) {
+        if before.is_uncertain(params.index) {
             sleep(UNCERTAIN_PAUSE.min(params.wait)).await;
             view = view_for(api, consistency).await?;
         }
@@ -64,11 +64,21 @@ pub(crate) async fn read(
         // A client would take a missing instance for one that has gone.
         return Err(Error::catalog_too_large());
     }
+    let after = indexing(is_upgraded, floor, selection, &view, consistency.index_patience(view.age)).await;
+    Ok((view, after.answer(params.index)))
+}
+
+/// The indexes of a result. If the floor has to be raised for them, this waits up to `patience`.
+async fn indexing(
+    is_upgraded: bool,
+    floor: &Floor<2>,
+    selection: &Selection,
+    view: &View,
+    patience: Duration,
+) -> Indexing {
     let [known_after, now] = [view.known_after(), view.revisions()].map(|at| [at.entries, at.registry]);
-    let patience = consistency.index_patience(view.age);
     let [entries, registry] = if is_upgraded { floor.agree(known_after, now, patience).await } else { now };
-    let index = indexing(&view).answer(params.index, Revisions { entries, registry });
-    Ok((view, index))
+    Indexing::new(is_upgraded, view.revisions(), selection.changed_at(view), Revisions { entries, registry })
 }
 
 async fn wait_for_change(

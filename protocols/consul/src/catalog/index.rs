@@ -1,16 +1,23 @@
 //! `X-Consul-Index` of the catalog: one number for the revisions of its two collections.
 //!
-//! It is a weighted sum. While the revision of `services` is below the registry's weight, an index names one pair of revisions. Otherwise
-//! nodes can reach it through different changes, and only what all those pairs include counts as seen.
+//! It is a weighted sum. While both revisions are small, an index names one pair of them. Before the ring is upgraded, nodes can reach
+//! it through different changes, and only what all those pairs include counts as seen.
+//!
+//! Large revisions, as after a restore or a salvage, do not fit into one number. A result then has only one valid index at a time:
+//! that of its last change, or of the floor. Neither of those revisions ever falls, so an equal sum shows that both are the same.
 //!
 //! Invariants:
 //! 1. The index of a response is that of revisions at which its content was current.
 //! 2. After a change, a client gets a higher index than it has sent, unless this node is behind that.
+//! 3. The index rises with each revision, up to the highest that a ring can have.
 
 use service::discovery::Revisions;
 
-/// Indexes stay exact in a double for 500 million changes of the registry.
 const REGISTRY_WEIGHT: u64 = 1 << 24;
+/// The registry's later revisions count once, so that the indexes of a restored ring are still exact in a double.
+const WEIGHTED_REVISIONS_MAX: u64 = 1 << 27;
+/// The index that release 0.5 gives every result after a restore. It says nothing about what a client has seen.
+const SATURATED: u64 = u64::MAX;
 
 /// The indexes of one result.
 #[derive(Clone, Copy, Debug)]
@@ -18,17 +25,37 @@ pub(crate) struct Indexing {
     weight: u64,
     now: Revisions,
     changed_at: Revisions,
+    floor: Revisions,
 }
 
 impl Indexing {
     /// Until the ring `is_upgraded`, clients also take their indexes to nodes of release 0.4, which add the revisions.
-    pub(crate) fn new(is_upgraded: bool, now: Revisions, changed_at: Revisions) -> Indexing {
-        Indexing { weight: if is_upgraded { REGISTRY_WEIGHT } else { 1 }, now, changed_at }
+    pub(crate) fn new(
+        is_upgraded: bool,
+        now: Revisions,
+        changed_at: Revisions,
+        floor: Revisions,
+    ) -> Indexing {
+        Indexing { weight: if is_upgraded { REGISTRY_WEIGHT } else { 1 }, now, changed_at, floor }
     }
 
     /// Revisions start at 1, so with an unused registry this is the revision of `services`.
     fn of(self, revisions: Revisions) -> u64 {
-        revisions.registry.saturating_sub(1).saturating_mul(self.weight).saturating_add(revisions.entries)
+        let registry = revisions.registry.saturating_sub(1);
+        let weighted = registry.min(WEIGHTED_REVISIONS_MAX) * (self.weight - 1);
+        weighted.saturating_add(registry).saturating_add(revisions.entries)
+    }
+
+    fn has_large_revisions(self) -> bool {
+        self.weight > 1 && (self.now.entries > self.weight || self.now.registry > WEIGHTED_REVISIONS_MAX)
+    }
+
+    /// Revisions since which the result has not changed. They are the same at all nodes with this floor.
+    fn agreed(self) -> Revisions {
+        Revisions {
+            entries: self.changed_at.entries.max(self.floor.entries),
+            registry: self.changed_at.registry.max(self.floor.registry),
+        }
     }
 
     /// The lowest revisions among the states up to now that have this index.
@@ -40,6 +67,9 @@ impl Indexing {
     }
 
     fn includes_last_change(self, index: u64) -> bool {
+        if self.has_large_revisions() {
+            return index == self.of(self.agreed());
+        }
         self.least(index).is_some_and(|least| {
             least.entries >= self.changed_at.entries && least.registry >= self.changed_at.registry
         })
@@ -53,25 +83,21 @@ impl Indexing {
 
     /// Whether a query with this index waits for the next change.
     pub(crate) fn blocks(self, index: u64) -> bool {
-        self.includes_last_change(index) || self.is_in_future(index)
+        index != SATURATED && (self.includes_last_change(index) || self.is_in_future(index))
     }
 
     /// Whether a query that does not block may have seen the last change nevertheless.
     pub(crate) fn is_uncertain(self, index: u64) -> bool {
-        self.now.entries > self.weight && index >= self.of(self.changed_at)
+        (self.now.entries > self.weight || self.has_large_revisions()) && index >= self.of(self.changed_at)
     }
 
-    /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes with this `floor`.
-    pub(crate) fn answer(self, index: u64, floor: Revisions) -> u64 {
-        let changed_at = Revisions {
-            entries: self.changed_at.entries.max(floor.entries),
-            registry: self.changed_at.registry.max(floor.registry),
-        };
-        let (agreed, last_change) = (Indexing { changed_at, ..self }, self.of(changed_at));
+    /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes with this floor.
+    pub(crate) fn answer(self, index: u64) -> u64 {
+        let last_change = self.of(self.agreed());
         let is_new = last_change > index || index > self.of(self.now);
         if self.includes_last_change(index) {
             index
-        } else if is_new && self.weight > 1 && agreed.includes_last_change(last_change) {
+        } else if self.has_large_revisions() || is_new && self.weight > 1 {
             last_change
         } else {
             self.of(self.now)
@@ -89,25 +115,67 @@ mod tests {
     }
 
     fn all(weight: u64) -> impl Iterator<Item = Indexing> {
-        up_to(Revisions { entries: 5, registry: 5 })
-            .flat_map(move |now| up_to(now).map(move |changed_at| Indexing { weight, now, changed_at }))
+        up_to(Revisions { entries: 5, registry: 5 }).flat_map(move |now| {
+            up_to(now).map(move |changed_at| Indexing { weight, now, changed_at, floor: changed_at })
+        })
     }
 
     #[test]
     fn a_query_blocks_exactly_if_every_state_with_its_index_includes_the_last_change() {
-        for indexing in [1, 3, REGISTRY_WEIGHT].into_iter().flat_map(all) {
+        for indexing in [1, 5, REGISTRY_WEIGHT].into_iter().flat_map(all) {
             let Indexing { now, changed_at, .. } = indexing;
-            assert!(!indexing.blocks(0) && indexing.blocks(u64::MAX));
+            assert!(!indexing.blocks(0) && indexing.blocks(1 << 63) && !indexing.blocks(SATURATED));
             for index in up_to(now).map(|state| indexing.of(state)) {
                 let is_certain = up_to(now).filter(|state| indexing.of(*state) == index).all(|state| {
                     state.entries >= changed_at.entries && state.registry >= changed_at.registry
                 });
-                let answer = indexing.answer(index, changed_at);
+                let answer = indexing.answer(index);
                 assert_eq!(indexing.blocks(index), is_certain, "{indexing:?} {index}");
                 assert!(if is_certain { answer == index } else { answer > index }, "{indexing:?} {index}");
                 assert!(indexing.blocks(answer), "{indexing:?} {index}");
             }
         }
+    }
+
+    const RESTORED: u64 = 2_500_000_000 << 20;
+    /// The revisions of a new ring, of old ones, and after a restore, a salvage and the highest restore.
+    const STARTS: [u64; 6] = [
+        0,
+        REGISTRY_WEIGHT - 2,
+        WEIGHTED_REVISIONS_MAX - 2,
+        RESTORED,
+        1 << 52,
+        store::restore::RESTORED_VERSION_MAX,
+    ];
+
+    fn first_answer(at: Revisions) -> u64 {
+        Indexing::new(true, at, at, at).answer(0)
+    }
+
+    #[test]
+    fn at_any_revisions_a_query_blocks_until_its_own_result_changes() {
+        for (entries, registry) in STARTS.into_iter().flat_map(|a| STARTS.map(|b| (a, b))) {
+            let raise =
+                |at: Revisions| Revisions { entries: at.entries + entries, registry: at.registry + registry };
+            let floor = raise(Revisions { entries: 1, registry: 1 });
+            for Indexing { now, changed_at, .. } in all(REGISTRY_WEIGHT) {
+                let indexing = Indexing::new(true, raise(now), raise(changed_at), floor);
+                let current = indexing.answer(0);
+                assert!(!indexing.blocks(SATURATED) && indexing.answer(SATURATED) == current);
+                for seen in up_to(changed_at) {
+                    let (index, is_current) = (first_answer(raise(seen)), seen == changed_at);
+                    assert_eq!(indexing.blocks(index), is_current, "{indexing:?} {seen:?}");
+                    assert_eq!((indexing.answer(index), current > index), (current, !is_current));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_index_rises_with_a_restore_and_stays_exact_in_a_double() {
+        let of = |start| first_answer(Revisions { entries: start + 1, registry: start + 1 });
+        assert!(STARTS.map(of).is_sorted_by(|a, b| a < b));
+        assert!(of(RESTORED) < 1 << 53);
     }
 
     #[test]
