@@ -2,7 +2,8 @@
 //!
 //! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
 //!
-//! Commands that may be expensive are applied only at the end, because a later checkpoint usually makes that needless.
+//! Every stream is built beside its partition's replica, so a driver passes only the chunks of the last checkpoints
+//! (`storage::NeededStreams`). Until then a replica has its log but no data, like one whose snapshot is damaged.
 //!
 //! Puts of plain keys are collected, and applied one partition at a time. In the order of the WAL they alternate between all
 //! partitions, and most of their time would go to cache misses.
@@ -21,9 +22,7 @@ use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 /// A recovered directory skips this many boots, to get ahead of those that its peers remember.
 const RECOVERY_BOOTS: u64 = 1000;
 
-/// The most bytes of entries that wait to be applied.
-const DEFERRED_BYTES_MAX: usize = 32 << 20;
-/// The same for the puts that are collected in the other replicas.
+/// The most bytes of collected puts that wait to be applied.
 const COLLECTED_BYTES_MAX: usize = 16 << 20;
 
 /// Why a node cannot start from its WAL.
@@ -119,8 +118,6 @@ pub struct Replay {
     pub(crate) last: WalPosition,
     pub(crate) retain_from: u64,
     has_gaps: bool,
-    /// The replicas whose entries wait to be applied, with the size of those entries.
-    deferred: BTreeMap<PartitionId, usize>,
     /// The size of the puts that were collected since all of them were last applied.
     collected_bytes: usize,
 }
@@ -180,7 +177,6 @@ impl Replay {
             .filter(|s| s.stream.id == stream.id);
         let data = replayed.and_then(|s| Some((s.complete?, s.stream.start)));
         let is_damaged = data.is_none();
-        self.deferred.remove(&stream.partition);
         let (records, pin) = data.unwrap_or((Records::default(), stream.start));
         let partition = Partition::new(stream.partition, Replica::from_snapshot(snapshot), records);
         self.replicas.insert(
@@ -194,54 +190,25 @@ impl Replay {
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
         let bytes = entries().map(|e| size_of_val(e) + e.size_bytes()).sum::<usize>();
         let is_collected = !r.is_damaged && entries().all(is_plain_put);
-        if let Some(deferred_bytes) = self.deferred.get_mut(&id) {
-            *deferred_bytes += bytes;
-        } else if is_collected {
-            self.collected_bytes += bytes;
-        } else {
-            // The cost of an entry depends on the puts before it.
-            r.apply_decided();
-            if entries().any(|entry| may_be_expensive(&r.partition.records, entry)) {
-                self.deferred.insert(id, bytes);
-            }
-        }
         r.is_truncated = !r.partition.log.replay(update);
         if r.is_truncated && !self.has_gaps {
             return Err(RestoreError::Inconsistent);
         }
-        if is_collected && !self.deferred.contains_key(&id) {
-            if self.collected_bytes > COLLECTED_BYTES_MAX {
-                self.apply_collected();
-            }
-        } else if r.is_damaged || !self.deferred.contains_key(&id) {
-            self.apply_decided(id);
-        } else if self.deferred.values().sum::<usize>() > DEFERRED_BYTES_MAX {
-            let largest = self.deferred.iter().max_by_key(|(_, bytes)| **bytes).map_or(id, |(id, _)| *id);
-            self.apply_decided(largest);
+        if is_collected {
+            self.collected_bytes += bytes;
+        } else {
+            r.apply_decided();
+        }
+        if self.collected_bytes > COLLECTED_BYTES_MAX {
+            self.apply_deferred();
         }
         Ok(())
     }
 
-    fn apply_decided(&mut self, id: PartitionId) {
-        self.deferred.remove(&id);
-        if let Some(r) = self.replicas.get_mut(&id) {
-            r.apply_decided();
-        }
-    }
-
-    fn apply_collected(&mut self) {
-        self.collected_bytes = 0;
-        for (id, r) in &mut self.replicas {
-            if !self.deferred.contains_key(id) {
-                r.apply_decided();
-            }
-        }
-    }
-
     /// Brings every replica up to the batches so far.
     pub fn apply_deferred(&mut self) {
-        self.deferred.clear();
-        self.apply_collected();
+        self.collected_bytes = 0;
+        self.replicas.values_mut().for_each(ReplayedReplica::apply_decided);
     }
 
     /// Declares that batches are missing here. A replica whose log has a gap stays as it was before the gap,
@@ -275,7 +242,6 @@ impl Replay {
     /// Whether the ring may have acknowledged a write.
     pub fn may_have_data(&self) -> bool {
         self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
-            || !self.deferred.is_empty()
             || self.collected_bytes > 0
             || self.replicas.values().any(|r| r.is_damaged || r.partition.may_have_data())
     }
@@ -325,9 +291,4 @@ impl Replay {
 fn is_plain_put(entry: &Entry<Command>) -> bool {
     let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command else { return false };
     matches!(action, Action::Change { change: Change::Put { .. } | Change::PutFor { .. }, .. })
-}
-
-/// Whether applying an entry processes more than the entry, depending on what the entries before it write.
-fn may_be_expensive(records: &Records, entry: &Entry<Command>) -> bool {
-    matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. }) if records.action_work_bytes(action, 1) > 0)
 }

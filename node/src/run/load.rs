@@ -31,6 +31,8 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a start that has found no space tries again.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+/// The share of the reported progress that goes to finding the last checkpoints.
+const FIRST_PASS_PERCENT: u64 = 20;
 
 /// A core that has not been started.
 pub(super) struct Loaded {
@@ -126,15 +128,23 @@ impl Loader {
 
     fn read(&self, dir: &DataDir) -> Stored {
         let (began, mut replay) = (Instant::now(), Replay::default());
-        let apply = |batch, end_position, Progress { read_bytes, total_bytes }| {
-            self.percent.send_replace(100 * read_bytes / total_bytes.max(1));
-            replay.apply(batch, end_position)
-        };
-        let log = dir.node_id().and_then(|id| id.map(|id| Ok((id, dir.replay(apply)?))).transpose());
+        let log =
+            dir.node_id().and_then(|id| id.map(|id| Ok((id, self.replay(dir, &mut replay)?))).transpose());
         if log.is_ok() {
             replay.apply_deferred();
         }
         Stored { began, replay, log }
+    }
+
+    fn replay(&self, dir: &DataDir, replay: &mut Replay) -> Result<Replayed, Error> {
+        let report = |from: u64, to: u64, Progress { read_bytes, total_bytes }| {
+            self.percent.send_replace(from + (to - from) * read_bytes / total_bytes.max(1));
+        };
+        let needed = dir.needed_streams(|progress| report(0, FIRST_PASS_PERCENT, progress))?;
+        dir.replay(|batch, end_position, progress| {
+            report(FIRST_PASS_PERCENT, 100, progress);
+            replay.apply(needed.filter(batch), end_position)
+        })
     }
 
     /// Empties the directory, and creates a node with a new id in it.

@@ -161,6 +161,19 @@ pub fn decode(mut records: Bytes, mut chunks: &[u8]) -> Result<DecodedBatch, Dec
     Ok(decoded)
 }
 
+/// Like [`decode`], but skips log updates and chunks.
+pub(crate) fn decode_outline(mut records: Bytes, _chunks: &[u8]) -> Result<DecodedBatch, DecodeError> {
+    let (all, mut outline) = (records.clone(), Vec::new());
+    while !records.is_empty() {
+        let start = all.len() - records.len();
+        let bulk = schema::BulkRecord::decode_length_delimited(&mut records)?;
+        if bulk.log.is_none() && bulk.chunk.is_none() {
+            outline.extend_from_slice(&all[start..all.len() - records.len()]);
+        }
+    }
+    decode(outline.into(), &[])
+}
+
 fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     // Only the nesting is limited: whatever the node has stored must be read again.
     match DecodeBudget::new(usize::MAX).decode(bytes).map_err(DecodeError::Payload)? {

@@ -1,12 +1,14 @@
 //! A locked data directory.
 
+use crate::codec;
 use crate::disk::{Access, Disk, DiskLock};
 use crate::error::{Damage, DamageKind, Error, IoContext};
 use crate::header::FileHeader;
 use crate::layout::Folder;
 use crate::names::{IDENTITY, IDENTITY_PENDING, LOCK, RECOVERED_PENDING, segment_name};
+use crate::needed_streams::NeededStreams;
 use crate::relocate;
-use crate::scan::{Found, LogState, Progress, Report, Scanner};
+use crate::scan::{BatchDecoder, Found, LogState, Progress, Report, Scanner};
 use crate::wal::{Wal, usable_segment_bytes};
 use messages::storage::WriteBatch;
 use ring::NodeId;
@@ -121,16 +123,33 @@ impl DataDir {
         mut apply: impl FnMut(WriteBatch, u64, Progress) -> Result<(), E>,
     ) -> Result<Replayed, Error> {
         let node = self.node_id()?.ok_or_else(|| self.not_found())?;
-        let (report, state) = Scanner::run(&self.folder, Some(node), &mut |found, location| match found {
-            Found::Batch { batch, end_position, progress } => apply(batch, end_position, progress)
-                .map_err(|error| Error::Rejected { location: location(), reason: error.to_string() }),
-            Found::Damage(damage) => Err(damage.into()),
-        })?;
+        let (report, state) =
+            Scanner::run(&self.folder, Some(node), codec::decode, &mut |found, location| match found {
+                Found::Batch { batch, end_position, progress } => apply(batch, end_position, progress)
+                    .map_err(|error| Error::Rejected { location: location(), reason: error.to_string() }),
+                Found::Damage(damage) => Err(damage.into()),
+            })?;
         Ok(Replayed { dir: self.clone(), node, report, state, is_repaired: false })
     }
 
     /// Like [`DataDir::replay`], but reports damage to `visit` and continues at the next intact batch.
-    pub fn scan(&self, mut visit: impl FnMut(Found)) -> Result<Report, Error> {
+    pub fn scan(&self, visit: impl FnMut(Found)) -> Result<Report, Error> {
+        self.scan_with(codec::decode, visit)
+    }
+
+    /// Reads the log once to find the streams that a replay or a scan has to load. It leaves damage for those to report.
+    pub fn needed_streams(&self, mut on_progress: impl FnMut(Progress)) -> Result<NeededStreams, Error> {
+        let mut needed = NeededStreams::default();
+        self.scan_with(codec::decode_outline, |found| {
+            if let Found::Batch { batch, progress, .. } = found {
+                batch.records.iter().for_each(|record| needed.note(record));
+                on_progress(progress);
+            }
+        })?;
+        Ok(needed)
+    }
+
+    fn scan_with(&self, decode: BatchDecoder, mut visit: impl FnMut(Found)) -> Result<Report, Error> {
         let node = match self.node_id() {
             Err(Error::Damaged(damage)) => {
                 visit(Found::Damage(damage));
@@ -138,7 +157,7 @@ impl DataDir {
             }
             result => Some(result?.ok_or_else(|| self.not_found())?),
         };
-        let (report, _) = Scanner::run(&self.folder, node, &mut |found, _| {
+        let (report, _) = Scanner::run(&self.folder, node, decode, &mut |found, _| {
             visit(found);
             Ok(())
         })?;

@@ -27,6 +27,7 @@ mod maintenance;
 #[cfg(feature = "memory-disk")]
 pub mod memory_disk;
 mod names;
+mod needed_streams;
 mod relocate;
 mod scan;
 mod wal;
@@ -36,6 +37,7 @@ pub use disk::{Access, Disk, DiskFile, DiskLock, OsDisk, SECTOR_BYTES};
 pub use error::{Damage, DamageKind, Error, Location};
 pub use header::FORMAT_VERSION;
 pub use maintenance::Maintenance;
+pub use needed_streams::NeededStreams;
 pub use scan::{DamagedChunk, Found, Progress, Report};
 pub use wal::{SEGMENT_BYTES_DEFAULT, Wal};
 

@@ -6,7 +6,7 @@
 //! 2. A segment is durable before its predecessor is sealed, and gets batches only after that seal is synced. So
 //!    a seal proves that a segment is missing, and a batch proves that a seal is.
 
-use crate::codec;
+use crate::codec::{DecodeError, DecodedBatch};
 use crate::disk::Access;
 use crate::error::{Damage, DamageKind, Error, Location};
 use crate::file::{OpenFile, SECTOR};
@@ -117,10 +117,14 @@ enum End {
 /// Gets what was found, and a way to name its place. An error ends the scan.
 type Visitor<'a> = dyn FnMut(Found, &dyn Fn() -> Location) -> Result<(), Error> + 'a;
 
+/// Decodes the two sections of a batch.
+pub(crate) type BatchDecoder = fn(Bytes, &[u8]) -> Result<DecodedBatch, DecodeError>;
+
 pub(crate) struct Scanner<'a> {
     folder: &'a Folder,
     /// `None` if the identity file is damaged, until a segment names the node.
     node: Option<NodeId>,
+    decode: BatchDecoder,
     visit: &'a mut Visitor<'a>,
     report: Report,
     state: LogState,
@@ -141,11 +145,13 @@ impl<'a> Scanner<'a> {
     pub(crate) fn run(
         folder: &'a Folder,
         node: Option<NodeId>,
+        decode: BatchDecoder,
         visit: &'a mut Visitor<'a>,
     ) -> Result<(Report, LogState), Error> {
         let mut scanner = Scanner {
             folder,
             node,
+            decode,
             visit,
             report: Report::default(),
             state: LogState::default(),
@@ -290,7 +296,7 @@ impl<'a> Scanner<'a> {
         }
         let folder = self.folder;
         let location = || Location { file: folder.path.join(segment_name(segment)), offset };
-        let decoded = codec::decode(records, &body)
+        let decoded = (self.decode)(records, &body)
             .map_err(|error| Error::Undecodable { location: location(), reason: error.to_string() })?;
         drop(body);
         let damaged = decoded.damaged_chunks.into_iter();

@@ -206,10 +206,10 @@ impl Volume {
         let mut empty = Replay::default();
         if let Some(id) = dir.node_id()? {
             self.node = Some(id);
-            let mut replay = Replay::default();
+            let (mut replay, needed) = (Replay::default(), dir.needed_streams(|_| ())?);
             let replayed = dir.replay(|batch, end_position, _| {
                 on_batch(&batch);
-                replay.apply(batch, end_position)
+                replay.apply(needed.filter(batch), end_position)
             })?;
             match restore(id, replay) {
                 Ok(node) => {

@@ -36,13 +36,14 @@ impl Survey {
         let (mut replay, mut log_damage, mut reported) = (Replay::default(), Vec::new(), Instant::now());
         // Gaps are then reported by the summary, and do not stop the rest of a batch from being applied.
         replay.skip_damage();
+        let needed = dir.needed_streams(|_| ()).map_err(|e| diagnose(&e))?;
         let report = dir.scan(|found| match found {
             Found::Damage(damage) => {
                 log_damage.push(Damage { what: damage.kind.to_string(), location: Some(damage.location) });
             }
             Found::Batch { batch, end_position, progress } => {
                 let number = batch.number;
-                if let Err(error) = replay.apply(batch, end_position) {
+                if let Err(error) = replay.apply(needed.filter(batch), end_position) {
                     log_damage.push(Damage { location: None, what: format!("batch {number}: {error}") });
                 }
                 if reported.elapsed() >= PROGRESS_INTERVAL && io::stderr().is_terminal() {

@@ -21,6 +21,15 @@ pub(super) struct Record {
     pub kind: Option<Kind>,
 }
 
+/// A [`Record`] of which only the kinds that make up most of a log are recognised, and their contents skipped.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct BulkRecord {
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub log: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub chunk: Option<Bytes>,
+}
+
 #[derive(Clone, PartialEq, Oneof)]
 pub(super) enum Kind {
     #[prost(message, tag = "2")]

@@ -7,6 +7,7 @@ mod directory;
 mod full_disks;
 mod golden;
 mod memory_disk;
+mod needed_streams;
 mod os_disk;
 mod samples;
 mod support;
