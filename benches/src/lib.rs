@@ -42,8 +42,13 @@ pub fn durable_ring(parent: &Path, env: &[(&str, &str)]) -> Res<Ring> {
 
 /// Three members of etcd with their data below `parent`. It does not wait for them.
 pub fn etcd_cluster(parent: &Path) -> Res<Etcd> {
+    etcd_cluster_with(parent, &[])
+}
+
+/// Like [`etcd_cluster`], with more flags.
+pub fn etcd_cluster_with(parent: &Path, flags: &[&str]) -> Res<Etcd> {
     let places = [202, 203, 204].map(loopback).map(Place::Local);
-    EtcdPlan::new(&places, &["--quota-backend-bytes", "8589934592"]).spawn(parent)
+    EtcdPlan::new(&places, &[&["--quota-backend-bytes", "8589934592"], flags].concat()).spawn(parent)
 }
 
 /// The key with this number, as text.

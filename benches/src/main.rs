@@ -21,12 +21,13 @@ mod commands {
     pub(crate) mod overload;
     pub(crate) mod scale;
     pub(crate) mod threads;
+    pub(crate) mod transactions;
 }
 
 use clap::Parser;
 use commands::{
     agents, backup, compare, consul, consul_checks, contention, dns, documents, durability, echo, etcd,
-    key_spaces, memory, network, noisy_neighbour, overload, scale, threads,
+    key_spaces, memory, network, noisy_neighbour, overload, scale, threads, transactions,
 };
 use std::process::ExitCode;
 
@@ -61,6 +62,8 @@ enum Command {
     Dns(dns::Settings),
     /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
     Documents(documents::Settings),
+    /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
+    Transactions(transactions::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
     Contention(contention::Settings),
     /// Up to a hundred times more clients than saturate the CPUs; needs `ulimit -n 20000`
@@ -88,6 +91,7 @@ fn main() -> ExitCode {
         Command::Agents(settings) => agents::run(&settings),
         Command::Dns(settings) => dns::run(&settings),
         Command::Documents(settings) => documents::run(&settings),
+        Command::Transactions(settings) => transactions::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),
         Command::Scale(settings) => scale::run(&settings),

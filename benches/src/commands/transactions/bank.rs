@@ -1,0 +1,202 @@
+//! The calls of a bank's client, through the gRPC stubs of either system.
+//!
+//! A client of etcd reads in one call, and commits if the revisions are unchanged, as etcd's STM does. No client pauses before a retry.
+
+use harness::Res;
+use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
+use proto::etcd::etcdserverpb::{self as etcd, request_op, response_op};
+use proto::v1::kv_client::KvClient;
+use proto::v1::transactions_client::TransactionsClient;
+use proto::v1::{self, ExecuteRequest, ExecuteResponse, operation, operation_result, value};
+use std::hash::{BuildHasher, RandomState};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BankApi {
+    Kvnode { has_one_call_ids: bool },
+    Etcd,
+}
+
+/// An account and the amount that is added to it. With 0, the account is only read.
+pub(super) type Posting = (u32, i64);
+
+/// One client. Each call is one attempt, which fails with `ABORTED` after a conflict.
+pub(super) struct Teller {
+    pub(super) api: BankApi,
+    pub(super) channel: Channel,
+    /// The prefix of the accounts' keys, which a slash follows.
+    pub(super) bank: String,
+}
+
+impl Teller {
+    /// Whether a node accepts a commit id for a transaction in one call. Release 0.5 does not.
+    pub(super) async fn has_one_call_ids(channel: Channel) -> Res<bool> {
+        let teller =
+            Teller { api: BankApi::Kvnode { has_one_call_ids: true }, channel, bank: "probe".to_owned() };
+        match teller.write_all(1, 0, 0).await {
+            Ok(()) => Ok(true),
+            Err(status) if status.code() == Code::InvalidArgument => Ok(false),
+            Err(status) => Err(status.to_string()),
+        }
+    }
+
+    fn key(&self, account: u32) -> String {
+        format!("{}/{account:04}", self.bank)
+    }
+
+    pub(super) async fn read_then_commit(
+        &self,
+        postings: [Posting; 2],
+        conflicts: u32,
+    ) -> Result<(), Status> {
+        let keys = postings.map(|(account, _)| self.key(account));
+        let writes = |balances: Vec<i64>| {
+            let written = postings.into_iter().zip(balances).filter(|((_, amount), _)| *amount != 0);
+            written.map(|((account, amount), balance)| (self.key(account), balance + amount))
+        };
+        if matches!(self.api, BankApi::Etcd) {
+            let (balances, unchanged) = self.etcd_read(keys.to_vec()).await?;
+            return self.etcd_txn(unchanged, writes(balances).map(etcd_put).collect()).await.map(drop);
+        }
+        let request = ExecuteRequest { conflicts, ..Default::default() };
+        let read =
+            self.execute(ExecuteRequest { operations: keys.map(get).to_vec(), ..request.clone() }).await?;
+        let (operations, commit_id) = (writes(balances(&read)?).map(put).collect(), commit_id().into());
+        self.execute(ExecuteRequest { log: read.log, operations, commit: true, commit_id, ..request })
+            .await
+            .map(drop)
+    }
+
+    /// etcd cannot add, so its client reads first.
+    pub(super) async fn add(&self, postings: [Posting; 2], conflicts: u32) -> Result<(), Status> {
+        let BankApi::Kvnode { has_one_call_ids } = self.api else {
+            return self.read_then_commit(postings, conflicts).await;
+        };
+        let additions = postings.map(|(account, amount)| {
+            let request = v1::AddOnNumberRequest { key: self.key(account), by: Some(integer(amount)) };
+            v1::Operation { kind: Some(operation::Kind::AddOnNumber(request)) }
+        });
+        self.execute(one_call(additions.to_vec(), has_one_call_ids, conflicts)).await.map(drop)
+    }
+
+    pub(super) async fn read_all(&self, accounts: u32, conflicts: u32) -> Result<Vec<i64>, Status> {
+        let keys = (0..accounts).map(|account| self.key(account));
+        match self.api {
+            BankApi::Etcd => Ok(self.etcd_read(keys.collect()).await?.0),
+            BankApi::Kvnode { .. } => {
+                balances(&self.execute(one_call(keys.map(get).collect(), false, conflicts)).await?)
+            }
+        }
+    }
+
+    pub(super) async fn write_all(&self, accounts: u32, balance: i64, conflicts: u32) -> Result<(), Status> {
+        let writes = (0..accounts).map(|account| (self.key(account), balance));
+        match self.api {
+            BankApi::Etcd => self.etcd_txn(Vec::new(), writes.map(etcd_put).collect()).await.map(drop),
+            BankApi::Kvnode { has_one_call_ids } => {
+                self.execute(one_call(writes.map(put).collect(), has_one_call_ids, conflicts)).await.map(drop)
+            }
+        }
+    }
+
+    /// Lists the accounts' keys, and returns their number.
+    pub(super) async fn list(&self) -> Result<usize, Status> {
+        let (prefix, channel) = (format!("{}/", self.bank), self.channel.clone());
+        if matches!(self.api, BankApi::Etcd) {
+            let range_end = format!("{}0", self.bank).into();
+            let request =
+                etcd::RangeRequest { key: prefix.into(), range_end, keys_only: true, ..Default::default() };
+            return Ok(EtcdClient::new(channel).range(request).await?.into_inner().kvs.len());
+        }
+        let request = v1::ListKeysRequest { prefix, ..Default::default() };
+        Ok(KvClient::new(channel).list_keys(request).await?.into_inner().keys.len())
+    }
+
+    async fn execute(&self, request: ExecuteRequest) -> Result<ExecuteResponse, Status> {
+        let is_commit = request.commit;
+        let response = TransactionsClient::new(self.channel.clone()).execute(request).await?.into_inner();
+        if response.committed == is_commit {
+            Ok(response)
+        } else {
+            Err(Status::internal(format!("the operation on {:?} failed", response.failed_key)))
+        }
+    }
+
+    /// The balances, and the conditions that they are unchanged.
+    async fn etcd_read(&self, keys: Vec<String>) -> Result<(Vec<i64>, Vec<etcd::Compare>), Status> {
+        let range = |key: String| {
+            request_op::Request::RequestRange(etcd::RangeRequest { key: key.into(), ..Default::default() })
+        };
+        let responses = self.etcd_txn(Vec::new(), keys.into_iter().map(range).collect()).await?;
+        let read = responses.into_iter().map(|op| {
+            let response_op::Response::ResponseRange(mut range) = op.response? else { return None };
+            let found = range.kvs.pop()?;
+            let unchanged = etcd::Compare {
+                key: found.key,
+                target: CompareTarget::Mod.into(),
+                target_union: Some(TargetUnion::ModRevision(found.mod_revision)),
+                ..Default::default()
+            };
+            Some((i64::from_be_bytes(found.value[..].try_into().ok()?), unchanged))
+        });
+        read.collect::<Option<_>>().ok_or_else(no_balance)
+    }
+
+    async fn etcd_txn(
+        &self,
+        compare: Vec<etcd::Compare>,
+        requests: Vec<request_op::Request>,
+    ) -> Result<Vec<etcd::ResponseOp>, Status> {
+        let success =
+            requests.into_iter().map(|request| etcd::RequestOp { request: Some(request) }).collect();
+        let request = etcd::TxnRequest { compare, success, failure: Vec::new() };
+        let response = EtcdClient::new(self.channel.clone()).txn(request).await?.into_inner();
+        if response.succeeded {
+            Ok(response.responses)
+        } else {
+            Err(Status::aborted("a revision has changed"))
+        }
+    }
+}
+
+fn commit_id() -> Vec<u8> {
+    [0, 1].map(|half: u8| RandomState::new().hash_one(half).to_le_bytes()).concat()
+}
+
+fn one_call(operations: Vec<v1::Operation>, has_id: bool, conflicts: u32) -> ExecuteRequest {
+    let commit_id = if has_id { commit_id() } else { Vec::new() }.into();
+    ExecuteRequest { operations, commit: true, commit_id, conflicts, ..Default::default() }
+}
+
+fn integer(number: i64) -> v1::Value {
+    v1::Value { kind: Some(value::Kind::IntegerValue(number)) }
+}
+
+fn get(key: String) -> v1::Operation {
+    v1::Operation { kind: Some(operation::Kind::Get(v1::GetRequest { key, ..Default::default() })) }
+}
+
+fn put((key, balance): (String, i64)) -> v1::Operation {
+    let request = v1::PutRequest { key, value: Some(integer(balance)), ..Default::default() };
+    v1::Operation { kind: Some(operation::Kind::Put(request)) }
+}
+
+fn etcd_put((key, balance): (String, i64)) -> request_op::Request {
+    let value = balance.to_be_bytes().to_vec().into();
+    request_op::Request::RequestPut(etcd::PutRequest { key: key.into(), value, ..Default::default() })
+}
+
+fn balances(response: &ExecuteResponse) -> Result<Vec<i64>, Status> {
+    let read = response.results.iter().map(|result| {
+        let Some(operation_result::Kind::Get(found)) = &result.kind else { return None };
+        let Some(value::Kind::IntegerValue(balance)) = found.value.as_ref()?.kind else { return None };
+        Some(balance)
+    });
+    read.collect::<Option<_>>().ok_or_else(no_balance)
+}
+
+fn no_balance() -> Status {
+    Status::internal("an account has no balance")
+}
