@@ -8,6 +8,8 @@ from ._feed import Event
 from ._keys import Entry, Index, KeySpace, Matches
 from ._lease import Lease
 from ._lock import Lock
+from ._operation import Operation
+from ._plain_transaction import PlainTransaction
 from ._transaction import Transaction
 from ._watch import Mirror, Watch
 from .errors import (
@@ -45,7 +47,9 @@ __all__ = [
     "Mirror",
     "NotAppliedError",
     "NotFoundError",
+    "Operation",
     "OutcomeUnknownError",
+    "PlainTransaction",
     "RejectedError",
     "Transaction",
     "UnavailableError",

@@ -4,16 +4,18 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
-from . import _transaction
+from . import _one_call, _transaction
 from ._collection import Collection
 from ._credentials import Credentials, FilePath
 from ._feed import Feed, PlainFeed
-from ._keys import Entry, KeySpace, check_condition, entry_of
+from ._keys import Entry, KeySpace, entry_of
 from ._lock import Lock
+from ._log import Log
 from ._nodes import Nodes
-from ._transaction import PlainTransaction, Transaction
+from ._operation import Operation, condition, with_ttl
+from ._plain_transaction import PlainTransaction
 from ._transport import Effect, Transport
-from ._wire import Message, Value
+from ._wire import Message, Value, key_list
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -75,18 +77,16 @@ class Client(KeySpace):
         if_version: int | None = None,
         if_absent: bool = False,
     ) -> int:
-        method, request = "kv/put", {"key": key, "value": Value(value), **_condition(if_version, if_absent)}
+        method, request = "kv/put", {"key": key, "value": Value(value), **condition(if_version, if_absent)}
         if ttl is not None:
-            if not 0 < ttl < math.inf:
-                raise ValueError("ttl must be a positive number of seconds")
-            method, request = "collections/put_for", {"put": request, "ttl_milliseconds": math.ceil(ttl * 1000)}
+            method, request = "collections/put_for", with_ttl(request, ttl)
         return int(self._transport.call(method, request, Effect.WRITE)["version"])
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        return bool(self._transport.call("kv/delete", {"key": key, **_condition(if_version)}, Effect.WRITE)["existed"])
+        return bool(self._transport.call("kv/delete", {"key": key, **condition(if_version)}, Effect.WRITE)["existed"])
 
     def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
-        request = {"key": key, **patch, **_condition(if_version)}
+        request = {"key": key, **patch, **condition(if_version)}
         return int(self._transport.call("kv/patch", request, Effect.WRITE)["version"])
 
     def incr(self, key: str, by: float = 1) -> Any:
@@ -107,9 +107,36 @@ class Client(KeySpace):
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         return PlainFeed(self._transport, {"prefix": prefix, **selected}, with_values, position)
 
-    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30) -> T:
+    def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30) -> T:
         """Like `KeySpace.transaction`. If the response to the commit is lost, it asks any node for the outcome."""
-        return _transaction.run(lambda conflicts: PlainTransaction(self._transport, conflicts), body, timeout)
+        return _transaction.run(PlainTransaction(self._transport), body, timeout)
+
+    def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+        """Returns the values that the keys had at one instant, in their order, with `default` for a missing key.
+
+        Up to 1000 keys with 64 MiB of values take one call. More can raise `ConflictError` if they keep changing.
+        """
+        listed, first = key_list(keys), PlainTransaction(self._transport, reads_together=True)
+        return _transaction.run(first, lambda tx: tx.get_many(listed, default), self._transport.timeout_s)
+
+    def commit(self, operations: Iterable[Operation], *, timeout: float = 30) -> list[Any] | None:
+        """Runs operations in order as one transaction, at most once. If one fails, it raises that error.
+
+        Up to 1000 operations take one call, which the server retries after a conflict, so it suits contended keys.
+
+        Returns:
+            For each operation, the value of a `get`, the sum of an `incr`, whether a deleted key existed, or None.
+            None instead of the list means that it has committed, but that the results were lost or exceeded 64 MiB.
+
+        Raises:
+            OutcomeUnknownError: The response was lost, and no node confirms the commit.
+        """
+        listed = list(operations)
+        if not all(isinstance(operation, Operation) for operation in listed):
+            raise TypeError("pass a list of operations, such as [kvnode.Operation.incr(key)]")
+        if all(operation._kind == "get" for operation in listed):
+            return self.get_many(operation._key for operation in listed)
+        return _transaction.retry(lambda conflicts: _one_call.commit(Log(self._transport, conflicts), listed), timeout)
 
     def close(self) -> None:
         """Ends its watches and mirrors, revokes its leases and locks, and closes its connections."""
@@ -120,10 +147,3 @@ class Client(KeySpace):
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _condition(if_version: int | None, if_absent: bool = False) -> Message:
-    check_condition(if_version, if_absent)
-    if if_absent:
-        return {"condition": {"absent": True}}
-    return {} if if_version is None else {"condition": {"version": if_version}}

@@ -145,7 +145,7 @@ class Collection(KeySpace):
         if holding is not None and holding.lease.collection != self.name:
             raise ValueError(f"the lock is in the collection {holding.lease.collection!r}, not in {self.name!r}")
         fence = None if holding is None else (holding.key, holding.token)
-        return _transaction.run(lambda _: CollectionTransaction(self._transport, self.name, fence), body, timeout)
+        return _transaction.run(CollectionTransaction(self._transport, self.name, fence), body, timeout)
 
     def lease(self, ttl: float = 10) -> Lease:
         """Grants a lease, and renews it in the background. Its keys are deleted `ttl` after this process has ended."""

@@ -14,6 +14,7 @@ from ._watch import Mirror, Watch
 from ._wire import Message, Value, selection
 
 T = TypeVar("T")
+Patch = Mapping[str, object] | Sequence[Mapping[str, object]]
 
 PAGE_KEYS = 1000
 
@@ -125,19 +126,13 @@ class KeySpace(abc.ABC):
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""
 
-    def patch(
-        self, key: str, patch: Mapping[str, object] | Sequence[Mapping[str, object]], *, if_version: int | None = None
-    ) -> int:
+    def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
         """Changes a part of a document, and returns its version.
 
         A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
         A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
         """
-        if not isinstance(patch, (Mapping, list, tuple)):
-            raise TypeError(f"a patch is a dict or a list of operations, not {type(patch).__name__}")
-        return self._patch(
-            key, {"merge_patch" if isinstance(patch, Mapping) else "json_patch": Value(patch)}, if_version
-        )
+        return self._patch(key, patch_field(patch), if_version)
 
     @abc.abstractmethod
     def _patch(self, key: str, patch: Message, if_version: int | None) -> int: ...
@@ -154,9 +149,7 @@ class KeySpace(abc.ABC):
 
         A missing key counts as the empty list.
         """
-        if any(isinstance(elements, (str, bytes, Mapping)) for elements in (add, remove)):
-            raise TypeError("add and remove take a list of elements, such as [element]")
-        return self._update_list(key, {"add": list(map(Value, add)), "remove": list(map(Value, remove))})
+        return self._update_list(key, list_change(add, remove))
 
     @abc.abstractmethod
     def _update_list(self, key: str, change: Message) -> int: ...
@@ -216,7 +209,8 @@ class KeySpace(abc.ABC):
         """Calls `body`, commits its reads and writes atomically, and returns its result.
 
         After a conflict it calls `body` again, for up to `timeout`, so that should have no other side effects.
-        If `body` raises an exception, nothing is written.
+        If `body` raises an exception, nothing is written. The caller gets it only if the reads were consistent,
+        except for `KeyboardInterrupt` and `SystemExit`, which end the transaction at once.
         """
 
     def add_index(self, field: str, prefix: str = "") -> None:
@@ -240,3 +234,15 @@ def check_condition(if_version: int | None, if_absent: bool) -> None:
         raise ValueError("pass either if_version or if_absent")
     if if_version is not None and if_version < 1:
         raise ValueError("a version is at least 1; use if_absent=True for a key that must not exist")
+
+
+def patch_field(patch: Patch) -> Message:
+    if not isinstance(patch, (Mapping, list, tuple)):
+        raise TypeError(f"a patch is a dict or a list of operations, not {type(patch).__name__}")
+    return {"merge_patch" if isinstance(patch, Mapping) else "json_patch": Value(patch)}
+
+
+def list_change(add: Iterable[object], remove: Iterable[object]) -> Message:
+    if any(isinstance(elements, (str, bytes, Mapping)) for elements in (add, remove)):
+        raise TypeError("add and remove take a list of elements, such as [element]")
+    return {"add": list(map(Value, add)), "remove": list(map(Value, remove))}

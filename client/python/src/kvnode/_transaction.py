@@ -1,37 +1,31 @@
 """Optimistic transactions. Writes wait in the client until the commit, so they cost no round trip of their own.
 
-Invariant: the body runs again only if its last commit was certainly not applied.
+Invariants:
+1. The body runs again only if its last commit was certainly not applied.
+2. What the body returns or raises reaches the caller only if its reads have held at one instant.
 """
 
 import abc
-import base64
 import copy
 import inspect
-import itertools
-import os
 import time
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar, cast
 
 from . import _wire
 from ._transport import Effect, Transport, jittered
-from ._wire import Message, Value
-from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError
+from ._wire import Message, Value, key_list
+from .errors import ConflictError, Error, OutcomeUnknownError, UnavailableError
 
 T = TypeVar("T")
+Attempt = TypeVar("Attempt", bound="Transaction")
 
 # The pause after the first conflict. It grows linearly with the number of conflicts.
 CONFLICT_PAUSE_S = 0.003
-OPERATIONS_PER_CALL_MAX = 1000
-# The ring remembers a commit for a minute. After that, a conflict no longer proves that it was not applied.
-COMMIT_REMEMBERED_S = 50.0
 
 
 class Transaction(abc.ABC):
-    """One attempt of a transaction; see `KeySpace.transaction`. Its reads see its own writes.
-
-    Reads of plain keys may be inconsistent with each other, in which case the attempt does not commit.
-    """
+    """One attempt of a transaction; see `KeySpace.transaction`. Its reads see its own writes."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -42,12 +36,20 @@ class Transaction(abc.ABC):
 
     def get(self, key: str, default: Any = None) -> Any:
         """Returns a key's value, or `default` if the key does not exist."""
+        return self.get_many([key], default)[0]
+
+    def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+        """Like `get` for each key, in their order. Up to 1000 plain keys take one call."""
         self._check_open()
+        keys = key_list(keys)
+        if unread := [key for key in dict.fromkeys(keys) if key not in self._writes and key not in self._reads]:
+            self._reads.update(self._read(unread))
+        return [self._value(key, default) for key in keys]
+
+    def _value(self, key: str, default: Any) -> Any:
         if key in self._writes:
             written = self._writes[key]
             return default if written is None else written.decode()
-        if key not in self._reads:
-            self._reads[key] = self._read(key)
         found = self._reads[key]
         return default if found is None else copy.deepcopy(found["value"])
 
@@ -66,93 +68,69 @@ class Transaction(abc.ABC):
             raise RuntimeError("the transaction has ended; use it only inside its function")
 
     @abc.abstractmethod
-    def _read(self, key: str) -> Message | None: ...
+    def _read(self, keys: list[str]) -> dict[str, Message | None]: ...
+
+    @abc.abstractmethod
+    def _validate(self) -> None:
+        """Raises `ConflictError` unless the reads have held at one instant. It commits nothing."""
 
     @abc.abstractmethod
     def _commit(self) -> None: ...
 
+    @abc.abstractmethod
+    def _next_attempt(self) -> "Transaction": ...
 
-def run(begin: Callable[[int], Transaction], body: Callable[[Transaction], T], timeout_s: float) -> T:
-    """Runs attempts until one commits. `begin` gets the number of conflicts so far."""
+
+def reads_have_changed() -> ConflictError:
+    message, cause = "the transaction was not committed", "other clients changed the keys that it read"
+    return ConflictError(_wire.TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
+
+
+def _is_conflict(error: BaseException) -> bool:
+    return isinstance(error, ConflictError) and error.code == _wire.TRANSACTION_CONFLICT
+
+
+def retry(attempt: Callable[[int], T], timeout_s: float) -> T:
+    """Calls `attempt` with the number of conflicts so far, until it has no conflict."""
     deadline = time.monotonic() + timeout_s
     conflicts = 0
     while True:
-        transaction = begin(conflicts)
+        try:
+            return attempt(conflicts)
+        except ConflictError as error:
+            conflicts += 1
+            pause_s = jittered(CONFLICT_PAUSE_S * min(conflicts, 16))
+            if not _is_conflict(error) or time.monotonic() + pause_s >= deadline:
+                raise
+        time.sleep(pause_s)
+
+
+def run(transaction: Attempt, body: Callable[[Attempt], T], timeout_s: float) -> T:
+    """Runs this attempt, and further ones until one commits."""
+
+    def attempt(conflicts: int) -> T:
+        nonlocal transaction
+        if conflicts:
+            transaction = cast(Attempt, transaction._next_attempt())
+        is_committing = False
         try:
             result = body(transaction)
             if inspect.iscoroutine(result) or inspect.isgenerator(result):
                 result.close()
                 raise TypeError("the body of a transaction must not be async or a generator")
+            is_committing = True
             transaction._commit()
             return result
-        except ConflictError as error:
-            conflicts += 1
-            pause_s = jittered(CONFLICT_PAUSE_S * min(conflicts, 16))
-            if error.code != _wire.TRANSACTION_CONFLICT or time.monotonic() + pause_s >= deadline:
-                raise
+        except Exception as error:
+            # An exception from a signal handler can interrupt a commit that is applied, which must not be retried.
+            is_unknown = isinstance(error, OutcomeUnknownError) or (is_committing and not isinstance(error, Error))
+            if not (is_unknown or _is_conflict(error) or isinstance(error, UnavailableError)):
+                transaction._validate()
+            raise
         finally:
             transaction._has_ended = True
-        time.sleep(pause_s)
 
-
-class PlainTransaction(Transaction):
-    """A transaction over plain keys. The client carries its log from call to call."""
-
-    def __init__(self, transport: Transport, conflicts: int) -> None:
-        super().__init__(transport)
-        self._conflicts = conflicts
-        self._log = ""
-
-    def _execute(self, operations: list[Message]) -> list[Message]:
-        request = {"log": self._log, "operations": operations, "conflicts": self._conflicts}
-        response = self._transport.call("transactions/execute", request, Effect.READ)
-        self._log = response["log"]
-        results: list[Message] = response["results"]
-        for failure in (result["error"] for result in results if "error" in result):
-            if failure["metadata"]["code"] != _wire.KEY_NOT_FOUND:
-                raise _wire.error_of_operation(failure)
-        return results
-
-    def _read(self, key: str) -> Message | None:
-        return self._execute([{"get": {"key": key}}])[0].get("get")
-
-    def _commit(self) -> None:
-        operations = (
-            {"delete": {"key": key}} if value is None else {"put": {"key": key, "value": value}}
-            for key, value in self._writes.items()
-        )
-        while some := list(itertools.islice(operations, OPERATIONS_PER_CALL_MAX)):
-            self._execute(some)
-        request = {"log": self._log, "commit": True, "conflicts": self._conflicts}
-        if self._writes:
-            response = self._commit_once({**request, "commit_id": base64.b64encode(os.urandom(16)).decode()})
-        elif self._log:
-            response = self._transport.call("transactions/execute", request, Effect.READ)
-        else:
-            return
-        if not response["committed"]:
-            message = f"the transaction was not committed: its operation on key {response.get('failed_key')!r} failed"
-            raise RejectedError("KV-TX-004", message, "its function ignored the error", "let that error propagate")
-
-    def _commit_once(self, request: Message) -> Message:
-        """Commits. If the response is lost, repeating the call with the same ID returns the outcome of the first."""
-        transport, method = self._transport, "transactions/execute"
-        forgotten_at = time.monotonic() + COMMIT_REMEMBERED_S
-        try:
-            return transport.call(method, request, Effect.WRITE)
-        except OutcomeUnknownError as error:
-            unknown = error
-        timeout_s = min(2 * transport.timeout_s, forgotten_at - time.monotonic())
-        if timeout_s > 0:
-            try:
-                return transport.timed_call(method, {**request, "repeated_commit": True}, Effect.IDEMPOTENT, timeout_s)[
-                    0
-                ]
-            except Error as error:
-                # Any other error says nothing about the first attempt.
-                if error.code == _wire.TRANSACTION_CONFLICT and time.monotonic() < forgotten_at:
-                    raise
-        raise unknown
+    return retry(attempt, timeout_s)
 
 
 class CollectionTransaction(Transaction):
@@ -165,7 +143,16 @@ class CollectionTransaction(Transaction):
         self._fence = fence
         self._revision = 0
 
-    def _read(self, key: str) -> Message | None:
+    def _next_attempt(self) -> "CollectionTransaction":
+        return CollectionTransaction(self._transport, self._collection, self._fence)
+
+    def _validate(self) -> None:
+        """All reads have one revision."""
+
+    def _read(self, keys: list[str]) -> dict[str, Message | None]:
+        return {key: self._read_key(key) for key in keys}
+
+    def _read_key(self, key: str) -> Message | None:
         request = {"collection": self._collection, "span": {"key": key}, "revision": self._revision}
         page = self._transport.call("collections/range", request, Effect.READ)
         self._revision = self._revision or int(page["revision"])
@@ -196,5 +183,4 @@ class CollectionTransaction(Transaction):
         if self._fence is not None and [int(i["created"]) for i in response["results"][0]["range"]["items"]] != [token]:
             cause = f"the lock with the key {key!r} is no longer held"
             raise ConflictError("KV-CON-002", message, cause, "acquire the lock again", {"key": key})
-        cause = "other clients changed the keys that it read"
-        raise ConflictError(_wire.TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
+        raise reads_have_changed()

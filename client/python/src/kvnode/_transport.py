@@ -178,7 +178,7 @@ class Transport:
                     result = self._exchange(node, connection, method, body, limit_s, receive)
                 except Error as error:
                     is_unknown = isinstance(error, OutcomeUnknownError)
-                    if not (is_unknown or _is_node_specific(error)):
+                    if error.code == _wire.COMMIT_UNKNOWN or not (is_unknown or _is_node_specific(error)):
                         raise
                     log.debug("%s failed at %s: %s: %s", method, node.target, error.code, error.cause)
                     self.nodes.avoid(node)

@@ -8,7 +8,7 @@ Invariants:
 import base64
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
 
@@ -27,6 +27,7 @@ NUMBER = "$serde_json::private::Number"
 NO_QUORUM = "KV-OP-001"
 KEY_NOT_FOUND = "KV-KEY-001"
 TRANSACTION_CONFLICT = "KV-TX-001"
+COMMIT_UNKNOWN = "KV-TX-005"
 # The errors after which another attempt may succeed soon.
 TRANSIENT = (NO_QUORUM, "KV-OP-003", "KV-NODE-001", "KV-NODE-002", "KV-REQ-005", "KV-CON-004")
 
@@ -145,3 +146,10 @@ def selection(where: str | None, params: Mapping[str, object] | None) -> Message
         return {}
     parameters = {name: Value(value) for name, value in (params or {}).items()}
     return {"filter": {"expression": where, "parameters": parameters}}
+
+
+def key_list(keys: Iterable[str]) -> list[str]:
+    """Refuses a single key, which would be read as one key for each character."""
+    if isinstance(keys, (str, bytes)):
+        raise TypeError("pass a list of keys, such as [key]")
+    return list(keys)

@@ -1,0 +1,64 @@
+"""The operations of a transaction on plain keys."""
+
+import math
+from collections.abc import Iterable
+
+from ._keys import Patch, check_condition, list_change, patch_field
+from ._wire import Message, Value
+
+
+class Operation:
+    """One operation for `Client.commit`. Each works like the client's method of that name."""
+
+    def __init__(self, kind: str, key: str, fields: Message) -> None:
+        self._kind = kind
+        self._key = key
+        self._fields = fields
+
+    @staticmethod
+    def get(key: str) -> "Operation":
+        """Reads a key. Its result is None if the key does not exist."""
+        return Operation("get", key, {"key": key})
+
+    @staticmethod
+    def put(
+        key: str, value: object, *, ttl: float | None = None, if_version: int | None = None, if_absent: bool = False
+    ) -> "Operation":
+        """Writes a key. A `ttl` needs feature level 4."""
+        put = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
+        return Operation("put", key, put) if ttl is None else Operation("put_for", key, with_ttl(put, ttl))
+
+    @staticmethod
+    def delete(key: str, *, if_version: int | None = None) -> "Operation":
+        """Deletes a key."""
+        return Operation("delete", key, {"key": key, **condition(if_version)})
+
+    @staticmethod
+    def patch(key: str, patch: Patch, *, if_version: int | None = None) -> "Operation":
+        """Changes a part of a document. It needs feature level 4."""
+        return Operation("patch", key, {"key": key, **patch_field(patch), **condition(if_version)})
+
+    @staticmethod
+    def incr(key: str, by: float = 1) -> "Operation":
+        """Adds to a number."""
+        return Operation("add_on_number", key, {"key": key, "by": Value(by)})
+
+    @staticmethod
+    def update_list(key: str, *, add: Iterable[object] = (), remove: Iterable[object] = ()) -> "Operation":
+        """Prepends `add` to a list, and removes the first occurrence of each of `remove`."""
+        return Operation("add_del_on_list", key, {"key": key, **list_change(add, remove)})
+
+
+def condition(if_version: int | None, if_absent: bool = False) -> Message:
+    """Returns the field `condition` of a write."""
+    check_condition(if_version, if_absent)
+    if if_absent:
+        return {"condition": {"absent": True}}
+    return {} if if_version is None else {"condition": {"version": if_version}}
+
+
+def with_ttl(put: Message, ttl: float) -> Message:
+    """Returns the request for a put that expires."""
+    if not 0 < ttl < math.inf:
+        raise ValueError("ttl must be a positive number of seconds")
+    return {"put": put, "ttl_milliseconds": math.ceil(ttl * 1000)}
