@@ -19,6 +19,8 @@ use tonic::Code;
 
 /// The backoff after the first conflict. It grows linearly with the number of conflicts.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(3);
+/// The ring remembers a commit for a minute. After that, a node of 0.5 reports a conflict even if it was applied.
+const COMMIT_REMEMBERED: Duration = Duration::from_secs(50);
 
 /// A transaction in progress, passed to the closure of [`Client::transaction`].
 ///
@@ -122,6 +124,7 @@ impl Transaction {
             conflicts: self.0.conflicts,
             ..v1::ExecuteRequest::default()
         };
+        let forgotten_at = Instant::now() + COMMIT_REMEMBERED;
         let mut unknown_outcome = None;
         loop {
             let request =
@@ -149,10 +152,11 @@ impl Transaction {
                     | Error::Rejected(_),
                     Some(_),
                 ) => {}
+                (_, Some(_)) if Instant::now() >= forgotten_at => {}
                 (_, _) => return Err(failed),
             }
             let pause = jittered(Duration::from_millis(50));
-            if Instant::now() + pause >= deadline {
+            if Instant::now() + pause >= deadline.min(forgotten_at) {
                 return Err(
                     unknown_outcome.unwrap_or_else(|| Error::malformed_response("the server", "no answer"))
                 );

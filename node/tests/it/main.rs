@@ -13,6 +13,7 @@ mod buffering;
 mod certificates;
 mod cli;
 mod client_port;
+mod client_transactions;
 mod collection_limits;
 mod collections;
 mod common;
