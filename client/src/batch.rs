@@ -1,14 +1,15 @@
 //! Independent operations in one call.
 
-use crate::calls::kv;
+use crate::calls::{kv, patch_request, ttl_milliseconds};
 use crate::error::Error;
-use crate::{Client, Condition, Value};
+use crate::{Client, Condition, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::v1;
 use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
+use std::time::Duration;
 
-/// One operation of a batch.
+/// One operation of a batch or transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Operation(pub(crate) v1::Operation);
 
@@ -22,6 +23,33 @@ impl Operation {
         matches!(self.0.kind, Some(Op::Get(_) | Op::Delete(_)))
     }
 
+    pub(crate) fn is_get(&self) -> bool {
+        matches!(self.0.kind, Some(Op::Get(_)))
+    }
+
+    pub(crate) fn is_unconditional_put(&self) -> bool {
+        let (Some(Op::Put(put)) | Some(Op::PutFor(v1::PutForOperation { put: Some(put), .. }))) =
+            &self.0.kind
+        else {
+            return false;
+        };
+        put.condition == condition_to_wire(Condition::Always)
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        match &self.0.kind {
+            Some(Op::Get(r)) => &r.key,
+            Some(Op::Put(r)) => &r.key,
+            Some(Op::PutFor(r)) => r.put.as_ref().map_or("", |put| &put.key),
+            Some(Op::Patch(r)) => &r.key,
+            Some(Op::Delete(r)) => &r.key,
+            Some(Op::TestAndSet(r)) => &r.key,
+            Some(Op::AddOnNumber(r)) => &r.key,
+            Some(Op::AddDelOnList(r)) => &r.key,
+            None => "",
+        }
+    }
+
     /// As [`Client::get`].
     pub fn get(key: &str) -> Operation {
         Operation::new(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
@@ -31,6 +59,18 @@ impl Operation {
     pub fn put(key: &str, value: &Value, condition: Condition) -> Operation {
         let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
         Operation::new(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
+    }
+
+    /// As [`Client::put_for`]. It needs nodes of 0.6, and in a transaction feature level 4.
+    pub fn put_for(key: &str, value: &Value, condition: Condition, ttl: Duration) -> Operation {
+        let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
+        let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
+        Operation::new(Op::PutFor(v1::PutForOperation { put, ttl_milliseconds: ttl_milliseconds(ttl) }))
+    }
+
+    /// As [`Client::patch_if`]. It needs nodes of 0.6, and in a transaction feature level 4.
+    pub fn patch(key: &str, patch: &Patch, condition: Condition) -> Operation {
+        Operation::new(Op::Patch(patch_request(key, patch, condition)))
     }
 
     /// As [`Client::delete_if`].
@@ -74,7 +114,7 @@ impl Client {
     /// Runs independent operations in one call: there is no atomicity and no order among them, and each has its
     /// own result. The outer error means that there are no results at all.
     pub async fn batch(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
-        let is_read = operations.iter().all(|o| matches!(o.0.kind, Some(Op::Get(_))));
+        let is_read = operations.iter().all(Operation::is_get);
         let call = |c| {
             let operations = operations.iter().map(|o| o.0.clone()).collect();
             async move { kv(c).batch(v1::BatchRequest { operations }).await }
@@ -96,7 +136,7 @@ pub(crate) fn decode_results(
             "the number of results differs from the number of operations",
         ));
     }
-    Ok(results.into_iter().map(|r| decode_result(r.kind, endpoint)).collect())
+    Ok(results.into_iter().map(|r| decode_result(r.kind, endpoint).map_err(Error::of_operation)).collect())
 }
 
 fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {

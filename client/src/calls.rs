@@ -22,6 +22,18 @@ fn list(values: &[Value]) -> Vec<v1::Value> {
     values.iter().map(value_to_wire).collect()
 }
 
+pub(crate) fn ttl_milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
+}
+
+pub(crate) fn patch_request(key: &str, patch: &Patch, condition: Condition) -> v1::PatchRequest {
+    let format = Some(match patch {
+        Patch::Merge(value) => Format::MergePatch(value_to_wire(value)),
+        Patch::Operations(value) => Format::JsonPatch(value_to_wire(value)),
+    });
+    v1::PatchRequest { key: key.to_owned(), format, condition: condition_to_wire(condition) }
+}
+
 impl Client {
     /// Returns the value and version of `key`, or `None` if it does not exist. Linearizable.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
@@ -68,9 +80,8 @@ impl Client {
         ttl: Duration,
     ) -> Result<u64, Error> {
         let (value, condition) = (Some(value_to_wire(&value)), condition_to_wire(condition));
-        let ttl_milliseconds = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1);
         let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
-        let request = v1::PutForRequest { put, ttl_milliseconds };
+        let request = v1::PutForRequest { put, ttl_milliseconds: ttl_milliseconds(ttl) };
         let call = |c| {
             let request = request.clone();
             async move { CollectionsClient::new(c).max_decoding_message_size(usize::MAX).put_for(request).await }
@@ -138,12 +149,7 @@ impl Client {
 
     /// Like [`Client::patch`], if `condition` holds.
     pub async fn patch_if(&self, key: &str, patch: &Patch, condition: Condition) -> Result<u64, Error> {
-        let format = Some(match patch {
-            Patch::Merge(value) => Format::MergePatch(value_to_wire(value)),
-            Patch::Operations(value) => Format::JsonPatch(value_to_wire(value)),
-        });
-        let request =
-            v1::PatchRequest { key: key.to_owned(), format, condition: condition_to_wire(condition) };
+        let request = patch_request(key, patch, condition);
         let call = |c| {
             let request = request.clone();
             async move { kv(c).patch(request).await }

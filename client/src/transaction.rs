@@ -1,67 +1,69 @@
 //! Optimistic transactions, written as closures and retried on conflict.
+//!
+//! Invariants:
+//! 1. The closure runs again only if its last commit was certainly not applied.
+//! 2. Its result or error reaches the caller only if its reads have held at one instant.
 
-use crate::attempts::Effect;
-use crate::batch::{Answer, Operation, decode_results};
-use crate::channel::Channel;
+mod attempt;
+mod log;
+mod one_call;
+mod retries;
+
+use crate::batch::{Answer, Operation};
 use crate::error::{Detail, Error};
-use crate::{Client, Condition, Entry, Value, jittered};
-use proto::v1;
-use proto::v1::operation::Kind as Op;
-use proto::v1::transactions_client::TransactionsClient;
+use crate::{Client, Condition, Entry, Patch, Value};
+use attempt::{Attempt, Prefetch};
+use log::{Answers, Log, OPERATIONS_PER_CALL_MAX};
+use retries::Retries;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
 use tonic::Code;
-
-/// The backoff after the first conflict. It grows linearly with the number of conflicts.
-const CONFLICT_PAUSE: Duration = Duration::from_millis(3);
-/// The ring remembers a commit for a minute. After that, a node of 0.5 reports a conflict even if it was applied.
-const COMMIT_REMEMBERED: Duration = Duration::from_secs(50);
 
 /// A transaction in progress, passed to the closure of [`Client::transaction`].
 ///
-/// Its operations see its own writes. Reads are validated at commit, so until then they may be mutually
-/// inconsistent; a transaction that read an inconsistent state does not commit.
+/// Its operations see its own writes. Its reads may be mutually inconsistent. The closure's result or error is then dropped, and
+/// the closure runs again. A panic is not caught, so return an error for a state that should be impossible.
 ///
-/// Clones are handles to the same transaction. Its operations execute sequentially.
+/// Clones are handles to the same transaction. Its operations execute sequentially, and fail once the closure has returned.
+/// It keeps the values that it has read and written until then.
 #[derive(Clone, Debug)]
-pub struct Transaction(Arc<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    client: Client,
-    log: Mutex<bytes::Bytes>,
-    conflicts: u32,
-    /// Whether the previous attempt was read-only.
-    only_reads: bool,
-    has_written: AtomicBool,
-}
-
-fn service(channel: Channel) -> TransactionsClient<Channel> {
-    TransactionsClient::new(channel).max_decoding_message_size(usize::MAX)
-}
-
-fn is_conflict(e: &Error) -> bool {
-    e.detail().is_some_and(|d| d.code == errors::TRANSACTION_CONFLICT.code)
-}
+pub struct Transaction(Arc<Mutex<Option<Attempt>>>);
 
 impl Transaction {
     /// Returns the value and version of `key`, or `None`. The transaction's own writes have version 0.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
-        match self.one(Operation::get(key)).await {
-            Ok(a) => Ok(a.value.map(|value| Entry { value, version: a.version })),
-            Err(Error::NotFound(_)) => Ok(None),
-            Err(e) => Err(e),
-        }
+        entry_of(self.one(Operation::get(key)).await)
     }
 
-    /// Writes `value` to `key` when the transaction commits.
+    /// Like [`Transaction::get`] for each key, in their order. Up to 1000 keys take one call.
+    pub async fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Vec<Option<Entry>>, Error> {
+        let (gets, mut answers) = (gets_of(keys), Vec::new());
+        for part in gets.chunks(OPERATIONS_PER_CALL_MAX) {
+            answers.extend(self.run(part).await?);
+        }
+        answers.into_iter().map(entry_of).collect()
+    }
+
+    /// Writes `value` to `key` when the transaction commits. A small put is sent with a later call, which fails if the put is refused.
     pub async fn put(&self, key: &str, value: &Value) -> Result<(), Error> {
-        self.one(Operation::put(key, value, Condition::Always)).await.map(drop)
+        let put = Operation::put(key, value, Condition::Always);
+        self.0.lock().await.as_mut().ok_or_else(has_ended)?.put(put).await
+    }
+
+    /// Like [`Transaction::put`], for a key that expires `ttl` after the commit. It needs feature level 4.
+    pub async fn put_for(&self, key: &str, value: &Value, ttl: Duration) -> Result<(), Error> {
+        let put = Operation::put_for(key, value, Condition::Always, ttl);
+        self.0.lock().await.as_mut().ok_or_else(has_ended)?.put(put).await
+    }
+
+    /// Changes a part of the document at `key`. If that fails, the transaction can no longer commit. It needs feature level 4.
+    pub async fn patch(&self, key: &str, patch: &Patch) -> Result<(), Error> {
+        self.one(Operation::patch(key, patch, Condition::Always)).await.map(drop)
     }
 
     /// Removes `key` when the transaction commits. Returns whether it exists.
@@ -86,100 +88,43 @@ impl Transaction {
 
     /// Runs several operations in order, in one call.
     pub async fn run(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
-        if operations.iter().any(|o| !matches!(o.0.kind, Some(Op::Get(_)))) {
-            self.0.has_written.store(true, Ordering::Relaxed);
-        }
-        let mut log = self.0.log.lock().await;
-        let request = v1::ExecuteRequest {
-            log: log.clone(),
-            operations: operations.iter().map(|o| o.0.clone()).collect(),
-            conflicts: self.0.conflicts,
-            only_reads: self.0.only_reads,
-            ..v1::ExecuteRequest::default()
-        };
-        let call = |c| {
-            let request = request.clone();
-            async move { service(c).execute(request).await }
-        };
-        let (answer, node) =
-            self.0.client.run_within(self.0.client.attempt_timeout(), None, Effect::Read, call).await?;
-        let answer = answer.into_inner();
-        *log = answer.log;
-        decode_results(answer.results, operations.len(), &node.address)
+        self.0.lock().await.as_mut().ok_or_else(has_ended)?.run(operations).await
     }
 
     async fn one(&self, operation: Operation) -> Result<Answer, Error> {
         let mut all = self.run(&[operation]).await?;
         all.pop().unwrap_or_else(|| Err(Error::malformed_response("the server", "no result of an operation")))
     }
+}
 
-    /// Commits. If the outcome is unknown, repeats the commit until it is known or the deadline passes.
-    async fn commit(&self, deadline: Instant) -> Result<(), Error> {
-        let random = RandomState::new();
-        let halves = [random.hash_one(1u8).to_be_bytes(), random.hash_one(2u8).to_be_bytes()];
-        let request = v1::ExecuteRequest {
-            log: self.0.log.lock().await.clone(),
-            commit: true,
-            commit_id: halves.concat().into(),
-            conflicts: self.0.conflicts,
-            ..v1::ExecuteRequest::default()
-        };
-        let forgotten_at = Instant::now() + COMMIT_REMEMBERED;
-        let mut unknown_outcome = None;
-        loop {
-            let request =
-                v1::ExecuteRequest { repeated_commit: unknown_outcome.is_some(), ..request.clone() };
-            let call = |c| {
-                let request = request.clone();
-                async move { service(c).execute(request).await }
-            };
-            let failed = match self
-                .0
-                .client
-                .run_within(self.0.client.attempt_timeout(), None, Effect::Write, call)
-                .await
-            {
-                Ok((answer, node)) => return committed(&answer.into_inner(), &node.address),
-                Err(e) => e,
-            };
-            match (&failed, &unknown_outcome) {
-                (Error::Unknown(_), None) => unknown_outcome = Some(failed),
-                // A failed retry says nothing about the outcome of the first attempt.
-                (
-                    Error::Unknown(_)
-                    | Error::Unavailable(_)
-                    | Error::CannotConnect { .. }
-                    | Error::Rejected(_),
-                    Some(_),
-                ) => {}
-                (_, Some(_)) if Instant::now() >= forgotten_at => {}
-                (_, _) => return Err(failed),
-            }
-            let pause = jittered(Duration::from_millis(50));
-            if Instant::now() + pause >= deadline.min(forgotten_at) {
-                return Err(
-                    unknown_outcome.unwrap_or_else(|| Error::malformed_response("the server", "no answer"))
-                );
-            }
-            tokio::time::sleep(pause).await;
-        }
+fn gets_of(keys: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Operation> {
+    keys.into_iter().map(|key| Operation::get(key.as_ref())).collect()
+}
+
+fn entry_of(answer: Result<Answer, Error>) -> Result<Option<Entry>, Error> {
+    match answer {
+        Ok(a) => Ok(a.value.map(|value| Entry { value, version: a.version })),
+        Err(Error::NotFound(_)) => Ok(None),
+        Err(e) => Err(e),
     }
 }
 
-fn committed(answer: &v1::ExecuteResponse, endpoint: &str) -> Result<(), Error> {
-    if answer.committed {
-        return Ok(());
-    }
-    let key = answer.failed_key.clone().unwrap_or_default();
-    Err(Error::Rejected(Box::new(Detail {
-        code: errors::TRANSACTION_OPERATION_FAILED.code.into(),
-        message: format!("the transaction was not committed: its operation on key \"{key}\" failed"),
-        cause: "the operation returned an error with the reason".into(),
-        fix: "return the operation's error from the closure".into(),
-        metadata: BTreeMap::from([("key".to_owned(), key)]),
-        status: Code::FailedPrecondition,
-        endpoint: endpoint.to_owned(),
-    })))
+fn has_ended() -> Error {
+    Error::Rejected(Box::new(Detail {
+        code: errors::REQUEST_MALFORMED.code.into(),
+        message: "the transaction has ended".into(),
+        cause: "its handle was used after the closure had returned".into(),
+        fix: "finish all operations inside the closure".into(),
+        metadata: BTreeMap::new(),
+        status: Code::InvalidArgument,
+        endpoint: "the client".into(),
+    }))
+}
+
+/// An outage does not follow from what was read, and an unknown outcome must never lead to a retry.
+fn needs_validation(error: &Error) -> bool {
+    !matches!(error, Error::Unavailable(_) | Error::CannotConnect { .. } | Error::Unknown(_))
+        && !error.has_code(errors::TRANSACTION_CONFLICT)
 }
 
 impl Client {
@@ -187,7 +132,9 @@ impl Client {
     ///
     /// After a conflict, the closure is retried until it commits or the deadline passes, so it should have no side
     /// effects outside the transaction. If it returns an error, nothing is committed. If the commit's response is
-    /// lost, the client queries the outcome, and returns [`Error::Unknown`] only if no node can report it.
+    /// lost, the client queries the outcome, and returns [`Error::Unknown`] only if no node can report it within 50 s.
+    ///
+    /// An `Ok` commits the writes so far, so make the application's own checks before the first write.
     ///
     /// ```no_run
     /// # use client::{Client, Error, Value};
@@ -205,26 +152,47 @@ impl Client {
         F: Fn(Transaction) -> A,
         A: Future<Output = Result<T, Error>>,
     {
-        let deadline = Instant::now() + self.transaction_deadline();
-        let (mut conflicts, mut only_reads) = (0, false);
+        self.run_attempts(Prefetch::default(), body).await
+    }
+
+    /// Returns the entries that `keys` had at one instant, in their order, with `None` for a missing key.
+    ///
+    /// Up to 1000 keys with 64 MiB of values take one call. More can end in [`Error::Conflict`] if they keep changing.
+    pub async fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Vec<Option<Entry>>, Error> {
+        let gets = gets_of(keys);
+        self.read_together(&gets).await?.into_iter().map(entry_of).collect()
+    }
+
+    async fn read_together(&self, gets: &[Operation]) -> Result<Answers, Error> {
+        let prefetch = Prefetch { together: true, ..Prefetch::default() };
+        self.run_attempts(prefetch, |tx| async move { tx.run(gets).await }).await
+    }
+
+    async fn run_attempts<T, F, A>(&self, mut prefetch: Prefetch, body: F) -> Result<T, Error>
+    where
+        F: Fn(Transaction) -> A,
+        A: Future<Output = Result<T, Error>>,
+    {
+        let mut retries = Retries::new(self);
         loop {
-            let log = Mutex::new(bytes::Bytes::new());
-            let (client, has_written) = (self.clone(), AtomicBool::new(false));
-            let tx = Transaction(Arc::new(Inner { client, log, conflicts, only_reads, has_written }));
-            let failed = match body(tx.clone()).await {
-                Ok(out) => match tx.commit(deadline).await {
+            let attempt = Attempt::new(Log::new(self, retries.conflicts), prefetch);
+            let tx = Transaction(Arc::new(Mutex::new(Some(attempt))));
+            let result = body(tx.clone()).await;
+            let mut attempt = tx.0.lock().await.take().ok_or_else(has_ended)?;
+            let error = match result {
+                Ok(out) => match attempt.commit(retries.deadline).await {
                     Ok(()) => return Ok(out),
                     Err(e) => e,
                 },
                 Err(e) => e,
             };
-            conflicts += 1;
-            only_reads = !tx.0.has_written.load(Ordering::Relaxed);
-            let pause = jittered(CONFLICT_PAUSE * conflicts.min(16));
-            if !is_conflict(&failed) || Instant::now() + pause >= deadline {
-                return Err(failed);
-            }
-            tokio::time::sleep(pause).await;
+            let has_failed = needs_validation(&error);
+            let error = if has_failed { attempt.validate().await.err().unwrap_or(error) } else { error };
+            prefetch = attempt.into_prefetch(has_failed);
+            retries.back_off(error).await?;
         }
     }
 }

@@ -1,10 +1,10 @@
-//! The transactions of the Rust client: their calls, their errors and their progress.
+//! The transactions of the Rust client and of `kvnode txn`: their calls, their errors and their progress.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::faulty::{Fault, FaultyNode};
-use crate::common::launch::eventually;
-use client::{Client, Error, Value};
+use crate::common::launch::{self, eventually};
+use client::{Client, Condition, Entry, Error, Operation, Patch, Value};
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::{Failure, Reply, Request};
 use parking_lot::Mutex;
@@ -68,5 +68,221 @@ async fn a_conflict_after_a_lost_commit_is_believed_only_while_the_ring_remember
         let (result, ()) = tokio::join!(addition, outage);
         assert_eq!(matches!(result, Err(Error::Unknown(_))), !runs_again, "{result:?}");
         assert_eq!(kv.get("a").await.unwrap().is_some(), runs_again);
+    }
+}
+
+fn transfer() -> [Operation; 2] {
+    [Operation::add_on_number("a", &Value::int(-1)), Operation::add_on_number("b", &Value::int(1))]
+}
+
+fn numbers(entries: Vec<Option<Entry>>) -> Vec<i64> {
+    entries.into_iter().map(|entry| number(entry.map(|e| e.value))).collect()
+}
+
+fn number(value: Option<Value>) -> i64 {
+    value.map_or(0, |v| formats::json::to_json(&v.decode()).as_i64().unwrap())
+}
+
+fn code(error: &Error) -> &str {
+    &error.detail().unwrap().code
+}
+
+#[tokio::test]
+async fn a_handle_that_outlives_its_closure_accepts_no_write() {
+    let (_node, kv) = start().await;
+    let tx = kv.transaction(|tx| async move { Ok(tx) }).await.unwrap();
+    assert!(matches!(tx.put("a", &Value::int(1)).await, Err(Error::Rejected(_))));
+    assert!(matches!(tx.delete("a").await, Err(Error::Rejected(_))));
+}
+
+#[tokio::test]
+async fn a_transfer_takes_two_calls_and_a_read_of_many_keys_one() {
+    let (node, kv) = start().await;
+    let calls = intercept(&node, |_| None);
+    let moved = kv.transaction(|tx| async move {
+        let read = numbers(tx.get_many(["a", "b"]).await?);
+        tx.put("a", &Value::int(read[0] - 1)).await?;
+        tx.put("b", &Value::int(read[1] + 1)).await
+    });
+    moved.await.unwrap();
+    assert_eq!(numbers(kv.get_many(["b", "none", "a", "b"]).await.unwrap()), [1, 0, -1, 1]);
+    let flags: Vec<_> = calls.lock().iter().map(|call| (call.commit, call.is_read_only)).collect();
+    assert_eq!(flags, [(false, false), (true, false), (false, true)]);
+}
+
+#[tokio::test]
+async fn pending_puts_are_seen_and_committed_in_any_number() {
+    let (_node, kv) = start().await;
+    let keys: &Vec<String> = &(0..1100).map(|n| n.to_string()).collect();
+    let seen = kv.transaction(|tx| async move {
+        for key in keys {
+            tx.put(key, &Value::int(1)).await?;
+        }
+        tx.get_many(keys).await
+    });
+    assert_eq!(numbers(seen.await.unwrap()), [1; 1100]);
+    assert_eq!(numbers(kv.get_many(keys).await.unwrap()), [1; 1100]);
+
+    let refused = kv.transaction(|tx| async move {
+        tx.put(&"k".repeat(2000), &Value::int(1)).await?;
+        assert!(tx.delete("0").await.is_err());
+        Ok(())
+    });
+    assert_eq!(code(&refused.await.unwrap_err()), "KV-KEY-002");
+}
+
+#[tokio::test]
+async fn many_reads_carry_no_growing_log_and_are_still_validated() {
+    let (node, kv) = &start().await;
+    let put = |n: u32| Operation::put(&n.to_string(), &Value::string(&"x".repeat(500)), Condition::Always);
+    kv.batch(&(0..100).map(put).collect::<Vec<_>>()).await.unwrap();
+    let calls = intercept(node, |_| None);
+    let copied = kv.transaction(|tx| async move {
+        for n in 0..100 {
+            tx.get(&n.to_string()).await?;
+        }
+        let last = tx.get("last").await?;
+        if last.is_none() {
+            kv.put("last", Value::int(7)).await?;
+        }
+        tx.put("copy", &Value::int(number(last.map(|e| e.value)))).await
+    });
+    copied.await.unwrap();
+    assert_eq!(numbers(kv.get_many(["copy"]).await.unwrap()), [7]);
+    assert!(calls.lock().iter().map(|call| call.log.entries.len()).sum::<usize>() < 300);
+}
+
+#[tokio::test]
+async fn a_reader_finishes_although_its_keys_change_during_every_attempt() {
+    let ((_node, kv), totals) = (&start().await, &Mutex::new(Vec::new()));
+    let read = kv.transaction(|tx| async move {
+        let a = tx.get("a").await?;
+        kv.commit(&transfer()).await?;
+        let b = tx.get("b").await?;
+        totals.lock().push(numbers(vec![a, b]).iter().sum::<i64>());
+        Ok(())
+    });
+    read.await.unwrap();
+    assert_eq!(*totals.lock(), [1, 0]);
+}
+
+#[tokio::test]
+async fn an_error_is_passed_on_only_from_consistent_results() {
+    let (_node, kv) = &start().await;
+    for (is_disturbed, reads_by_adding) in [(true, false), (true, true), (false, false), (false, true)] {
+        let totals = &Mutex::new(Vec::new());
+        let failed = kv.transaction(|tx| async move {
+            let a = match reads_by_adding {
+                true => number(tx.add_on_number("a", &Value::int(5)).await?) - 5,
+                false => numbers(tx.get_many(["a"]).await?)[0],
+            };
+            if is_disturbed {
+                kv.commit(&transfer()).await?;
+            }
+            let b = numbers(tx.get_many(["b"]).await?)[0];
+            totals.lock().push(a + b);
+            tx.put("never", &Value::int(1)).await?;
+            tx.test_and_set("b", &Value::string("other"), &Value::int(0)).await
+        });
+        assert_eq!(code(&failed.await.unwrap_err()), "KV-CON-003");
+        assert_eq!(*totals.lock(), if is_disturbed { vec![1, 0] } else { vec![0] });
+    }
+    assert_eq!(numbers(kv.get_many(["a", "b", "never"]).await.unwrap()), [-4, 4, 0]);
+}
+
+#[tokio::test]
+async fn a_commit_takes_one_call_and_writes_all_or_nothing() {
+    let (node, kv) = start().await;
+    let calls = intercept(&node, |_| None);
+    let answers = kv.commit(&transfer()).await.unwrap().unwrap();
+    assert_eq!(answers.into_iter().map(|a| number(a.unwrap().value)).collect::<Vec<_>>(), [-1, 1]);
+    assert_eq!(calls.lock().iter().map(|call| call.op.is_some()).collect::<Vec<_>>(), [true]);
+    let failing = [Operation::get("none"), Operation::put("a", &Value::int(0), Condition::Absent)];
+    assert_eq!(code(&kv.commit(&[transfer(), failing].concat()).await.unwrap_err()), "KV-CON-001");
+    assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
+}
+
+#[tokio::test]
+async fn a_commit_whose_request_was_lost_is_unknown_at_once() {
+    let (node, kv) = start().await;
+    let calls = intercept(&node, |call| (!call.is_retry).then(unknown));
+    assert_eq!(code(&kv.commit(&transfer()).await.unwrap_err()), "KV-TX-005");
+    assert_eq!((kv.get("a").await.unwrap(), calls.lock().len()), (None, 2));
+}
+
+#[tokio::test]
+async fn the_refusal_of_an_old_node_leads_to_two_calls_unless_the_commit_was_repeated() {
+    let (node, kv) = start().await;
+    let refusal = || Reply::Failed(Failure::KeyNotInLog);
+    intercept(&node, move |call| (call.op.is_some() && call.log.entries.is_empty()).then(refusal));
+    kv.commit(&transfer()).await.unwrap().unwrap();
+    assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
+
+    let mut replies = [unknown(), refusal(), ended(TxOutcome::Committed(Vec::new()))].into_iter();
+    let calls = intercept(&node, move |_| replies.next());
+    assert_eq!(kv.commit(&transfer()).await, Ok(None));
+    assert_eq!(calls.lock().iter().map(|call| call.is_retry).collect::<Vec<_>>(), [false, true, true]);
+}
+
+/// Returns the exit code, stdout and stderr of `kvnode txn`.
+fn txn(node: &FaultyNode, operations: &[&str]) -> (i32, String, String) {
+    let done = launch::kvnode()
+        .args(["txn", "--endpoint", &node.addr.to_string()])
+        .args(operations)
+        .output()
+        .unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (done.status.code().unwrap(), text(done.stdout), text(done.stderr))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_line_leaves_the_retry_to_the_server_after_a_conflict() {
+    let (node, _) = start().await;
+    let calls = intercept(&node, |call| (call.commit && call.steps.is_empty()).then(conflict));
+    let operations = ["incr a -1", "put b x", "get c", "del d"];
+    assert_eq!(txn(&node, &operations).1, "a\t-1\nb\ttrue\nc\tnot found\nd\tfalse\n");
+    let sent: Vec<_> = calls.lock().iter().map(|call| (call.steps.len(), call.op.is_some())).collect();
+    assert_eq!(sent, [(4, false), (0, true), (4, true)]);
+
+    let committed = || ended(TxOutcome::Committed(Vec::new()));
+    for (replies, result) in
+        [(vec![unknown(), committed()], "0"), (vec![conflict(), unknown(), committed()], "unknown")]
+    {
+        let mut replies = replies.into_iter();
+        intercept(&node, move |call| if call.commit { replies.next() } else { None });
+        let (exit, out, err) = txn(&node, &["incr a"]);
+        assert_eq!(
+            (exit, out, err.contains("were lost")),
+            (0, format!("a\t{result}\n"), result == "unknown")
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patches_and_ttls_work_in_a_closure_and_on_the_command_line() {
+    let (node, kv) = start().await;
+    let json = |text: &str| formats::json::parse(text).unwrap();
+    let written = kv.transaction(|tx| async move {
+        tx.put_for("a", &json("{}"), Duration::from_millis(200)).await?;
+        tx.patch("a", &Patch::Merge(json(r#"{"x": 1}"#))).await?;
+        tx.patch("doc", &Patch::Merge(json(r#"{"x": 1}"#))).await
+    });
+    written.await.unwrap();
+    let patches =
+        [r#"patch doc {"y": 2}"#, r#"["patch", "doc", [{"op": "move", "from": "/x", "path": "/z"}]]"#];
+    let puts = ["put-for b 200ms two words", r#"["put-for", "c", "200ms", 3]"#];
+    let (_, out, err) = txn(&node, &[patches, puts, ["get b", "get c"]].concat());
+    assert!(out.ends_with("b\t\"two words\"\nc\t3\n"), "{out}{err}");
+    assert_eq!(kv.get("doc").await.unwrap().unwrap().value, json(r#"{"y": 2, "z": 1}"#));
+    eventually("the keys expire", async || kv.get_many(["a", "b", "c"]).await.unwrap() == [None, None, None])
+        .await;
+    for bad in [
+        "patch a",
+        "patch a 1",
+        r#"patch a {"op": "remove", "path": "/y"}"#,
+        "put-for a 1s",
+        "put-for a 0s v",
+    ] {
+        assert_eq!(txn(&node, &[bad]).0, 2, "{bad}");
     }
 }

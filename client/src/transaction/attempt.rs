@@ -1,0 +1,206 @@
+//! One run of a transaction's closure: what it has seen, and what has yet to be sent.
+//!
+//! Invariants:
+//! 1. Every read that the closure has seen is in the log before any write is, and before the commit.
+//! 2. Only unconditional puts of keys in the log travel with the commit, because every release can repeat exactly those.
+//! 3. A put stays pending until a node has accepted it, so a failed or cancelled call loses none.
+
+use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads};
+use crate::batch::{Answer, Operation};
+use crate::error::{Detail, Error};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+use tonic::Code;
+
+/// A longer log is not sent with further reads, because their traffic would grow quadratically.
+const CARRIED_LOG_BYTES_MAX: usize = 2048;
+/// Puts wait for the next call only up to this size in total.
+const PENDING_BYTES_MAX: usize = 64 << 10;
+
+/// The keys that an attempt is expected to need. They are fetched in one call.
+#[derive(Debug, Default)]
+pub(super) struct Prefetch {
+    pub(super) keys: BTreeSet<String>,
+    /// Whether to read them from one state. An attempt that needs no other keys and commits no write then cannot conflict.
+    pub(super) together: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    log: Log,
+    prefetch: Prefetch,
+    reads: Reads,
+    /// The keys that were read without the log.
+    unlogged: Vec<String>,
+    /// The keys that were read from one state.
+    consistent: BTreeSet<String>,
+    /// The keys on whose stored state some result depends.
+    used: BTreeSet<String>,
+    /// The keys of pending and sent writes, which only the log can read.
+    written: BTreeSet<String>,
+    pending: Vec<Operation>,
+    pending_bytes: usize,
+    /// The calls that have written or have read a write, for replaying them.
+    calls: Vec<(Vec<Operation>, Answers)>,
+}
+
+impl Attempt {
+    pub(super) fn new(log: Log, prefetch: Prefetch) -> Attempt {
+        Attempt {
+            log,
+            prefetch,
+            reads: Reads::new(),
+            unlogged: Vec::new(),
+            consistent: BTreeSet::new(),
+            used: BTreeSet::new(),
+            written: BTreeSet::new(),
+            pending: Vec::new(),
+            pending_bytes: 0,
+            calls: Vec::new(),
+        }
+    }
+
+    /// Runs an unconditional put, whose result is known in advance.
+    pub(super) async fn put(&mut self, put: Operation) -> Result<(), Error> {
+        let pending_bytes = self.pending_bytes + put.0.encoded_len();
+        if pending_bytes > PENDING_BYTES_MAX || self.pending.len() + 1 == OPERATIONS_PER_CALL_MAX {
+            return self.send(&[put]).await?.into_iter().try_for_each(|answer| answer.map(drop));
+        }
+        self.written.insert(put.key().to_owned());
+        self.pending.push(put);
+        self.pending_bytes = pending_bytes;
+        Ok(())
+    }
+
+    pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+        if operations.iter().all(|o| o.is_get() && !self.written.contains(o.key())) {
+            let keys: BTreeSet<String> = operations.iter().map(|o| o.key().to_owned()).collect();
+            self.fetch(keys.clone()).await?;
+            self.used.extend(keys);
+            return Ok(operations.iter().filter_map(|o| self.reads.get(o.key()).cloned()).collect());
+        }
+        if !self.pending.is_empty() && self.pending.len() + operations.len() > OPERATIONS_PER_CALL_MAX {
+            self.send(&[]).await?;
+        }
+        self.send(operations).await
+    }
+
+    /// Adds the keys to `reads`.
+    async fn fetch(&mut self, mut keys: BTreeSet<String>) -> Result<(), Error> {
+        let together = core::mem::take(&mut self.prefetch.together);
+        if together || !keys.is_disjoint(&self.prefetch.keys) {
+            keys.append(&mut self.prefetch.keys);
+        }
+        keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
+        let listed: Vec<String> = keys.iter().cloned().collect();
+        if self.calls.is_empty() && self.log.size_bytes() > CARRIED_LOG_BYTES_MAX {
+            self.reads.extend(self.log.separate().read(listed, false).await?);
+            self.unlogged.extend(keys);
+        } else if together && keys.len() <= OPERATIONS_PER_CALL_MAX {
+            self.reads.extend(self.log.read(listed, true).await?);
+            self.consistent = keys;
+        } else {
+            self.reads.extend(self.log.read(listed, false).await?);
+        }
+        Ok(())
+    }
+
+    /// Sends the pending puts and `operations` in one call, and returns the results of the latter.
+    async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+        // Only a log's first call can read one state, so that prefetch comes before any write.
+        self.fetch(BTreeSet::new()).await?;
+        self.complete_log().await?;
+        let sent = [&self.pending, operations].concat();
+        let answers = self.log.execute(&sent).await?;
+        for operation in operations {
+            if !operation.is_unconditional_put() && !self.written.contains(operation.key()) {
+                self.used.insert(operation.key().to_owned());
+            }
+            if !operation.is_get() {
+                self.written.insert(operation.key().to_owned());
+            }
+        }
+        let own = answers.iter().skip(self.pending.len()).cloned().collect();
+        (self.pending, self.pending_bytes) = (Vec::new(), 0);
+        self.calls.push((sent, answers));
+        Ok(own)
+    }
+
+    async fn complete_log(&mut self) -> Result<(), Error> {
+        let reads = self.log.read(self.unlogged.clone(), false).await?;
+        self.check_unchanged(&reads)?;
+        self.unlogged.clear();
+        Ok(())
+    }
+
+    fn check_unchanged(&self, reads: &Reads) -> Result<(), Error> {
+        reads
+            .iter()
+            .try_for_each(|(key, now)| self.reads.get(key).map_or(Ok(()), |seen| check_same(seen, now)))
+    }
+
+    fn is_known_consistent(&self) -> bool {
+        self.used.len() <= 1 || self.used.is_subset(&self.consistent)
+    }
+
+    pub(super) async fn commit(&mut self, deadline: Instant) -> Result<(), Error> {
+        self.complete_log().await?;
+        if self.written.is_empty() {
+            return if self.is_known_consistent() { Ok(()) } else { self.log.validate().await };
+        }
+        if !self.pending.iter().all(|put| self.used.contains(put.key())) {
+            self.send(&[]).await?;
+        }
+        self.log.commit(&self.pending, deadline).await.map(drop)
+    }
+
+    /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
+    pub(super) async fn validate(&self) -> Result<(), Error> {
+        if self.is_known_consistent() {
+            return Ok(());
+        }
+        let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());
+        self.check_unchanged(&log.read(keys, true).await?)?;
+        if self.used.len() > OPERATIONS_PER_CALL_MAX {
+            log.validate().await?;
+        }
+        // The result of a write does not tell which version it has read, so the write is tried on that state.
+        for (operations, answers) in &self.calls {
+            let replayed = log.execute(operations).await?;
+            answers.iter().zip(&replayed).try_for_each(|(seen, now)| check_same(seen, now))?;
+        }
+        Ok(())
+    }
+
+    /// What the next attempt should fetch. After `has_failed`, it is expected to end without a commit again.
+    pub(super) fn into_prefetch(mut self, has_failed: bool) -> Prefetch {
+        let together = has_failed || self.written.is_empty();
+        self.used.retain(|key| together || self.reads.contains_key(key));
+        Prefetch { keys: self.used, together }
+    }
+}
+
+/// Compares two results of an operation, which may come from different nodes.
+fn check_same(seen: &Result<Answer, Error>, now: &Result<Answer, Error>) -> Result<(), Error> {
+    let is_same = match (seen, now) {
+        // The version of a missing key moves with the deletions of other keys.
+        (Ok(seen), Ok(now)) => seen == now || (!seen.existed && !now.existed),
+        (Err(Error::NotFound(_)), Err(Error::NotFound(_))) => true,
+        (Err(seen), Err(now)) => seen.detail().map(|d| &d.metadata) == now.detail().map(|d| &d.metadata),
+        (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
+    };
+    if is_same {
+        return Ok(());
+    }
+    let detail = Box::new(Detail {
+        code: errors::TRANSACTION_CONFLICT.code.into(),
+        message: "the transaction was not committed".into(),
+        cause: "other clients changed the keys that it read".into(),
+        fix: "retry, or raise the deadline".into(),
+        metadata: BTreeMap::new(),
+        status: Code::Aborted,
+        endpoint: "the client".into(),
+    });
+    Err(Error::Conflict { detail, version: 0, value: None })
+}
