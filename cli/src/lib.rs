@@ -20,6 +20,7 @@ pub mod operation;
 mod options;
 mod outage;
 mod output;
+mod patch_text;
 mod process;
 #[cfg(test)]
 mod reference;

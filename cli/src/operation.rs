@@ -4,8 +4,10 @@
 //! JSON, and can express any key and value.
 
 use crate::input::usage;
+use crate::options::duration;
+use crate::patch_text;
 use crate::value_types::text_as_bytes;
-use client::{Condition, Data, Detail, Error, Operation, Value};
+use client::{Condition, Data, Detail, Error, Operation, Patch, Value};
 use errors::Diagnostic;
 use formats::json;
 use serde_json::Value as Json;
@@ -37,8 +39,8 @@ impl ParsedOperation {
 }
 
 fn invalid_operation(text: &str, why: &str) -> Diagnostic {
-    let fix = "use get KEY, put KEY VALUE, del KEY, incr KEY [N] or cas KEY OLD NEW; for spaces in a key or around a \
-               value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
+    let fix = "use get KEY, put KEY VALUE, put-for KEY TIME VALUE, patch KEY JSON, del KEY, incr KEY [N] or cas KEY OLD NEW; \
+               for spaces in a key or around a value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
     usage(format!("'{}' is not a valid operation", errors::abbreviate(text)), why, fix)
 }
 
@@ -67,6 +69,11 @@ fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
         "get" if is_alone => Operation::get(key),
         "del" if is_alone => Operation::delete(key, Condition::Always),
         "put" if !is_alone => Operation::put(key, &value(rest)?, Condition::Always),
+        "put-for" => match word(rest) {
+            (_, "") => return Err("it needs a time to live and a value".into()),
+            (ttl, text) => put_for(key, ttl, &value(text)?)?,
+        },
+        "patch" if !is_alone => patch(key, rest)?,
         "incr" => {
             let by = if is_alone { "1" } else { rest.trim() };
             Operation::add_on_number(key, &Value::encode(&json::number(by)?))
@@ -79,8 +86,8 @@ fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
             return Ok(cas(key, &value(old)?, &value(new)?));
         }
         "get" | "del" => return Err("it takes only a key".into()),
-        "put" => return Err("it has no value".into()),
-        _ => return Err("it must start with get, put, del, incr or cas".into()),
+        "put" | "patch" => return Err("it has no value".into()),
+        _ => return Err("it must start with get, put, put-for, patch, del, incr or cas".into()),
     };
     Ok(ParsedOperation { key: key.to_owned(), operation, bytes_variant: None })
 }
@@ -90,6 +97,19 @@ fn word(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     (word, rest.trim_start())
+}
+
+fn put_for(key: &str, ttl: &str, value: &Value) -> Result<Operation, String> {
+    let ttl = duration(ttl).map_err(|why| format!("its time to live is not valid: {why}"))?;
+    Ok(Operation::put_for(key, value, Condition::Always, ttl))
+}
+
+fn patch(key: &str, text: &str) -> Result<Operation, String> {
+    let patch = patch_text::parse(text, None).map_err(|e| format!("{}: {}", e.message, e.cause))?;
+    if matches!(&patch, Patch::Merge(value) if patch_text::is_operation(value)) {
+        return Err("a JSON Patch needs [ and ] around its operations".into());
+    }
+    Ok(Operation::patch(key, &patch, Condition::Always))
 }
 
 fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
@@ -120,6 +140,8 @@ fn parse_json(text: &str) -> Result<ParsedOperation, String> {
         ("get", []) => Operation::get(key),
         ("del", []) => Operation::delete(key, Condition::Always),
         ("put", [v]) => Operation::put(key, &value(v)?, Condition::Always),
+        ("put-for", [Json::String(ttl), v]) => put_for(key, ttl, &value(v)?)?,
+        ("patch", [document]) => patch(key, &document.to_string())?,
         ("incr", []) => Operation::add_on_number(key, &Value::encode(&Data::Int(1.into()))),
         ("incr", [by @ Json::Number(_)]) => Operation::add_on_number(key, &value(by)?),
         ("cas", [old, new]) => return Ok(cas(key, &value(old)?, &value(new)?)),
@@ -151,7 +173,7 @@ pub fn parse_lines(text: &str, is_json: bool) -> Result<Vec<ParsedOperation>, Di
 /// Warnings about a file of plain values that its author may have meant differently. Scripts may rely on such values, so they are not refused.
 pub(super) fn warnings(text: &str) -> Vec<String> {
     let first = |is_doubtful: fn(&str) -> bool, what: &str| {
-        let has_value = |line: &str| matches!(word(line).0, "put" | "cas");
+        let has_value = |line: &str| matches!(word(line).0, "put" | "put-for" | "cas");
         let (number, _) = operation_lines(text).find(|(_, line)| has_value(line) && is_doubtful(line))?;
         Some(format!("line {number}: {what}; if that is intended, write the operation as JSON"))
     };
@@ -169,7 +191,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_an_operation_or_an_error(
-            text in "(.{0,20}|(get|put|del|incr|cas|\\[|\\]|\\{|\\}|\"|,|:|k|-?[0-9]{1,30}|1e[0-9]{1,9}| ){0,12})",
+            text in "(.{0,20}|(get|put|put-for|patch|del|incr|cas|\\[|\\]|\\{|\\}|\"|,|:|k|-?[0-9]{1,30}|1e[0-9]{1,9}| ){0,12})",
             is_json: bool,
         ) {
             if let Ok(written) = operation(&text, is_json) {

@@ -7,19 +7,17 @@ use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use crate::value_types::with_type_hint;
 use clap::Args;
-use client::{Answer, Client, Error, Operation};
+use client::{Answer, Error, Operation};
 use errors::{Diagnostic, count_text, key_text};
 use formats::json;
 use serde_json::{Value as Json, json};
 use std::path::PathBuf;
 
-/// The server's limit per call. A transaction can span several calls.
-const OPERATIONS_PER_CALL: usize = 1000;
-
 /// Run operations as one transaction.
 #[derive(Debug, Args)]
 #[command(after_help = "Each operation is one argument, or one line of the file:\n  \
     get KEY | put KEY VALUE | del KEY | incr KEY [N] | cas KEY OLD NEW\n  \
+    put-for KEY TIME VALUE | patch KEY JSON\n  \
     [\"put\", \"a key\", \" a value \"]     as JSON, for any key and value\n\n\
     Examples:\n  kvnode txn 'incr alice -10' 'incr bob 10'\n  kvnode txn 'get a' 'put b hello world'\n  \
     kvnode txn --file transfer.txt")]
@@ -41,21 +39,26 @@ fn result_json(answer: &Result<Answer, Error>) -> Option<Json> {
     answer.as_ref().map(value).ok()
 }
 
-async fn execute(kv: &Client, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
-    let body = |tx: client::Transaction| async move {
-        let mut answers = Vec::with_capacity(operations.len());
-        for part in operations.chunks(OPERATIONS_PER_CALL) {
-            answers.extend(tx.run(part).await?);
-        }
-        // Every error aborts the transaction, except a missing key in a read or delete.
-        let failed = answers.iter().zip(operations).find_map(|(a, o)| match a {
-            Err(Error::NotFound(_)) if o.is_read_or_delete() => None,
-            Err(e) => Some(e.clone()),
-            Ok(_) => None,
-        });
-        failed.map_or(Ok(answers), Err)
-    };
-    kv.transaction(body).await
+/// The output for operations with their keys, after the commit. Without `answers`, their results were lost.
+fn output_of(written: &[ParsedOperation], answers: Option<&[Result<Answer, Error>]>) -> Output {
+    let (mut results, mut table, mut plain) = (Vec::new(), Vec::new(), String::new());
+    for (index, ParsedOperation { key, .. }) in written.iter().enumerate() {
+        let result = answers.and_then(|all| all.get(index)).map(result_json);
+        let text = match &result {
+            Some(Some(value)) => value.to_string(),
+            Some(None) => "not found".to_owned(),
+            None => "unknown".to_owned(),
+        };
+        results.push(json!({ "key": key, "found": result.as_ref().map(Option::is_some), "value": result }));
+        plain.push_str(&format!("{}\t{text}\n", key_text(key)));
+        table.push(vec![key_text(key), text]);
+    }
+    let json = json!({ "committed": true, "results": results });
+    let mut output = Output::new("", json, rows(&["KEY", "VALUE"], table));
+    output.plain = plain.into_bytes();
+    let lost = "the transaction has committed, but its results were lost; do not repeat it";
+    output.warnings.extend(answers.is_none().then(|| lost.to_owned()));
+    output
 }
 
 impl Txn {
@@ -68,22 +71,14 @@ impl Txn {
         let kv = target.connect().await?;
         let answers = loop {
             let operations: Vec<Operation> = written.iter().map(|w| w.operation.clone()).collect();
-            match execute(&kv, &operations).await {
+            match kv.prepare_and_commit(&operations).await {
                 Ok(answers) => break answers,
                 // The transaction was not applied. The stored value may be bytes from a file, so retry as bytes.
                 Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.switch_to_bytes()) => {}
                 Err(e) => return Err(with_type_hint(diagnose(e.clone()), &e, None)),
             }
         };
-        let lines = || written.iter().map(|w| &w.key).zip(answers.iter().map(result_json));
-        let one = |(key, value): (&String, Option<Json>)| json!({ "key": key, "found": value.is_some(), "value": value });
-        let results: Vec<Json> = lines().map(one).collect();
-        let text = |value: Option<Json>| value.map_or_else(|| "not found".to_owned(), |v| v.to_string());
-        let table = lines().map(|(k, v)| vec![key_text(k), text(v)]).collect();
-        let plain: String = lines().map(|(k, v)| format!("{}\t{}\n", key_text(k), text(v))).collect();
-        let json = json!({ "committed": true, "results": results });
-        let mut output = Output::new("", json, rows(&["KEY", "VALUE"], table));
-        output.plain = plain.into_bytes();
+        let mut output = output_of(&written, answers.as_deref());
         output.notes.push(format!("committed {}", count_text(written.len(), "operation")));
         output.warnings.extend(file.iter().filter(|_| !self.json).flat_map(|text| warnings(text)));
         output.warnings.extend(written.is_empty().then(|| "the file has no operations".to_owned()));
