@@ -9,9 +9,12 @@ Moves 10 from one account to the other. If somebody else changed one of them mea
 nothing was moved, and the whole transaction is done again.
 """
 
+import itertools
+import os
 import pathlib
 import random
 import sys
+import time
 
 import grpc
 
@@ -32,21 +35,37 @@ def put(key, number):
     return kv.Operation(put=kv.PutRequest(key=key, value=values.Value(integer_value=number)))
 
 
-def execute(log=b"", commit=False, operations=()):
-    request = tx.ExecuteRequest(log=log, commit=commit, operations=operations)
+def execute(log=b"", commit=False, operations=(), conflicts=0):
+    request = tx.ExecuteRequest(log=log, commit=commit, operations=operations, conflicts=conflicts)
     return transactions.Execute(request, timeout=30)
 
 
+def commit_once(log, operations, conflicts):
+    request = tx.ExecuteRequest(log=log, commit=True, operations=operations, conflicts=conflicts, commit_id=os.urandom(16))
+    deadline = time.monotonic() + 50
+    while (left := deadline - time.monotonic()) > 0:
+        try:
+            return transactions.Execute(request, timeout=min(left, 10)).committed
+        except grpc.RpcError as error:
+            if error.code() == grpc.StatusCode.ABORTED:
+                raise
+            is_lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNKNOWN)
+            if not is_lost or "KV-TX-005" in error.details():
+                raise RuntimeError("it is not known whether the transfer was done") from error
+        request.repeated_commit = True
+        time.sleep(0.1)
+    raise RuntimeError("it is not known whether the transfer was done")
+
+
 def transfer(source, target, amount):
-    while True:
-        read = execute(operations=[get(source), get(target)])
+    for conflicts in itertools.count():
+        read = execute(operations=[get(source), get(target)], conflicts=conflicts)
         have, had = (result.get.value.integer_value for result in read.results)
         if have < amount:
             return False
         try:
             # Nothing was locked: the log says what was read, and goes back with the writes.
-            execute(read.log, True, [put(source, have - amount), put(target, had + amount)])
-            return True
+            return commit_once(read.log, [put(source, have - amount), put(target, had + amount)], conflicts)
         except grpc.RpcError as error:
             if error.code() != grpc.StatusCode.ABORTED:
                 raise

@@ -80,11 +80,11 @@ func details(err error) map[string]string {
 
 // isTransient reports whether a later call or another node may succeed.
 func isTransient(err error) bool {
+	code := details(err)["code"]
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Unknown:
-		return true
+		return code != "KV-TX-005"
 	}
-	code := details(err)["code"]
 	return code == "KV-OP-003" || code == "KV-REQ-005"
 }
 

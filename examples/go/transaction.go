@@ -25,7 +25,8 @@ func transfer(ctx context.Context, nodes *Nodes, source, target string, amount i
 }
 
 func tryTransfer(ctx context.Context, nodes *Nodes, source, target string, amount int64, conflicts uint32) error {
-	read, err := execute(ctx, nodes, &kv.ExecuteRequest{Operations: []*kv.Operation{get(source), get(target)}})
+	reads := []*kv.Operation{get(source), get(target)}
+	read, err := execute(ctx, nodes, &kv.ExecuteRequest{Operations: reads, Conflicts: conflicts})
 	if err != nil {
 		return err
 	}
@@ -65,12 +66,19 @@ func tryTransfer(ctx context.Context, nodes *Nodes, source, target string, amoun
 }
 
 func execute(ctx context.Context, nodes *Nodes, request *kv.ExecuteRequest) (*kv.ExecuteResponse, error) {
+	attempts := 0
 	send := func(ctx context.Context, conn *grpc.ClientConn) (*kv.ExecuteResponse, error) {
-		response, err := kv.NewTransactionsClient(conn).Execute(ctx, request)
-		request.RepeatedCommit = request.Commit
-		return response, err
+		attempts++
+		request.RepeatedCommit = request.Commit && attempts > 1
+		return kv.NewTransactionsClient(conn).Execute(ctx, request)
 	}
-	return unary(ctx, nodes, 10*time.Second, send)
+	// It gives up after 30 seconds, while the ring still remembers the commit id.
+	response, err := unary(ctx, nodes, 10*time.Second, send)
+	if err != nil && request.RepeatedCommit && status.Code(err) != codes.Aborted {
+		// The failure of a repetition says nothing about the first attempt.
+		return nil, fmt.Errorf("the amount may have been moved: %v", err)
+	}
+	return response, err
 }
 
 func get(key string) *kv.Operation {
