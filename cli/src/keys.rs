@@ -5,6 +5,7 @@ pub(crate) mod hint;
 pub(crate) mod listing;
 pub(crate) mod pages;
 pub(crate) mod show;
+pub(crate) mod snapshot;
 
 use errors::key_text;
 

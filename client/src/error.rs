@@ -345,7 +345,7 @@ fn classify_detail(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error
         let version = detail.metadata.get("version").and_then(|v| v.parse().ok()).unwrap_or(0);
         let value = conflict.and_then(|c| c.value).and_then(|v| value_from_wire(Some(v)).ok());
         Error::Conflict { detail, version, value }
-    } else if code == Code::FailedPrecondition {
+    } else if code == Code::FailedPrecondition && !detail.is_any_of(&[errors::SNAPSHOT_LOST]) {
         Error::WrongType(detail)
     } else if code == Code::Unavailable
         || detail.is_any_of(&[errors::NODE_BUSY, errors::MEMORY_FULL, errors::QUOTA_EXCEEDED])

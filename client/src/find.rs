@@ -51,7 +51,7 @@ impl Filter {
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq)]
-pub struct Find(v1::FindRequest);
+pub struct Find(pub(crate) v1::FindRequest);
 
 impl Find {
     /// All keys with this prefix, and their values.
@@ -126,6 +126,20 @@ pub struct FindPage {
     pub plan: v1::FindPlan,
 }
 
+impl FindPage {
+    pub(crate) fn of(answer: v1::FindResponse, find: &Find, endpoint: &str) -> Result<FindPage, Error> {
+        let v1::FindResponse { documents, next_page: page, revision, plan } = answer;
+        let document =
+            |v1::Document { key, value, version, value_bytes, ttl_milliseconds, created, puts, lease }| {
+                let (value, ttl) = (optional_value(value, endpoint)?, Ttl::of(ttl_milliseconds));
+                Ok(Document { key, value, version, value_bytes, ttl, created, puts, lease })
+            };
+        let documents = documents.into_iter().map(document).collect::<Result<_, Error>>()?;
+        let next = (!page.is_empty()).then(|| Find(v1::FindRequest { page, ..find.0.clone() }));
+        Ok(FindPage { documents, next, revision, plan: plan.unwrap_or_default() })
+    }
+}
+
 impl Client {
     /// Returns one page of the plain keys that match. A key that matches throughout is returned, but a page is no snapshot.
     pub async fn find(&self, find: &Find) -> Result<FindPage, Error> {
@@ -137,15 +151,7 @@ impl Client {
         let call = |channel| async move { documents(channel).find(request.clone()).await };
         let route = if collection.is_empty() { &find.0.prefix } else { collection };
         let (answer, node) = self.run(Some(route), true, call).await?;
-        let v1::FindResponse { documents, next_page: page, revision, plan } = answer.into_inner();
-        let document =
-            |v1::Document { key, value, version, value_bytes, ttl_milliseconds, created, puts, lease }| {
-                let (value, ttl) = (optional_value(value, &node.address)?, Ttl::of(ttl_milliseconds));
-                Ok(Document { key, value, version, value_bytes, ttl, created, puts, lease })
-            };
-        let documents = documents.into_iter().map(document).collect::<Result<_, Error>>()?;
-        let next = (!page.is_empty()).then(|| Find(v1::FindRequest { page, ..find.0.clone() }));
-        Ok(FindPage { documents, next, revision, plan: plan.unwrap_or_default() })
+        FindPage::of(answer.into_inner(), find, &node.address)
     }
 
     /// Defines an index, which the replicas then build in the background. Returns whether it existed already.

@@ -81,6 +81,19 @@ pub struct KeyPage {
     pub partitions_missing: u32,
 }
 
+impl KeyPage {
+    pub(crate) fn of(answer: v1::ListKeysResponse) -> KeyPage {
+        let v1::ListKeysResponse { keys, is_more, partitions_missing, .. } = answer;
+        let listed = |v1::ListedKey { key, version, value_bytes, ttl_milliseconds }| ListedKey {
+            key,
+            version,
+            value_bytes,
+            ttl: Ttl::of(ttl_milliseconds),
+        };
+        KeyPage { keys: keys.into_iter().map(listed).collect(), is_more, partitions_missing }
+    }
+}
+
 fn is_unimplemented(e: &Error) -> bool {
     e.detail().is_some_and(|detail| detail.status == Code::Unimplemented)
 }
@@ -122,7 +135,7 @@ impl Client {
     /// Lists the plain keys with `prefix` that this user may read, in byte order. To paginate, pass the last key of the
     /// previous page as `after`. A page has at most `limit` keys, where 0 means 1000, and never more than 10,000.
     ///
-    /// A key that exists throughout is listed, but a page is no snapshot. Each call reads from every partition.
+    /// A key that exists throughout is listed, but a page is no snapshot. Each call asks every node.
     pub async fn list_keys(&self, prefix: &str, after: Option<&str>, limit: u32) -> Result<KeyPage, Error> {
         Ok(self.list_page(prefix, after, limit, None).await?.value)
     }
@@ -155,16 +168,7 @@ impl Client {
             }
             None => self.run(Some(prefix), true, call).await?,
         };
-        let v1::ListKeysResponse { keys, is_more, stale, partitions_missing } = answer.into_inner();
-        let listed = |v1::ListedKey { key, version, value_bytes, ttl_milliseconds }| ListedKey {
-            key,
-            version,
-            value_bytes,
-            ttl: Ttl::of(ttl_milliseconds),
-        };
-        Ok(Stale::of(
-            KeyPage { keys: keys.into_iter().map(listed).collect(), is_more, partitions_missing },
-            stale,
-        ))
+        let stale = answer.get_ref().stale;
+        Ok(Stale::of(KeyPage::of(answer.into_inner()), stale))
     }
 }

@@ -123,7 +123,8 @@ impl Core for DhtNode {
     }
 
     fn needs_exact_timeout(&self) -> bool {
-        self.finds.next_slice_at(&self.ctx).is_some()
+        self.finds.ready_at(&self.ctx, &self.replicas) == Some(self.ctx.now)
+            || self.cuts.next_timeout(&self.ctx, &self.replicas) == Some(self.ctx.now)
     }
 
     fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {

@@ -1,4 +1,4 @@
-//! The time slices in which a node runs finds and builds indexes.
+//! The time slices in which a node runs finds and sweeps, and builds indexes.
 //!
 //! At most one slice runs in each loop iteration. Finds take turns, and share the slices with indexes. While the node has other
 //! operations, slices are short and have pauses between them, because each message of an operation can wait for one.
@@ -10,6 +10,7 @@
 
 use crate::context::Context;
 use crate::replication::Replicas;
+use crate::sweep::scan::Scans;
 use core::time::Duration;
 use filter::{Filter, FilterSource};
 use messages::find::IndexDefinition;
@@ -38,17 +39,21 @@ struct DroppedIndex {
     at: Time,
 }
 
+#[derive(Debug, Default)]
+struct FilterCache(VecDeque<(Arc<FilterSource>, Arc<Filter>)>);
+
 /// The finds and indexes of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Finds {
-    filters: VecDeque<(Arc<FilterSource>, Arc<Filter>)>,
+    filters: FilterCache,
+    pub(crate) scans: Scans,
     /// The indexes that the replicas should have.
     definitions: Vec<Arc<IndexDefinition>>,
     dropped: Vec<DroppedIndex>,
     /// The replicas with an incomplete index.
     building: Vec<PartitionId>,
-    /// Whether the next slice is for indexes, if finds are waiting too.
-    builds_next: bool,
+    /// Which of the indexes, the finds and the sweeps had the first turn in the last slice.
+    first_turn: usize,
     last_slice_at: Time,
     last_operation_at: Time,
 }
@@ -64,10 +69,17 @@ impl Finds {
         now < self.last_operation_at + SHARED_FOR
     }
 
-    pub(crate) fn next_slice_at(&self, ctx: &Context) -> Option<Time> {
-        (!ctx.find_turns.is_empty() || !self.building.is_empty()).then(|| match self.is_shared(ctx.now) {
-            true => ctx.now.max(self.last_slice_at + SHORT_SLICE_INTERVAL),
-            false => ctx.now,
+    /// When there is work for a slice.
+    pub(crate) fn ready_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        let has_work = !ctx.find_turns.is_empty() || !self.building.is_empty();
+        Some(if has_work { ctx.now } else { self.scans.ready_at(ctx, replicas)?.max(ctx.now) })
+    }
+
+    fn next_slice_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        let ready_at = self.ready_at(ctx, replicas)?;
+        Some(match self.is_shared(ctx.now) {
+            true => ready_at.max(self.last_slice_at + SHORT_SLICE_INTERVAL),
+            false => ready_at,
         })
     }
 
@@ -126,32 +138,45 @@ impl Finds {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        if is_short_of_memory(ctx, replicas) { Some(ctx.now) } else { self.next_slice_at(ctx) }
+        if is_short_of_memory(ctx, replicas) { Some(ctx.now) } else { self.next_slice_at(ctx, replicas) }
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if is_short_of_memory(ctx, replicas) {
             self.drop_largest_index(ctx, replicas);
         }
-        if self.next_slice_at(ctx) != Some(ctx.now) {
+        if self.next_slice_at(ctx, replicas) != Some(ctx.now) {
             return;
         }
         let mut work_left = self.slice_bytes(ctx);
         self.last_slice_at = ctx.now;
-        self.builds_next = !self.builds_next;
-        while (self.builds_next || ctx.find_turns.is_empty())
-            && work_left > 0
+        let turns = [Finds::build_indexes, Finds::run_finds, Finds::run_sweeps];
+        self.first_turn = (self.first_turn + 1) % turns.len();
+        for turn in turns.iter().cycle().skip(self.first_turn).take(turns.len()) {
+            turn(self, ctx, replicas, &mut work_left);
+        }
+    }
+
+    fn run_sweeps(&mut self, ctx: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
+        self.scans.run(ctx, replicas, work_left, |source| self.filters.compile(source));
+    }
+
+    fn build_indexes(&mut self, _: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
+        while *work_left > 0
             && let Some(&id) = self.building.last()
         {
-            if !replicas.change_indexes(id, |indexes, records| indexes.build(records, &mut work_left)) {
+            if !replicas.change_indexes(id, |indexes, records| indexes.build(records, work_left)) {
                 self.building.pop();
             }
         }
-        while work_left > 0
+    }
+
+    fn run_finds(&mut self, ctx: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
+        while *work_left > 0
             && let Some(id) = ctx.find_turns.pop_front()
         {
             if let Some(p) = replicas.get_mut(id) {
-                p.continue_find(ctx, &mut work_left, |source| self.compile(source));
+                p.continue_find(ctx, work_left, |source| self.filters.compile(source));
             }
         }
     }
@@ -170,15 +195,17 @@ impl Finds {
         }
         self.update_replicas(ctx, replicas);
     }
+}
 
+impl FilterCache {
     /// A filter, and the work that compiling it has taken. Gateways send no malformed one.
     fn compile(&mut self, source: &Arc<FilterSource>) -> Option<(Arc<Filter>, usize)> {
-        if let Some((_, filter)) = self.filters.iter().find(|(cached, _)| cached == source) {
+        if let Some((_, filter)) = self.0.iter().find(|(cached, _)| cached == source) {
             return Some((Arc::clone(filter), 0));
         }
         let filter = Arc::new(Filter::compile(source).ok()?);
-        self.filters.truncate(CACHED_FILTERS_MAX - 1);
-        self.filters.push_front((Arc::clone(source), Arc::clone(&filter)));
+        self.0.truncate(CACHED_FILTERS_MAX - 1);
+        self.0.push_front((Arc::clone(source), Arc::clone(&filter)));
         let work_bytes = COMPILE_WORK_BYTES * source.size_bytes() + filter.pattern_work_bytes();
         Some((filter, work_bytes))
     }

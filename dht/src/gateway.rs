@@ -91,6 +91,11 @@ impl Gateway {
         self.bytes
     }
 
+    /// The last known leader of a partition.
+    pub(crate) fn cached_leader(&self, partition: PartitionId) -> Option<NodeRef> {
+        self.sessions.leader(partition)
+    }
+
     /// Whether any write is pending.
     pub(crate) fn has_pending_writes(&self) -> bool {
         let is_change = |o: &PendingOperation| o.operation.action().is_some() && o.waiter != Waiter::Ack;

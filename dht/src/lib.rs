@@ -7,6 +7,7 @@ mod admin;
 mod backup;
 mod config;
 mod context;
+mod cut;
 mod driver;
 mod durability;
 mod find;
@@ -19,6 +20,7 @@ mod rebalance;
 mod reclaim;
 mod replication;
 mod stale;
+mod sweep;
 mod txn;
 
 pub use config::{Config, PREFETCHED_MESSAGES_MAX};

@@ -27,6 +27,7 @@ use crate::backup::Backups;
 use crate::config::Config;
 use crate::context::Context;
 use crate::context::memory::MemoryUsage;
+use crate::cut::Cuts;
 use crate::durability::{self, WalWriter};
 use crate::find::Finds;
 use crate::gateway::limits;
@@ -53,6 +54,7 @@ use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
 use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
+use crate::sweep::Sweeps;
 use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
 use core::time::Duration;
@@ -60,12 +62,14 @@ use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
 use messages::collections::Query;
 use messages::compat::{Capability, Level, Protocol};
+use messages::cut::SnapshotRequest;
 use messages::find::FindQuery;
 use messages::key_watch::KeyWatch;
 use messages::keys::KeyQuery;
 use messages::link::LinkEvent;
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
+use messages::sweep::SweepQuery;
 use messages::trace::Trace;
 use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
@@ -101,6 +105,8 @@ pub struct DhtNode {
     listings: Listings,
     rates: CollectionRates,
     pub(crate) finds: Finds,
+    sweeps: Sweeps,
+    pub(crate) cuts: Cuts,
     publisher: Publisher,
     subscriber: Subscriber,
     stale_reads: StaleReads,
@@ -193,6 +199,8 @@ impl DhtNode {
             listings: Listings::default(),
             rates: CollectionRates::default(),
             finds: Finds::default(),
+            sweeps: Sweeps::default(),
+            cuts: Cuts::default(),
             publisher: Publisher::default(),
             subscriber: Subscriber::default(),
             stale_reads: StaleReads::default(),
@@ -222,7 +230,9 @@ impl DhtNode {
     pub fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage {
             live_bytes: self.replicas.live_bytes(),
-            reclaimable_bytes: self.replicas.reclaimable_bytes() + self.replicas.index_bytes(),
+            reclaimable_bytes: self.replicas.reclaimable_bytes()
+                + self.replicas.index_bytes()
+                + self.replicas.cut_bytes(),
             in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
         }
     }
@@ -353,6 +363,8 @@ impl DhtNode {
             Request::Query { collection, query } => self.begin_query(id, collection, query),
             Request::Keys(query) => self.begin_key_query(id, query),
             Request::Find(query) => self.begin_find(id, query),
+            Request::Sweep(query) => self.begin_sweep(id, *query),
+            Request::Snapshot(request) => self.begin_snapshot_step(id, request),
             Request::SetIndexes(definitions) => {
                 self.finds.set_definitions(ctx, &mut self.replicas, definitions);
                 ctx.reply(id, Reply::Ok);
@@ -595,6 +607,22 @@ impl DhtNode {
         match self.not_ready().map_or_else(|| limits::check_key_query(&self.ctx, &query), Err) {
             Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Keys(query)),
             Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        }
+    }
+
+    fn begin_sweep(&mut self, id: RequestId, query: SweepQuery) {
+        match self.admission_failure().or_else(|| limits::check_sweep(&self.ctx.config, &query.target)) {
+            None => self.sweeps.begin(&mut self.ctx, id, query, |id| self.gateway.cached_leader(id)),
+            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        }
+    }
+
+    fn begin_snapshot_step(&mut self, id: RequestId, request: SnapshotRequest) {
+        let is_too_new =
+            matches!(request, SnapshotRequest::Open { .. }) && !self.ctx.all_have(Capability::Sweeps);
+        match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
+            None => self.cuts.on_request(&mut self.ctx, id, request),
+            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
     }
 

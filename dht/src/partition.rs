@@ -11,7 +11,7 @@
 mod backup;
 mod blocked;
 mod expiry;
-mod find;
+pub(crate) mod find;
 mod freshness;
 pub(crate) mod index;
 mod keys;
@@ -23,6 +23,7 @@ mod results;
 mod undecided;
 
 use crate::context::{Context, OwnEntry};
+pub(crate) use backup::HOLD_MAX;
 use backup::Holds;
 use expiry::Expiry;
 use find::RunningFind;
@@ -160,7 +161,7 @@ struct PendingRequests {
     proposals: BTreeMap<ProposalKey, SmallVec<[Caller; 1]>>,
     blocked: Vec<BlockedRequest>,
     watches: Vec<ParkedWatch>,
-    finds: VecDeque<RunningFind>,
+    finds: VecDeque<(Caller, RunningFind)>,
     holds: Holds,
 }
 
@@ -200,6 +201,8 @@ pub(crate) struct ReplicaUsage {
     pub(crate) log_bytes: usize,
     pub(crate) change_log_bytes: usize,
     pub(crate) index_bytes: usize,
+    /// The pins of snapshots for clients.
+    pub(crate) cut_bytes: usize,
 }
 
 /// This node's replica of a partition.
@@ -314,6 +317,7 @@ impl Partition {
             log_bytes: self.log_bytes(),
             change_log_bytes: self.records.change_log.bytes(),
             index_bytes: self.indexes.bytes(),
+            cut_bytes: self.records.cut_bytes(),
         }
     }
 
@@ -560,7 +564,7 @@ impl Partition {
         let refused =
             pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
-        let refused = refused.chain(pending.finds.into_iter().map(|find| find.caller));
+        let refused = refused.chain(pending.finds.into_iter().map(|(caller, _)| caller));
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }

@@ -22,6 +22,7 @@ mod memory;
 mod persistence;
 mod pins;
 mod prefetch;
+pub(crate) mod proofs;
 
 use crate::context::Context;
 use crate::context::journal::Stream;
@@ -106,6 +107,14 @@ impl Replicas {
 
     pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
         self.all.get_mut(id)
+    }
+
+    /// Changes a replica, if there is one. Counts its memory again, and queues its proposals and reads for the next flush.
+    pub(crate) fn change(&mut self, id: PartitionId, change: impl FnOnce(&mut Partition)) {
+        let Some(p) = self.all.get_mut(id) else { return };
+        change(p);
+        self.usage.recount(p);
+        self.flush_queue.enqueue(p);
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Partition> + Clone {

@@ -37,7 +37,7 @@ pub use collections::Collections;
 pub use command::{Action, Command, CommandResult, SessionSeq};
 pub use key::Key;
 pub use record::{Index, Record, RecordRef};
-pub use records::{KeyView, Records, TxnStatus};
+pub use records::{CutView, KeyView, PIN_BYTES, Records, TxnStatus};
 pub use snapshot::{IncomingSnapshot, SnapshotChunk};
 pub use transaction::{CommitId, CommitSessionId, Decision, Intent, Lock, ObservedState, TxId};
 pub use value::{Data, Value, ValueError, ValueRef};

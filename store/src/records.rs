@@ -21,6 +21,7 @@ mod restore;
 mod tests;
 mod work;
 
+pub use backup::cut::{CutView, PIN_BYTES};
 pub use replaced::Replaced;
 
 use crate::change::{Change, ChangeOutcome};

@@ -54,7 +54,7 @@ impl Item {
     }
 }
 
-/// A cursor over a collection. Each page shows the collection as it is when that page is read.
+/// A cursor over a collection. Unless it has a revision, each page shows the collection as it is when that page is read.
 pub(crate) struct Reader<'a> {
     client: &'a Client,
     name: &'a str,
@@ -64,6 +64,8 @@ pub(crate) struct Reader<'a> {
     next: Option<Vec<u8>>,
     page_keys: u64,
     has_binary_keys: bool,
+    /// 0 is the latest.
+    revision: u64,
 }
 
 impl<'a> Reader<'a> {
@@ -74,7 +76,21 @@ impl<'a> Reader<'a> {
     /// A cursor over the keys with a prefix. It needs no permission for others.
     pub(crate) fn with_prefix(client: &'a Client, name: &'a str, prefix: &'a str) -> Reader<'a> {
         let (page, next) = (VecDeque::new(), Some(prefix.as_bytes().to_vec()));
-        Reader { client, name, prefix, page, next, page_keys: FIRST_PAGE_KEYS, has_binary_keys: false }
+        Reader {
+            client,
+            name,
+            prefix,
+            page,
+            next,
+            page_keys: FIRST_PAGE_KEYS,
+            has_binary_keys: false,
+            revision: 0,
+        }
+    }
+
+    /// Reads all pages at this revision, unless it is 0.
+    pub(crate) fn at(self, revision: u64) -> Reader<'a> {
+        Reader { revision, ..self }
     }
 
     /// The key of the next item.
@@ -116,7 +132,7 @@ impl<'a> Reader<'a> {
                 Some(last) => Range::of(Span::prefix(self.prefix)).after(last),
                 None => Range::of(Span::prefix(self.prefix)),
             };
-            let range = range.limit(self.page_keys);
+            let range = range.at(self.revision).limit(self.page_keys);
             let page = self.client.collection(self.name).range(range).await?;
             if self.is_exact(&page).await? {
                 return Ok(Some((page.items.into_iter().filter_map(Item::native).collect(), page.is_more)));
@@ -130,9 +146,10 @@ impl<'a> Reader<'a> {
             }
             self.has_binary_keys = true;
         }
-        let raw = self.etcd_range(from, 0).await?;
+        let raw = self.etcd_range(from, self.revision).await?;
         let mut items: Vec<Item> = raw.kvs.iter().map(Item::etcd).collect();
-        self.restore_types(&mut items, raw.header.map_or(0, |h| h.revision.unsigned_abs())).await?;
+        let latest = raw.header.map_or(0, |h| h.revision.unsigned_abs());
+        self.restore_types(&mut items, if self.revision == 0 { latest } else { self.revision }).await?;
         Ok(Some((items, raw.more)))
     }
 

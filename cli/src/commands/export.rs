@@ -4,6 +4,7 @@
 //! 1. A key that exists during the whole export is written exactly once, with a value that it had during the export.
 //! 2. Memory does not grow with the number of keys.
 //! 3. An export that fails never replaces an existing file.
+//! 4. With `--snapshot`, all keys are those of one instant, or the export fails.
 
 mod plain_keys;
 mod sink;
@@ -11,12 +12,13 @@ mod sink;
 use crate::bulk::reader::Reader;
 use crate::client_error::diagnose;
 use crate::input::usage;
+use crate::keys::snapshot;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::transfer::{Layout, Record};
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
-use client::{Client, Error};
+use client::{Client, Error, Find, Range, Snapshot, Span, Ttl};
 use errors::{Diagnostic, Exit};
 use plain_keys::PlainKeys;
 use runtime::signals::StopSignals;
@@ -45,8 +47,8 @@ enum ExportFormat {
 /// Write keys to a file, as JSON Lines or CSV.
 ///
 /// Without flags, writes the plain keys and all collections, with their types
-/// and remaining TTLs. The ring stays online, so the result is not a snapshot
-/// of one instant.
+/// and remaining TTLs. The ring stays online, so the result shows one instant
+/// only with --snapshot.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode export all.jsonl\n  kvnode export --prefix user/ users.csv\n  \
     kvnode export --collection etcd | gzip > etcd.jsonl.gz")]
@@ -67,6 +69,10 @@ pub(crate) struct Export {
     /// Only the keys of this collection
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
+    /// Write all keys as they were at one instant. It fails if a node stops
+    /// meanwhile, or after ten minutes
+    #[arg(long)]
+    snapshot: bool,
 }
 
 #[derive(Default)]
@@ -91,9 +97,22 @@ impl Export {
                 None => std::future::pending().await,
             }
         };
-        let written = tokio::select! {
-            written = self.write_all(&client, target, &mut sink) => written,
-            signal = stopped => return Ok(quietly(Exit::Command(signal.exit_code()))),
+        let mut opened = None;
+        let write = async {
+            opened = snapshot::open_if(&client, self.snapshot && self.collection.is_none()).await?;
+            match &opened {
+                Some(snapshot) => self.write_snapshot(&client, snapshot, &mut sink).await,
+                None => self.write_all(&client, target, &mut sink).await,
+            }
+        };
+        let ended = tokio::select! {
+            written = write => Ok(written),
+            signal = stopped => Err(signal),
+        };
+        snapshot::release(opened).await;
+        let written = match ended {
+            Ok(written) => written,
+            Err(signal) => return Ok(quietly(Exit::Command(signal.exit_code()))),
         };
         let counts = match written.and_then(|counts| sink.finish().map(|()| counts)) {
             // The reader closed the pipe, as `head` does.
@@ -172,9 +191,44 @@ impl Export {
             names.extend(all.into_iter().map(|summary| summary.name));
         }
         for name in names {
-            let keys = self.write_collection(client, &name, sink).await?;
-            counts.collection_keys += keys;
-            counts.collections += u64::from(keys > 0);
+            let revision = if self.snapshot { self.latest_revision(client, &name).await? } else { 0 };
+            counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
+        }
+        Ok(counts)
+    }
+
+    async fn latest_revision(&self, client: &Client, name: &str) -> Result<u64, Diagnostic> {
+        let first = Range::of(Span::prefix(&self.prefix)).limit(1).keys_only();
+        Ok(client.collection(name).range(first).await.map_err(diagnose)?.revision)
+    }
+
+    async fn write_snapshot(
+        &self,
+        client: &Client,
+        snapshot: &Snapshot,
+        sink: &mut Sink,
+    ) -> Result<Counts, Diagnostic> {
+        let mut counts = Counts::default();
+        // These come first, because the snapshot does not keep their history from being compacted.
+        for (name, revision) in snapshot.collections().await.map_err(diagnose)? {
+            counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
+        }
+        let mut next = Some(Find::prefix(&self.prefix).limit(u32::MAX));
+        while let Some(find) = next {
+            let page = snapshot.find(&find).await.map_err(diagnose)?;
+            for document in page.documents {
+                let Some(value) = document.value else { continue };
+                let ttl = if let Ttl::Remaining(ttl) = document.ttl { Some(ttl) } else { None };
+                sink.write(&Record {
+                    collection: None,
+                    key: document.key.into_bytes(),
+                    value,
+                    ttl,
+                    flags: None,
+                })?;
+                counts.plain_keys += 1;
+            }
+            next = page.next;
         }
         Ok(counts)
     }
@@ -183,10 +237,11 @@ impl Export {
         &self,
         client: &Client,
         name: &str,
+        revision: u64,
         sink: &mut Sink,
     ) -> Result<u64, Diagnostic> {
         let (mut reader, mut ttls, mut keys) =
-            (Reader::with_prefix(client, name, &self.prefix), BTreeMap::new(), 0);
+            (Reader::with_prefix(client, name, &self.prefix).at(revision), BTreeMap::new(), 0);
         while reader.peek().await?.is_some()
             && let Some(item) = reader.take()
         {
@@ -197,6 +252,8 @@ impl Export {
                 ttls.insert(item.lease, remaining_ttl(client, name, item.lease).await?);
             }
             let ttl = match ttls.get(&item.lease) {
+                // The key belongs to the snapshot, and expires as soon as it is imported.
+                Some(None) if self.snapshot => Some(Duration::ZERO),
                 // The lease has just ended, and the key with it.
                 Some(None) => continue,
                 ttl => ttl.copied().flatten(),
@@ -227,6 +284,11 @@ async fn remaining_ttl(
 }
 
 impl Counts {
+    fn add_collection(&mut self, keys: u64) {
+        self.collection_keys += keys;
+        self.collections += u64::from(keys > 0);
+    }
+
     fn output(self) -> Output {
         let Counts { plain_keys, collection_keys, collections, warnings } = self;
         let exported = plain_keys + collection_keys;

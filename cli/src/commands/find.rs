@@ -36,6 +36,9 @@ pub(crate) struct Find {
     /// Read the collection at this revision
     #[arg(long, value_name = "N", requires = "collection")]
     revision: Option<u64>,
+    /// Read the plain keys at one instant, as a collection always is
+    #[arg(long)]
+    snapshot: bool,
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -55,6 +58,7 @@ impl Find {
             has_values: self.values,
             explains: self.explain,
             revision: self.revision.unwrap_or(0),
+            wants_snapshot: self.snapshot,
             limit: self.limit,
             ..Selection::of(self.collection.as_deref(), &self.prefix)
         };

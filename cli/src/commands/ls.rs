@@ -30,6 +30,9 @@ pub(crate) struct Ls {
     /// Read the collection at this revision
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     revision: u64,
+    /// Read the plain keys at one instant, as a collection always is
+    #[arg(long, conflicts_with_all = ["stale", "max_age"])]
+    snapshot: bool,
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -45,6 +48,11 @@ impl Ls {
                 "only their leaders list the collections",
                 "add --collection NAME, or list the plain keys with the prefix ''",
             )),
+            (None, None) if self.snapshot => Err(usage(
+                "a snapshot needs a collection or a prefix",
+                "without either, this command lists the collections",
+                "add --collection NAME, or list the plain keys with the prefix ''",
+            )),
             (None, None) => print(&list_collections(&target.connect().await?).await?, format),
             (None, Some(_)) if self.revision > 0 => Err(usage(
                 "plain keys cannot be read at a revision",
@@ -55,6 +63,7 @@ impl Ls {
                 let selection = Selection {
                     has_values: self.values,
                     revision: self.revision,
+                    wants_snapshot: self.snapshot,
                     limit: self.limit,
                     stale: self.stale,
                     ..Selection::of(collection.as_deref(), prefix.as_deref().unwrap_or_default())

@@ -4,7 +4,7 @@
 
 use super::pages::{KeyPages, Listed, Selection};
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
-use super::{hint, scope_text};
+use super::{hint, scope_text, snapshot};
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
 use client::Client;
 use client::v1::FindPlan;
@@ -60,7 +60,19 @@ fn to_json(listed: &Listed, has_values: bool) -> Json {
 
 /// Prints the selected keys, and returns the exit code.
 pub(crate) async fn print(kv: &Client, selection: Selection<'_>, format: Format) -> Result<Exit, Diagnostic> {
-    let (mut pages, mut table) = (KeyPages::new(kv, selection), TableStream::new(head(selection)));
+    let opened = snapshot::open_if(kv, selection.wants_snapshot && selection.collection.is_none()).await?;
+    let exit = print_pages(kv, KeyPages::within(kv, opened.as_ref(), selection), selection, format).await;
+    snapshot::release(opened).await;
+    exit
+}
+
+async fn print_pages(
+    kv: &Client,
+    mut pages: KeyPages<'_>,
+    selection: Selection<'_>,
+    format: Format,
+) -> Result<Exit, Diagnostic> {
+    let mut table = TableStream::new(head(selection));
     let (has_values, mut is_empty) = (selection.has_values, true);
     while let Some(page) = pages.next().await? {
         let mut text = String::new();

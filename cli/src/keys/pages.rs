@@ -5,7 +5,7 @@
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::stale::StaleFlags;
 use client::v1::FindPlan;
-use client::{Client, Filter, Find, Item, ListedKey, Range, Span, Stale, Value};
+use client::{Client, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale, Value};
 use errors::Diagnostic;
 use futures_util::future::try_join_all;
 use std::collections::VecDeque;
@@ -30,6 +30,8 @@ pub(crate) struct Selection<'a> {
     pub(crate) explains: bool,
     /// The revision of the collection; 0 is the latest.
     pub(crate) revision: u64,
+    /// Whether the plain keys are read at one instant, as a collection always is.
+    pub(crate) wants_snapshot: bool,
     pub(crate) limit: Option<u64>,
     pub(crate) stale: StaleFlags,
 }
@@ -44,6 +46,7 @@ impl<'a> Selection<'a> {
             has_values: false,
             explains: false,
             revision: 0,
+            wants_snapshot: false,
             limit: None,
             stale: StaleFlags::default(),
         }
@@ -72,7 +75,8 @@ pub(crate) struct KeyPages<'a> {
     kv: &'a Client,
     selection: Selection<'a>,
     after: Option<String>,
-    /// The next page of a selection with a filter.
+    snapshot: Option<&'a Snapshot>,
+    /// The next page of a selection with a filter, or of a snapshot.
     find: Option<Find>,
     /// The sum of the plans of its pages.
     pub(crate) plan: FindPlan,
@@ -89,12 +93,24 @@ pub(crate) struct KeyPages<'a> {
 
 impl<'a> KeyPages<'a> {
     pub(crate) fn new(kv: &'a Client, selection: Selection<'a>) -> KeyPages<'a> {
+        KeyPages::within(kv, None, selection)
+    }
+
+    /// Like [`KeyPages::new`], but plain keys are read in the snapshot if there is one.
+    pub(crate) fn within(
+        kv: &'a Client,
+        snapshot: Option<&'a Snapshot>,
+        selection: Selection<'a>,
+    ) -> KeyPages<'a> {
         KeyPages {
             kv,
             selection,
             after: None,
-            find: selection.filter.map(|filter| {
-                let find = Find::prefix(selection.prefix).filter(filter.clone()).at(selection.revision);
+            snapshot,
+            find: (selection.filter.is_some() || snapshot.is_some()).then(|| {
+                let find = Find::prefix(selection.prefix).at(selection.revision);
+                let find =
+                    if let Some(filter) = selection.filter { find.filter(filter.clone()) } else { find };
                 if selection.has_values { find } else { find.keys_only() }
             }),
             plan: FindPlan::default(),
@@ -140,9 +156,10 @@ impl<'a> KeyPages<'a> {
 
     async fn read_matches(&mut self, find: Find) -> Result<Vec<Listed>, Diagnostic> {
         let find = find.limit(u32::try_from(self.keys_left).unwrap_or(u32::MAX));
-        let page = match self.selection.collection {
-            Some(name) => self.kv.collection(name).find(&find).await,
-            None => self.kv.find(&find).await,
+        let page = match (self.selection.collection, self.snapshot) {
+            (Some(name), _) => self.kv.collection(name).find(&find).await,
+            (None, Some(snapshot)) => snapshot.find(&find).await,
+            (None, None) => self.kv.find(&find).await,
         };
         let page = page.map_err(diagnose_new_call)?;
         self.advance(page.documents.len(), None, page.next.is_some());

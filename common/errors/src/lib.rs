@@ -176,6 +176,8 @@ catalogue! {
     TRANSACTION_OPERATION_FAILED = "KV-TX-004", FailedPrecondition, 409, Condition, NotDone;
     /// The ring cannot tell whether a repeated commit was applied. Repeating it again does not help.
     COMMIT_UNKNOWN = "KV-TX-005", Unknown, 504, Timeout, Unknown;
+    /// The snapshot has expired, was released or is lost. Start again with a new one.
+    SNAPSHOT_LOST = "KV-SNAP-001", FailedPrecondition, 410, Condition, NotDone;
     /// The requested revision has been compacted, or a watch has missed changes.
     REVISION_COMPACTED = "KV-COL-001", OutOfRange, 410, Condition, NotDone;
     /// The requested revision is in the future.

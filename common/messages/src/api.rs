@@ -20,11 +20,13 @@ pub use status::{
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
 use crate::compat::Level;
+use crate::cut::{SnapshotReply, SnapshotRequest};
 use crate::find::{FindPage, FindQuery, IndexDefinition};
 use crate::key_watch::{KeyChanges, KeyWatch};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
+use crate::sweep::{SweepQuery, Swept};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
 use backup::{BackupError, BackupReply, BackupRequest};
@@ -85,6 +87,10 @@ pub enum Request {
     Keys(Box<KeyQuery>),
     /// A linearizable find in one partition.
     Find(Box<FindQuery>),
+    /// A read of all partitions, with one request to each node.
+    Sweep(Box<SweepQuery>),
+    /// Opens or releases a snapshot of the plain keys.
+    Snapshot(SnapshotRequest),
     /// Replaces the definitions of this node's indexes.
     SetIndexes(Vec<IndexDefinition>),
     /// Waits for changes of plain keys.
@@ -162,7 +168,7 @@ pub enum Request {
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To `Start`, `Seeds`, `SeedsUnresolved` and `SetIndexes`.
+    /// To `Start`, `Seeds`, `SeedsUnresolved`, `SetIndexes` and the release of a snapshot.
     Ok,
     /// To `Get`. Version 0 means that the key does not exist.
     Value {
@@ -195,6 +201,10 @@ pub enum Reply {
     Keys(KeyPage),
     /// To `Find`.
     Found(Box<Result<FindPage, StoreError>>),
+    /// To `Sweep`.
+    Swept(Box<Swept>),
+    /// To the opening of a snapshot, and to a `Sweep` of one that is lost.
+    Snapshot(SnapshotReply),
     /// To `WatchKeys`.
     KeyChanges(Box<KeyChanges>),
     /// To `WatchKeys`: the changes after its position are no longer known, so the watcher has to list the keys again.

@@ -87,6 +87,8 @@ pub enum Capability {
     /// Agents run checks, and Consul's sessions end with their checks.
     Agents,
 
+    /// One request reads all partitions of a node, and clients can open snapshots.
+    Sweeps,
     /// Transactions share the locks of keys that they only read, and settle conflicts by age.
     SharedLocks,
 }
@@ -118,6 +120,7 @@ impl Capability {
             | Self::Documents
             | Self::LeaseFilters
             | Self::RegistryQuotaAtGateway => Need::Protocol(Protocol::V5),
+            Self::Sweeps => Need::Protocol(Protocol::V6),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

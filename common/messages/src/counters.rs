@@ -153,6 +153,7 @@ impl MessageKind {
                 MessageKind::LeadershipCheck
             }
             Message::Attempt { .. } | Message::AttemptReply { .. } => MessageKind::Operation,
+            Message::Sweep(_) | Message::SweepReply(_) | Message::Cut(_) => MessageKind::Operation,
             Message::ChangePoll(_) | Message::ChangePollReply(_) => MessageKind::Operation,
             Message::SnapshotRequest { .. }
             | Message::SnapshotChunk { .. }

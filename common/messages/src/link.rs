@@ -48,9 +48,11 @@ impl Lane {
             Message::Attempt { partition, .. } | Message::StaleRead { partition, .. } => {
                 Lane::Attempts(*partition)
             }
-            Message::AttemptReply { .. } | Message::StaleReadReply { .. } | Message::ChangePollReply(_) => {
-                Lane::Replies(size_bytes.next_power_of_two().ilog2())
-            }
+            Message::AttemptReply { .. }
+            | Message::StaleReadReply { .. }
+            | Message::ChangePollReply(_)
+            | Message::SweepReply(_)
+            | Message::Cut(_) => Lane::Replies(size_bytes.next_power_of_two().ilog2()),
             Message::SnapshotChunk { .. } | Message::LastCopy { .. } | Message::SnapshotAbort { .. } => {
                 Lane::Snapshots
             }
@@ -71,6 +73,7 @@ impl Lane {
             Message::FreshnessCheck { .. }
             | Message::FreshnessCheckReply { .. }
             | Message::ChangePoll(_)
+            | Message::Sweep(_)
             | Message::LeaderHint { .. }
             | Message::NoRoom { .. }
             | Message::Balance(_)

@@ -8,6 +8,7 @@
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
 //! | watches of plain keys | `ChangePoll`, `ChangePollReply` |
+//! | listings, finds and snapshots for clients | `Sweep`, `SweepReply`, `Cut` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply`, `LocalCollections` |
@@ -19,11 +20,13 @@ use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{LegacyListing, LocalCollections, Query, QueryResult};
 use crate::compat::Level;
+use crate::cut::CutMessage;
 use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
 use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleTarget};
+use crate::sweep::{SweepReply, SweepRequest};
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
 use ring::members::{Gossip, MemberInfo};
@@ -442,6 +445,12 @@ pub enum Message {
     ChangePoll(Box<ChangePoll>),
     /// Replies to a `ChangePoll`.
     ChangePollReply(Box<ChangePollReply>),
+    /// Asks for the first keys of many partitions. Needs protocol 6.
+    Sweep(Box<SweepRequest>),
+    /// Replies to a `Sweep`.
+    SweepReply(Box<SweepReply>),
+    /// Opens or ends a snapshot for a client. Needs protocol 6.
+    Cut(Box<CutMessage>),
 }
 
 impl Message {
@@ -488,6 +497,7 @@ impl Message {
                 | Message::LeadershipCheckReply { .. }
                 | Message::FreshnessCheckReply { .. }
                 | Message::StaleReadReply { .. }
+                | Message::SweepReply(_)
                 | Message::SnapshotAck { .. }
         )
     }

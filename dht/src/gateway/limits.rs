@@ -7,9 +7,10 @@ use messages::collections::Query;
 use messages::compat::{Capability, Level, LevelMin};
 use messages::find::{FindQuery, FindScope};
 use messages::keys::KeyQuery;
+use messages::sweep::SweepTarget;
 use ring::PartitionId;
 use store::backup::BackupEntry;
-use store::collection::{CompareOperand, Op, Txn};
+use store::collection::{CompareOperand, KeyRange, Op, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
 /// Gives a transaction's updates this node's limit, and lowers its comparisons to the ring's feature level. Returns the reason to
@@ -42,6 +43,21 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
         .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
         .or_else(|| (!ctx.all_have(Capability::Documents)).then_some(Failure::UpgradeNotFinished));
     failure.map_or(Ok(partition), Err)
+}
+
+/// The reason to reject a sweep, if there is one.
+pub(crate) fn check_sweep(config: &Config, target: &SweepTarget) -> Option<Failure> {
+    match target {
+        SweepTarget::Listing { prefix, after } => {
+            check(config, prefix, None).or_else(|| key_too_long(config, after.as_ref()?))
+        }
+        SweepTarget::Range { span: KeyRange { from, .. }, .. } | SweepTarget::Collections(from) => {
+            // A range that starts after a key extends that key by a zero byte.
+            let from = from.as_bytes();
+            key_too_long(config, &Key::new(from.strip_suffix(b"\0").unwrap_or(from)))
+        }
+        SweepTarget::Keys(keys) => keys.iter().find_map(|key| check(config, key, None)),
+    }
 }
 
 /// The reason to reject an action of this size, whose entry could not be replicated.

@@ -15,11 +15,13 @@ use crate::rebalance::snapshot_sender::SnapshotSender;
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
 use crate::stale::{self, Components, freshness};
+use crate::sweep::scan;
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::compat::{Capability, Level};
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
+use messages::sweep::SweepReply;
 use ring::members::{Member, MemberEvent, MembersOutput};
 use ring::{Load, NodeId, NodeRef, Profile};
 use store::CommandResult;
@@ -118,6 +120,14 @@ impl DhtNode {
                 }
             }
             Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
+            Message::Sweep(request)
+                if request.query.snapshot.is_some_and(|id| !self.cuts.is_open(ctx, id)) =>
+            {
+                scan::send(ctx, from, &request, SweepReply::default());
+            }
+            Message::Sweep(request) => self.finds.scans.begin(ctx, &mut self.replicas, from, *request),
+            Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
+            Message::Cut(message) => self.cuts.on_message(ctx, &mut self.replicas, from, *message),
             Message::FreshnessCheck { check_id } => freshness::on_check(ctx, &self.replicas, from, check_id),
             Message::FreshnessCheckReply { check_id, votes_ends } => {
                 freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
@@ -396,6 +406,7 @@ impl DhtNode {
         if matches!(event, MemberEvent::Suspected(_) | MemberEvent::Dead(_) | MemberEvent::Left(_)) {
             self.replicas.on_node_lost(ctx, id);
             self.gateway.on_node_lost(ctx, id);
+            self.sweeps.on_node_lost(ctx, id);
             self.snapshots.on_node_lost(ctx, id);
             self.snapshot_sender.on_node_lost(ctx, &mut self.replicas, id);
             if let Some(node) = node

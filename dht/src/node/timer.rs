@@ -45,7 +45,9 @@ timers! {
     Wal,
     Routing,
     Replicas,
+    Cuts,
     Finds,
+    Sweeps,
     Reclaim,
     Gateway,
     Snapshots,
@@ -73,6 +75,8 @@ impl Timer {
             self,
             Timer::Gateway
                 | Timer::Transactions
+                | Timer::Cuts
+                | Timer::Sweeps
                 | Timer::Subscriber
                 | Timer::StaleReads
                 | Timer::Upgrade
@@ -102,6 +106,8 @@ impl DhtNode {
             Timer::Routing => self.routing.next_timeout(),
             Timer::Replicas => self.replicas.next_timeout(ctx),
             Timer::Finds => self.finds.next_timeout(ctx, &self.replicas),
+            Timer::Cuts => self.cuts.next_timeout(ctx, &self.replicas),
+            Timer::Sweeps => self.sweeps.next_timeout(ctx),
             Timer::Reclaim => self.reclaim.next_timeout(ctx, &self.replicas),
             Timer::Gateway => self.gateway.next_timeout(),
             Timer::Snapshots => self.snapshots.next_timeout(),
@@ -144,6 +150,8 @@ impl DhtNode {
             Timer::Routing => self.routing.handle_timeout(ctx, replicas),
             Timer::Replicas => replicas.handle_timeout(ctx),
             Timer::Finds => self.finds.handle_timeout(ctx, replicas),
+            Timer::Cuts => self.cuts.handle_timeout(ctx, replicas),
+            Timer::Sweeps => self.sweeps.handle_timeout(ctx),
             Timer::Reclaim => self.reclaim.handle_timeout(ctx, replicas, gateway),
             Timer::Gateway => gateway.handle_timeout(ctx),
             Timer::Snapshots => self.snapshots.handle_timeout(ctx),

@@ -1,4 +1,4 @@
-//! A partition's side of a backup's cut.
+//! A partition's side of the cut of a backup or a snapshot.
 //!
 //! A *hold* keeps new proposals out of the log, so that the cut finds the partition unchanged. It only helps the cut
 //! to succeed: safety rests on the two reads, and a hold expires by itself.
@@ -9,11 +9,11 @@ use core::time::Duration;
 use messages::backup::BackupOpResult;
 use messages::message::{AttemptResult, Rejection};
 use ring::Time;
-use store::Command;
 use store::backup::PinId;
+use store::{Command, CutView};
 
 /// The longest hold that a leader grants.
-const HOLD_MAX: Duration = Duration::from_secs(3);
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 
 /// The holds of a leader, and the proposals that wait for them.
 #[derive(Debug, Default)]
@@ -48,9 +48,7 @@ impl Partition {
         id: PinId,
         hold_ms: u32,
     ) -> AttemptEffect {
-        let deadlines = &mut self.pending.holds.deadlines;
-        deadlines.retain(|(other, _)| other.backup != id.backup);
-        deadlines.push((id, ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX)));
+        self.begin_hold(id, ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX));
         self.queue_read_after(caller, ReadTarget::Pin(id), self.log.last())
     }
 
@@ -58,9 +56,24 @@ impl Partition {
     /// check succeeds.
     pub(super) fn confirm_pin(&mut self, ctx: &mut Context, caller: Caller, id: PinId) -> AttemptEffect {
         let effect = self.queue_read(caller, ReadTarget::Confirm(self.log.last()));
+        self.end_hold(ctx, id);
+        effect
+    }
+
+    pub(crate) fn begin_hold(&mut self, id: PinId, until: Time) {
+        let deadlines = &mut self.pending.holds.deadlines;
+        deadlines.retain(|(other, _)| other.backup != id.backup);
+        deadlines.push((id, until));
+    }
+
+    pub(crate) fn end_hold(&mut self, ctx: &mut Context, id: PinId) {
         self.pending.holds.deadlines.retain(|(other, _)| *other != id);
         self.release_holds(ctx);
-        effect
+    }
+
+    /// The state at the cut of a snapshot, if this replica has it.
+    pub(crate) fn at_cut(&self, cut: u64) -> Option<CutView<'_>> {
+        self.records.at_cut(cut).filter(|_| !self.is_stopped)
     }
 
     /// Drops the expired holds. Without any left, it proposes what has waited.

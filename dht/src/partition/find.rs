@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. A page has every match from the start of its range up to its `next` key, and `next` is after that start.
 //! 2. An index only supplies candidates, which are then filtered like any key. They include the keys that it may not list under
-//!    their value: the locked ones, and those that have changed since the revision being read.
+//!    their value: the locked ones, and those that have changed since the revision or the cut being read.
 
 use super::index::Candidates;
 use super::{Caller, Partition};
@@ -16,14 +16,14 @@ use messages::message::{AttemptResult, Rejection};
 use ring::{Time, to_u64};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use store::collection::{CollectionItem, VersionRef};
-use store::{Intent, Key, KeyView, StoreError, ValueRef};
+use store::collection::{CollectionItem, KeyRange, VersionRef};
+use store::{CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
 
 /// A find replies after this time, however few matches it has, so that its gateway does not take it for lost.
-const TIME_MAX: Duration = Duration::from_millis(200);
+pub(crate) const TIME_MAX: Duration = Duration::from_millis(200);
 /// The finds that a node works on at once, and the memory that they may keep between their slices.
 const FINDS_MAX: usize = 1024;
-const HELD_BYTES_MAX: usize = 8 << 20;
+pub(crate) const HELD_BYTES_MAX: usize = 8 << 20;
 /// The upper limits of a page.
 const PAGE_KEYS_MAX: u64 = 10_000;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
@@ -32,15 +32,16 @@ const CANDIDATE_SLICES_MAX: usize = 8;
 /// A value that takes this many slices to filter is left to the gateway, which has other threads for it.
 const VALUE_SLICES_MAX: usize = 64;
 /// The work of stepping to a key, and of looking one up, in the unit of `store::records::work`.
-const STEP_WORK_BYTES: usize = 64;
+pub(crate) const STEP_WORK_BYTES: usize = 64;
 const LOOKUP_WORK_BYTES: usize = 512;
 /// A scan of plain keys runs at all nodes at once, so it delays every message of another operation. Its work counts this often.
 const PLAIN_SCAN_WEIGHT: usize = 4;
 
 /// A find whose leadership check has passed.
 #[derive(Debug)]
-pub(super) struct RunningFind {
-    pub(super) caller: Caller,
+pub(crate) struct RunningFind {
+    /// The cut at which it reads plain keys, if it is part of a snapshot.
+    cut: Option<u64>,
     /// Its range starts at the first key that has not been read.
     query: FindQuery,
     filter: Option<Arc<Filter>>,
@@ -58,6 +59,10 @@ enum Visited<'a> {
 }
 
 impl Visited<'_> {
+    fn pinned(record: Option<RecordRef<'_>>) -> Visited<'_> {
+        Visited::Plain(KeyView { record, lock: None, removed: 0 })
+    }
+
     fn value(&self) -> Option<ValueRef<'_>> {
         match self {
             Visited::Plain(state) => state.record?.value,
@@ -77,12 +82,34 @@ impl Visited<'_> {
 }
 
 impl RunningFind {
-    fn is_full(&self) -> bool {
+    pub(crate) fn new(
+        ctx: &Context,
+        query: FindQuery,
+        filter: Option<Arc<Filter>>,
+        cut: Option<u64>,
+    ) -> RunningFind {
+        RunningFind {
+            cut,
+            query,
+            filter,
+            page: FindPage::default(),
+            page_bytes: 0,
+            candidates: None,
+            began: ctx.now,
+        }
+    }
+
+    /// Makes the next slice start at the key that the last one has returned.
+    pub(crate) fn resume_at(&mut self, next: Key) {
+        self.query.span.from = next;
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
         to_u64(self.page.found.len()) >= self.query.budget.keys_max
             || self.page_bytes >= self.query.budget.bytes_max
     }
 
-    fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.page.found.len() * size_of::<Found>()
             + usize::try_from(self.page_bytes).unwrap_or(0)
             + self.candidates.as_ref().map_or(0, |(keys, _)| keys.capacity() * size_of::<Key>())
@@ -128,11 +155,11 @@ impl RunningFind {
 impl Partition {
     /// Queues a find for the node's time slices.
     pub(super) fn begin_find(&mut self, ctx: &mut Context, caller: Caller, mut query: FindQuery) {
-        let is_same = |find: &&mut RunningFind| {
-            (find.caller.node.id, find.caller.operation) == (caller.node.id, caller.operation)
+        let is_same = |(earlier, _): &&mut (Caller, RunningFind)| {
+            (earlier.node.id, earlier.operation) == (caller.node.id, caller.operation)
         };
-        if let Some(earlier) = self.pending.finds.iter_mut().find(is_same) {
-            earlier.caller = caller;
+        if let Some((earlier, _)) = self.pending.finds.iter_mut().find(is_same) {
+            *earlier = caller;
             return;
         } else if ctx.find_turns.len() >= FINDS_MAX {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
@@ -145,17 +172,9 @@ impl Partition {
         query.budget.keys_max = query.budget.keys_max.clamp(1, PAGE_KEYS_MAX);
         query.budget.bytes_max =
             query.budget.bytes_max.min(PAGE_BYTES_MAX).min(to_u64(ctx.config.payload_bytes_max() / 4)).max(1);
-        let page = FindPage { revision, ..FindPage::default() };
-        let find = RunningFind {
-            caller,
-            query,
-            filter: None,
-            page,
-            page_bytes: 0,
-            candidates: None,
-            began: ctx.now,
-        };
-        self.pending.finds.push_back(find);
+        let mut find = RunningFind::new(ctx, query, None, None);
+        find.page.revision = revision;
+        self.pending.finds.push_back((caller, find));
         ctx.find_turns.push_back(self.id);
     }
 
@@ -166,7 +185,7 @@ impl Partition {
         work_left: &mut usize,
         compile: impl FnOnce(&Arc<FilterSource>) -> Option<(Arc<Filter>, usize)>,
     ) {
-        let Some(mut find) = self.pending.finds.pop_front() else { return };
+        let Some((caller, mut find)) = self.pending.finds.pop_front() else { return };
         let mut is_servable = !self.records.is_restoring();
         if let (Some(source), None) = (&find.query.filter, &find.filter) {
             let (filter, work_bytes) = compile(source).unzip();
@@ -176,7 +195,7 @@ impl Partition {
             self.choose_index(ctx, &mut find, work_left);
         }
         if !is_servable {
-            return find.caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
         let read = self.read_slice(ctx, &mut find, work_left);
         let may_continue = !find.is_full()
@@ -184,23 +203,59 @@ impl Partition {
             && find.held_bytes() * (ctx.find_turns.len() + 1) <= HELD_BYTES_MAX;
         match read {
             Ok(Some(next)) if may_continue => {
-                find.query.span.from = next;
-                self.pending.finds.push_back(find);
+                find.resume_at(next);
+                self.pending.finds.push_back((caller, find));
                 ctx.find_turns.push_back(self.id);
             }
             Ok(next) => {
-                find.page.next = next.or(find.candidates.and_then(|(_, end)| end));
-                if find.query.collection().is_none() {
-                    find.page.found.iter_mut().for_each(|found| found.ttl = self.ttl(ctx, &found.item.key));
-                }
-                find.caller.respond(ctx, AttemptResult::Found(Box::new(Ok(find.page))));
+                let page = self.finish_find(ctx, find, next);
+                caller.respond(ctx, AttemptResult::Found(Box::new(Ok(page))));
             }
-            Err(error) => find.caller.respond(ctx, AttemptResult::Found(Box::new(Err(error)))),
+            Err(error) => caller.respond(ctx, AttemptResult::Found(Box::new(Err(error)))),
+        }
+    }
+
+    /// Whether this replica has the state at a cut or, without one, leads and is open to clients.
+    pub(crate) fn can_search(&self, cut: Option<u64>) -> bool {
+        !self.records.is_restoring() && cut.map_or(self.log.is_leader(), |cut| self.at_cut(cut).is_some())
+    }
+
+    /// Whether a find of these plain keys would have any to read. In most partitions, a short listing has none.
+    pub(crate) fn may_have_keys(&self, span: &KeyRange, cut: Option<u64>) -> bool {
+        let first = match cut.and_then(|cut| self.at_cut(cut)) {
+            Some(view) => view.keys_from(&span.from).next().map(|(key, _)| key),
+            None => self.records.keys_from(Bound::Included(&span.from)).next().map(|(key, _)| key),
+        };
+        first.is_some_and(|key| span.reaches(key))
+    }
+
+    /// The page of a find whose last slice has returned `next`.
+    pub(crate) fn finish_find(&self, ctx: &Context, mut find: RunningFind, next: Option<Key>) -> FindPage {
+        find.page.next = next.or(find.candidates.and_then(|(_, end)| end));
+        if find.query.collection().is_none() {
+            let view = find.cut.and_then(|cut| self.at_cut(cut));
+            find.page.found.iter_mut().for_each(|found| found.ttl = self.found_ttl(ctx, view, &found.item));
+        }
+        find.page
+    }
+
+    /// The remaining TTL of a plain key. Of a version that only a cut still has, just the whole TTL is known.
+    pub(crate) fn found_ttl(
+        &self,
+        ctx: &Context,
+        view: Option<CutView<'_>>,
+        item: &CollectionItem,
+    ) -> Option<Duration> {
+        let is_timed =
+            || self.records.expiring().get(&item.key).is_some_and(|(v, _)| *v == item.mod_revision);
+        match view.filter(|_| !is_timed()) {
+            Some(view) => view.saved_ttl_ms(&item.key).map(Duration::from_millis),
+            None => self.ttl(ctx, &item.key),
         }
     }
 
     /// Takes the candidates of the index that has the fewest, unless there are too many.
-    fn choose_index(&self, ctx: &Context, find: &mut RunningFind, work_left: &mut usize) {
+    pub(crate) fn choose_index(&self, ctx: &Context, find: &mut RunningFind, work_left: &mut usize) {
         let (Some(filter), span) = (&find.filter, &find.query.span) else { return };
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
@@ -214,7 +269,10 @@ impl Partition {
         else {
             return;
         };
-        let unlisted: Vec<Key> =
+        let unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
+            let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
+            changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
+        } else {
             match find.query.collection().map(|name| self.records.collections().get(name)) {
                 Some(collection) => {
                     collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
@@ -223,7 +281,9 @@ impl Partition {
                     let locked = self.records.locks().filter(|(_, lock)| lock.intent != Intent::Keep);
                     locked.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
                 }
-            };
+            }
+        };
+        *work_left = work_left.saturating_sub(STEP_WORK_BYTES * unlisted.len());
         if unlisted.len() <= visits_max {
             keys.extend(unlisted);
             keys.retain(|key| span.contains(key) && end.as_ref().is_none_or(|end| key < end));
@@ -234,7 +294,8 @@ impl Partition {
         }
     }
 
-    fn read_slice(
+    /// Reads keys for a find that [`Partition::can_search`] allows. Returns the first key that was not read.
+    pub(crate) fn read_slice(
         &self,
         ctx: &Context,
         find: &mut RunningFind,
@@ -243,10 +304,12 @@ impl Partition {
         let (span, revision) = (find.query.span.clone(), find.page.revision);
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
         collection.iter().try_for_each(|collection| collection.check_revision(revision))?;
+        let view = find.cut.and_then(|cut| self.at_cut(cut));
         if let Some((mut keys, end)) = find.candidates.take() {
-            let visit = |key| match &collection {
-                Some(collection) => (key, Visited::Collection(collection.version_at(key, revision))),
-                None => (key, Visited::Plain(self.records.lookup(key))),
+            let visit = |key| match (&collection, view) {
+                (Some(collection), _) => (key, Visited::Collection(collection.version_at(key, revision))),
+                (None, Some(view)) => (key, Visited::pinned(view.get(key))),
+                (None, None) => (key, Visited::Plain(self.records.lookup(key))),
             };
             let next = find.read(ctx, keys.iter().map(visit), LOOKUP_WORK_BYTES, work_left);
             keys.drain(..keys.partition_point(|key| next.as_ref().is_none_or(|next| key < next)));
@@ -258,11 +321,19 @@ impl Partition {
                 .map(|(key, version)| (key, Visited::Collection(version)));
             Ok(find.read(ctx, keys, STEP_WORK_BYTES, work_left))
         } else {
-            let keys =
-                self.records.keys_from(Bound::Included(&span.from)).take_while(|(key, _)| span.reaches(key));
-            let keys = keys.map(|(key, state)| (key, Visited::Plain(state)));
             let mut share_left = work_left.div_ceil(PLAIN_SCAN_WEIGHT);
-            let next = find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left);
+            let next = if let Some(view) = view {
+                let keys = view.keys_from(&span.from).take_while(|(key, _)| span.reaches(key));
+                let keys = keys.map(|(key, record)| (key, Visited::pinned(record)));
+                find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left)
+            } else {
+                let keys = self
+                    .records
+                    .keys_from(Bound::Included(&span.from))
+                    .take_while(|(key, _)| span.reaches(key));
+                let keys = keys.map(|(key, state)| (key, Visited::Plain(state)));
+                find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left)
+            };
             *work_left = share_left * PLAIN_SCAN_WEIGHT;
             Ok(next)
         }

@@ -99,6 +99,13 @@ impl Partition {
         AttemptEffect::ReadQueued
     }
 
+    /// Has a quorum confirm this leader, with the retries of a read, unless a read is waiting for that already.
+    pub(crate) fn request_votes(&mut self, ctx: &Context) {
+        if !self.has_unconfirmed_reads() {
+            self.queue_read(Caller::internal(ctx.me), ReadTarget::ReadIndex);
+        }
+    }
+
     /// Assigns a leadership check to the reads that have none yet.
     pub(crate) fn assign_check(&mut self, check_id: u64) {
         let due = self.pending.reads.iter_mut().filter(|r| r.proof == LeadershipProof::CheckDue);

@@ -20,7 +20,7 @@ const THRIFTY_GRACE: Duration = Duration::from_millis(5);
 /// A shorter round trip is not worth a round of fresh votes to avoid.
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(10);
 
-type Peers = SmallVec<[NodeRef; 8]>;
+pub(super) type Peers = SmallVec<[NodeRef; 8]>;
 
 /// The timer of the oldest thrifty check that may be unanswered.
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +178,7 @@ impl Replicas {
 }
 
 /// Adds nodes to a list that is sorted by id and has no duplicates.
-fn add_peers(peers: &mut Peers, nodes: impl IntoIterator<Item = NodeRef>) {
+pub(super) fn add_peers(peers: &mut Peers, nodes: impl IntoIterator<Item = NodeRef>) {
     for node in nodes {
         if let Err(at) = peers.binary_search_by_key(&node.id, |n| n.id) {
             peers.insert(at, node);
@@ -186,12 +186,12 @@ fn add_peers(peers: &mut Peers, nodes: impl IntoIterator<Item = NodeRef>) {
     }
 }
 
-fn followers(ctx: &Context, p: &Partition) -> impl Iterator<Item = NodeRef> {
+pub(super) fn followers(ctx: &Context, p: &Partition) -> impl Iterator<Item = NodeRef> {
     p.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
 }
 
 /// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated.
-fn lacks_near_vote(ctx: &Context, p: &Partition) -> bool {
+pub(super) fn lacks_near_vote(ctx: &Context, p: &Partition) -> bool {
     if ctx.round_trip_max() < FAR_ROUND_TRIP || !p.log.is_leader() {
         return false;
     }

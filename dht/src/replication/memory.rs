@@ -32,6 +32,7 @@ impl ReplicaUsage {
         self.log_bytes = self.log_bytes + now.log_bytes - before.log_bytes;
         self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
         self.index_bytes = self.index_bytes + now.index_bytes - before.index_bytes;
+        self.cut_bytes = self.cut_bytes + now.cut_bytes - before.cut_bytes;
     }
 
     /// Updates a node's total with the current usage of one partition.
@@ -62,6 +63,17 @@ impl Replicas {
     /// The limit on the indexes. They leave some of the unused memory to history, and to the next writes.
     pub(crate) fn index_bytes_max(&self, ctx: &Context) -> usize {
         self.unused_bytes(ctx) / 4 * 3
+    }
+
+    /// Bytes of the pins of snapshots for clients.
+    pub(crate) fn cut_bytes(&self) -> usize {
+        self.usage.cut_bytes
+    }
+
+    /// The limit on those pins. Even a full node has room for one cut that has saved nothing, so that it can be exported.
+    pub(crate) fn cut_bytes_max(&self, ctx: &Context) -> usize {
+        let partitions = usize::try_from(ctx.partitions.count()).unwrap_or(0);
+        (self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes) / 2).max(partitions * store::PIN_BYTES)
     }
 
     /// The headroom that calls have not borrowed, and no write waits for.
@@ -104,7 +116,7 @@ impl Replicas {
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
     /// of the headroom. The rest absorbs the writes that arrive during a compaction.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
-        let headroom = self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes);
+        let headroom = self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes + self.usage.cut_bytes);
         (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
     }
 

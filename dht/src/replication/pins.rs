@@ -53,7 +53,8 @@ impl Replicas {
         expired.into_iter().for_each(|(backup, _)| self.unpin(backup));
     }
 
-    fn unpin(&mut self, backup: u64) {
+    /// Drops the pins of a backup or a cut.
+    pub(crate) fn unpin(&mut self, backup: u64) {
         for id in self.iter().map(|p| p.id).collect::<Vec<_>>() {
             let Some(p) = self.all.get_mut(id) else { continue };
             p.records.unpin(backup);

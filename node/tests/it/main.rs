@@ -60,6 +60,7 @@ mod scalaris;
 mod scalaris_bytes;
 mod scripts;
 mod shutdown;
+mod snapshots;
 mod stale_reads;
 mod stale_watches;
 mod startup_errors;

@@ -4994,7 +4994,7 @@ pub mod kv_client {
         }
         /// Lists the keys with a prefix that the caller may read, in byte order. A key
         /// that exists throughout the call is listed, but a page is no snapshot. Each
-        /// call reads from every partition, however few keys match. Returns
+        /// call asks every node, however few keys match. Returns
         /// FAILED_PRECONDITION while a member runs a release before 0.4.
         pub async fn list_keys(
             &mut self,
@@ -5200,7 +5200,7 @@ pub mod kv_server {
         >;
         /// Lists the keys with a prefix that the caller may read, in byte order. A key
         /// that exists throughout the call is listed, but a page is no snapshot. Each
-        /// call reads from every partition, however few keys match. Returns
+        /// call asks every node, however few keys match. Returns
         /// FAILED_PRECONDITION while a member runs a release before 0.4.
         async fn list_keys(
             &self,
@@ -9011,6 +9011,826 @@ pub mod documents_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "kvnode.v1.Documents";
     impl<T> tonic::server::NamedService for DocumentsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Opens a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenSnapshotRequest {
+    /// The life of the snapshot, at most 600; 0 means 60. Reads do not extend it.
+    #[prost(uint32, tag = "1")]
+    pub ttl_seconds: u32,
+}
+/// The snapshot is open.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenSnapshotResponse {
+    /// An opaque id for the other calls.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// The life of the snapshot.
+    #[prost(uint32, tag = "2")]
+    pub ttl_seconds: u32,
+}
+/// Reads keys in a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotGetRequest {
+    /// The id of the snapshot.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// At most 1000 keys.
+    #[prost(string, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The keys that were read. A key that is in neither list did not exist.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotGetResponse {
+    /// The keys that existed, in byte order.
+    #[prost(message, repeated, tag = "1")]
+    pub documents: ::prost::alloc::vec::Vec<Document>,
+    /// The keys that did not fit into this response. Ask for them again. They are
+    /// always fewer than those of the request.
+    #[prost(string, repeated, tag = "2")]
+    pub unread_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Lists keys in a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotListKeysRequest {
+    /// The id of the snapshot.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Only keys with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only keys after this one. To paginate, pass the last key of the previous
+    /// page.
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// The maximum number of keys, at most 10,000; 0 means 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+/// Finds documents in a snapshot.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotFindRequest {
+    /// The id of the snapshot.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Only keys with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// If unset, every key matches, whatever its value.
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    /// The maximum number of keys in the page, at most 10,000; 0 means 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// The "next_page" of the previous response; empty for the first page.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub page: ::prost::bytes::Bytes,
+    /// Whether to leave out the values.
+    #[prost(bool, tag = "6")]
+    pub keys_only: bool,
+}
+/// Lists the collections of a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotCollectionsRequest {
+    /// The id of the snapshot.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// The "next_page" of the previous response; empty for the first page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub page: ::prost::bytes::Bytes,
+}
+/// One page of collections.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotCollectionsResponse {
+    /// The collections, by name. Some may have no keys at their revision.
+    #[prost(message, repeated, tag = "1")]
+    pub collections: ::prost::alloc::vec::Vec<SnapshotCollection>,
+    /// An opaque token for the next page; empty if this is the last.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next_page: ::prost::bytes::Bytes,
+}
+/// A collection in a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotCollection {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The revision to read it at.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+/// Ends a snapshot.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseSnapshotRequest {
+    /// The id of the snapshot.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+}
+/// The snapshot has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseSnapshotResponse {}
+/// Generated client implementations.
+pub mod snapshots_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reads the plain keys as they were at one instant, while writes continue. A
+    /// snapshot takes no locks, and has all or none of each transaction's writes.
+    ///
+    /// Every call may go to any node, and may be repeated. A read needs the same
+    /// permission as outside a snapshot. A TTL is the time that the key has left
+    /// now; if the key has changed since the snapshot, it is the whole TTL.
+    ///
+    /// Errors are those of the service Kv. FAILED_PRECONDITION with the code
+    /// KV-SNAP-001 means that the snapshot has expired, was released or is lost: open
+    /// another, and start again. A snapshot is lost if a node stops, if replicas
+    /// move, or if writes need its memory.
+    #[derive(Debug, Clone)]
+    pub struct SnapshotsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> SnapshotsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SnapshotsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SnapshotsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Opens a snapshot, which has every write that was acknowledged before this
+        /// call. It needs a quorum of every partition, and may wait because snapshots
+        /// hold back writes for at most 5 % of the time. Returns FAILED_PRECONDITION
+        /// while a member runs a release before 0.6.
+        pub async fn open(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Snapshots/Open");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Snapshots", "Open"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Reads many keys.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotGetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotGetResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Snapshots/Get");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Snapshots", "Get"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// As Kv.ListKeys.
+        pub async fn list_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotListKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Snapshots/ListKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Snapshots", "ListKeys"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// As Documents.Find over the plain keys.
+        pub async fn find(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotFindRequest>,
+        ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Snapshots/Find");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Snapshots", "Find"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Lists the collections, each with the revision that shows it at the instant
+        /// of the snapshot. The snapshot does not keep that revision from being
+        /// compacted, and this call reports it as lost once a collection has been
+        /// deleted. It omits those that the caller may not read as a whole.
+        pub async fn list_collections(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotCollectionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotCollectionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Snapshots/ListCollections",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Snapshots", "ListCollections"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Ends a snapshot before it expires, which frees its memory. It is no error
+        /// if the snapshot has ended already.
+        pub async fn release(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Snapshots/Release",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Snapshots", "Release"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod snapshots_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SnapshotsServer.
+    #[async_trait]
+    pub trait Snapshots: std::marker::Send + std::marker::Sync + 'static {
+        /// Opens a snapshot, which has every write that was acknowledged before this
+        /// call. It needs a quorum of every partition, and may wait because snapshots
+        /// hold back writes for at most 5 % of the time. Returns FAILED_PRECONDITION
+        /// while a member runs a release before 0.6.
+        async fn open(
+            &self,
+            request: tonic::Request<super::OpenSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenSnapshotResponse>,
+            tonic::Status,
+        >;
+        /// Reads many keys.
+        async fn get(
+            &self,
+            request: tonic::Request<super::SnapshotGetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotGetResponse>,
+            tonic::Status,
+        >;
+        /// As Kv.ListKeys.
+        async fn list_keys(
+            &self,
+            request: tonic::Request<super::SnapshotListKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKeysResponse>,
+            tonic::Status,
+        >;
+        /// As Documents.Find over the plain keys.
+        async fn find(
+            &self,
+            request: tonic::Request<super::SnapshotFindRequest>,
+        ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status>;
+        /// Lists the collections, each with the revision that shows it at the instant
+        /// of the snapshot. The snapshot does not keep that revision from being
+        /// compacted, and this call reports it as lost once a collection has been
+        /// deleted. It omits those that the caller may not read as a whole.
+        async fn list_collections(
+            &self,
+            request: tonic::Request<super::SnapshotCollectionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotCollectionsResponse>,
+            tonic::Status,
+        >;
+        /// Ends a snapshot before it expires, which frees its memory. It is no error
+        /// if the snapshot has ended already.
+        async fn release(
+            &self,
+            request: tonic::Request<super::ReleaseSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseSnapshotResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reads the plain keys as they were at one instant, while writes continue. A
+    /// snapshot takes no locks, and has all or none of each transaction's writes.
+    ///
+    /// Every call may go to any node, and may be repeated. A read needs the same
+    /// permission as outside a snapshot. A TTL is the time that the key has left
+    /// now; if the key has changed since the snapshot, it is the whole TTL.
+    ///
+    /// Errors are those of the service Kv. FAILED_PRECONDITION with the code
+    /// KV-SNAP-001 means that the snapshot has expired, was released or is lost: open
+    /// another, and start again. A snapshot is lost if a node stops, if replicas
+    /// move, or if writes need its memory.
+    #[derive(Debug)]
+    pub struct SnapshotsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SnapshotsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SnapshotsServer<T>
+    where
+        T: Snapshots,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/kvnode.v1.Snapshots/Open" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::OpenSnapshotRequest>
+                    for OpenSvc<T> {
+                        type Response = super::OpenSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::open(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Snapshots/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::SnapshotGetRequest>
+                    for GetSvc<T> {
+                        type Response = super::SnapshotGetResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotGetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Snapshots/ListKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListKeysSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::SnapshotListKeysRequest>
+                    for ListKeysSvc<T> {
+                        type Response = super::ListKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotListKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::list_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListKeysSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Snapshots/Find" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::SnapshotFindRequest>
+                    for FindSvc<T> {
+                        type Response = super::FindResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotFindRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::find(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Snapshots/ListCollections" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCollectionsSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::SnapshotCollectionsRequest>
+                    for ListCollectionsSvc<T> {
+                        type Response = super::SnapshotCollectionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotCollectionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::list_collections(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCollectionsSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Snapshots/Release" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseSvc<T: Snapshots>(pub Arc<T>);
+                    impl<
+                        T: Snapshots,
+                    > tonic::server::UnaryService<super::ReleaseSnapshotRequest>
+                    for ReleaseSvc<T> {
+                        type Response = super::ReleaseSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Snapshots>::release(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SnapshotsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "kvnode.v1.Snapshots";
+    impl<T> tonic::server::NamedService for SnapshotsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -9,6 +9,7 @@ mod log;
 mod patch;
 mod samples;
 mod stale;
+mod sweep;
 mod update;
 mod version_4;
 mod version_5;

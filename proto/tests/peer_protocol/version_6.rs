@@ -4,5 +4,6 @@ use messages::Message;
 
 pub(crate) fn all() -> Vec<(String, Message)> {
     let samples: Vec<(&str, Message)> = vec![];
-    samples.into_iter().map(|(label, message)| (label.to_owned(), message)).collect()
+    let samples = crate::sweep::all().into_iter().chain(samples);
+    samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

@@ -5,7 +5,9 @@ use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
 use core::convert::Infallible;
 use errors::Diagnostic;
+use messages::cut::SnapshotId;
 use messages::find::Found;
+use messages::sweep::SweepPlan;
 use proto::client_api::{value_to_wire, wire_tree_bytes};
 use proto::collections::item_to_wire;
 use proto::error::ApiError;
@@ -25,15 +27,22 @@ use tonic::{Request, Response, Status, async_trait};
 /// A response of a watch ends at this size, unless it has one event. Most gRPC libraries accept 4 MiB.
 const RESPONSE_BYTES_MAX: usize = 3 << 20;
 
-fn malformed(message: &str, cause: &str, fix: &str) -> ApiError {
+pub(crate) fn malformed(message: &str, cause: &str, fix: &str) -> ApiError {
     Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, fix).into()
 }
 
-fn count(limit: u32) -> usize {
+/// Where a page starts, unless it is the first.
+pub(crate) fn page_token(page: &[u8]) -> Result<Option<PageToken>, ApiError> {
+    let fix = "pass the 'next_page' of the last response";
+    let damaged = || malformed("the page is not valid", "no find has returned it", fix);
+    (!page.is_empty()).then(|| PageToken::decode(page).ok_or_else(damaged)).transpose()
+}
+
+pub(crate) fn count(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-fn document_to_wire(found: &Found) -> v1::Document {
+pub(crate) fn document_to_wire(found: &Found) -> v1::Document {
     let v1::Item { key, value, created, changed, puts, lease } = item_to_wire(&found.item);
     let (value_bytes, ttl_milliseconds) = (found.value_bytes, found.ttl.map(milliseconds));
     v1::Document { key, value, version: changed, value_bytes, ttl_milliseconds, created, puts, lease }
@@ -62,40 +71,7 @@ fn batch_to_wire(batch: KeyWatchBatch) -> v1::WatchKeysResponse {
 #[async_trait]
 impl Documents for GrpcApi {
     async fn find(&self, r: Request<v1::FindRequest>) -> RpcResult<v1::FindResponse> {
-        let r = r.into_inner();
-        let collection = (!r.collection.is_empty()).then(|| Key::new(r.collection.as_bytes()));
-        if collection.is_none() && r.revision > 0 {
-            let (message, cause) =
-                ("plain keys cannot be read at a revision", "only a collection keeps a history");
-            return Err(malformed(message, cause, "name a collection, or omit the revision").into());
-        }
-        let damaged = || {
-            malformed(
-                "the page is not valid",
-                "no find has returned it",
-                "pass the 'next_page' of the last response",
-            )
-        };
-        let page =
-            (!r.page.is_empty()).then(|| PageToken::decode(&r.page).ok_or_else(damaged)).transpose()?;
-        let find = Find {
-            filter: r.filter.map(|filter| self.compile_filter(collection.as_ref(), filter)).transpose()?,
-            collection,
-            prefix: r.prefix,
-            limit: count(r.limit),
-            include_values: !r.keys_only,
-            revision: page.as_ref().map_or(r.revision, |page| page.revision),
-            from: page.map(|page| page.from),
-        };
-        let result = self.0.find(&find).await?;
-        self.hold_trees(result.found.iter().map(|found| &found.item)).await?;
-        let next_page = result.next.map(|from| PageToken { revision: result.revision, from }.encode());
-        Ok(Response::new(v1::FindResponse {
-            documents: result.found.iter().map(document_to_wire).collect(),
-            next_page: next_page.unwrap_or_default().into(),
-            revision: result.revision,
-            plan: Some(result.plan),
-        }))
+        self.find_page(r.into_inner(), None).await
     }
 
     type WatchKeysStream = tokio_stream::Empty<Result<v1::WatchKeysResponse, Status>>;
@@ -157,8 +133,42 @@ impl Documents for GrpcApi {
 }
 
 impl GrpcApi {
+    pub(crate) async fn find_page(
+        &self,
+        r: v1::FindRequest,
+        snapshot: Option<SnapshotId>,
+    ) -> RpcResult<v1::FindResponse> {
+        let collection = (!r.collection.is_empty()).then(|| Key::new(r.collection.as_bytes()));
+        if collection.is_none() && r.revision > 0 {
+            let (message, cause) =
+                ("plain keys cannot be read at a revision", "only a collection keeps a history");
+            return Err(malformed(message, cause, "name a collection, or omit the revision").into());
+        }
+        let page = page_token(&r.page)?;
+        let find = Find {
+            filter: r.filter.map(|filter| self.compile_filter(collection.as_ref(), filter)).transpose()?,
+            collection,
+            snapshot,
+            prefix: r.prefix,
+            limit: count(r.limit),
+            include_values: !r.keys_only,
+            revision: page.as_ref().map_or(r.revision, |page| page.revision),
+            from: page.map(|page| page.from),
+        };
+        let result = self.0.find(&find).await?;
+        self.hold_trees(result.found.iter().map(|found| &found.item)).await?;
+        let next_page = result.next.map(|from| PageToken { revision: result.revision, from }.encode());
+        let SweepPlan { keys_read, indexed_reads, scans, indexes } = result.plan;
+        Ok(Response::new(v1::FindResponse {
+            documents: result.found.iter().map(document_to_wire).collect(),
+            next_page: next_page.unwrap_or_default().into(),
+            revision: result.revision,
+            plan: Some(v1::FindPlan { indexes, keys_read, indexed_reads, scans }),
+        }))
+    }
+
     /// Takes the memory and the thread for converting these items.
-    async fn hold_trees<'a>(
+    pub(crate) async fn hold_trees<'a>(
         &self,
         items: impl Iterator<Item = &'a CollectionItem> + Send,
     ) -> Result<(), ApiError> {

@@ -22,6 +22,7 @@ use proto::v1::cluster_server::ClusterServer;
 use proto::v1::collections_server::CollectionsServer;
 use proto::v1::documents_server::DocumentsServer;
 use proto::v1::kv_server::KvServer;
+use proto::v1::snapshots_server::SnapshotsServer;
 use proto::v1::transactions_server::TransactionsServer;
 use proto::v1::users_server::UsersServer;
 use runtime::budget::Account;
@@ -121,6 +122,9 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
         }),
         GrpcService::new("/kvnode.v1.Documents/", data, max, move |api| {
             DocumentsServer::new(api).max_decoding_message_size(max)
+        }),
+        GrpcService::new("/kvnode.v1.Snapshots/", data, max, move |api| {
+            SnapshotsServer::new(api).max_decoding_message_size(max)
         }),
         GrpcService::new("/kvnode.v1.Backups/", data, TRANSACTION_BYTES_MAX, |api| {
             BackupsServer::new(api).max_decoding_message_size(TRANSACTION_BYTES_MAX)

@@ -17,6 +17,7 @@ mod large_get;
 mod limits;
 mod locks;
 mod plain_keys;
+mod snapshots;
 mod transactions;
 mod users;
 

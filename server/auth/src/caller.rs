@@ -20,6 +20,7 @@ use messages::Request;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::stale::StaleTarget;
+use messages::sweep::SweepTarget;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::admin::AdminStep;
@@ -231,6 +232,19 @@ impl Caller {
                 Some(collection) => Permission::ReadIn(collection, Scope::Range(&query.span)),
                 None => Permission::Read(Scope::Range(&query.span).common_prefix()),
             },
+            Request::Sweep(query) => match &query.target {
+                SweepTarget::Listing { prefix, .. } => Permission::Read(prefix.as_bytes()),
+                SweepTarget::Range { span, .. } => Permission::Read(Scope::Range(span).common_prefix()),
+                SweepTarget::Keys(keys) => {
+                    return keys.iter().try_for_each(|key| self.authorize(Permission::Read(key.as_bytes())));
+                }
+                SweepTarget::Collections(_) => Permission::Read(&[]),
+            },
+            // A snapshot grants nothing, because each of its reads is checked.
+            Request::Snapshot(_) => {
+                let prefix = self.readable_prefixes("").pop().unwrap_or_default();
+                return self.authorize(Permission::Read(prefix.as_bytes()));
+            }
             Request::WatchKeys(watch) => {
                 return watch
                     .prefixes

@@ -94,12 +94,14 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         Reply::Found(page) => {
             page.iter().flat_map(|page| &page.found).flat_map(|f| &f.item.value).map(bytes).sum()
         }
+        Reply::Swept(swept) => swept.page.found.iter().flat_map(|f| &f.item.value).map(bytes).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
         Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
         Reply::Ok
         | Reply::Failed(_)
         | Reply::KeyChanges(_)
         | Reply::PositionLost
+        | Reply::Snapshot(_)
         | Reply::Status(_)
         | Reply::Stats(_)
         | Reply::Inspected(_)

@@ -1,6 +1,7 @@
 //! Reads a plain key with its TTL, and lists plain keys in order.
 //!
 //! Plain keys are spread over all partitions by their hash. A page therefore merges the first few keys of each partition.
+//! A sweep reads most of them with one request to each node. The others, and those of a stale read, are read one by one.
 //!
 //! Invariants:
 //! 1. A key that exists throughout a linearizable listing is listed exactly once, and one that is absent throughout is not.
@@ -12,13 +13,17 @@
 use crate::Api;
 use crate::collections::Stale;
 use crate::error::{closed, explain, failure, unexpected};
-use crate::page_merge::PageMerge;
+use crate::snapshots;
 use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use messages::cut::SnapshotReply;
+use messages::find::Found;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
+use messages::page_merge::PageMerge;
 use messages::stale::{StaleTarget, Staleness};
+use messages::sweep::{SweepQuery, SweepTarget, Swept};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use ring::PartitionId;
@@ -165,7 +170,7 @@ impl Api {
             after.is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
         });
         let limit = page_keys(limit);
-        let (_slot, partitions) = self.begin_listing(prefix, staleness.is_some()).await?;
+        let _slot = self.begin_listing(prefix, staleness.is_some()).await?;
 
         let (mut page, mut age, mut bytes) = (PlainKeyPage::default(), Some(Duration::ZERO), 0);
         let mut after = after.map(|after| Key::new(after.as_bytes()));
@@ -173,8 +178,7 @@ impl Api {
             page.has_more = page.keys.len() >= limit || bytes >= PAGE_BYTES_MAX;
             while !page.has_more {
                 let merge = PageMerge::new(limit - page.keys.len(), PAGE_BYTES_MAX);
-                let (read, missing) =
-                    self.merge_partitions(merge, partitions, prefix, after.as_ref(), staleness).await?;
+                let (read, missing) = self.merge_partitions(merge, prefix, after.as_ref(), staleness).await?;
                 (age, page.partitions_missing) = (older(age, read.age), page.partitions_missing.max(missing));
                 bytes += read.value.size_bytes();
                 after = read.value.keys.last().map(|info| info.key.clone()).or(after);
@@ -202,41 +206,81 @@ impl Api {
         Ok(prefixes)
     }
 
-    /// Waits for the slot in which all partitions may be read. Returns it with their number.
-    pub(crate) async fn begin_listing(
-        &self,
-        prefix: &str,
-        is_stale: bool,
-    ) -> Result<(Slot, usize), ApiError> {
+    /// Waits for the slot in which all partitions may be read.
+    pub(crate) async fn begin_listing(&self, prefix: &str, is_stale: bool) -> Result<Slot, ApiError> {
         let node = self.on_behalf_of(Caller::default());
-        let partitions = node.node_status().await?.partitions;
         self.account().charge_to_plain_keys();
         let began = Instant::now();
         match self.account().enter(Work::Listing, is_stale).await {
             Err(_) if !is_stale && node.node_status().await?.partitions_without_quorum > 0 => {
                 Err(listing_failure(&Failure::Unavailable { waited: began.elapsed() }, prefix))
             }
-            slot => Ok((slot?, partitions)),
+            slot => Ok(slot?),
         }
+    }
+
+    /// Reads all partitions with one request to each node. `prefix` is for errors.
+    pub(crate) async fn sweep(&self, query: SweepQuery, prefix: &str) -> Result<Swept, ApiError> {
+        let is_of_snapshot = query.snapshot.is_some();
+        let reply = self.handle.request(Request::Sweep(Box::new(query))).await.map_err(closed)?;
+        if let Reply::Swept(swept) = reply {
+            Ok(*swept)
+        } else if let Reply::Snapshot(SnapshotReply::Lost) = reply {
+            Err(snapshots::lost())
+        } else if let (Reply::Failed(Failure::Unavailable { waited }), true) = (&reply, is_of_snapshot) {
+            Err(snapshots::unanswered(*waited))
+        } else if let Reply::Failed(f) = reply {
+            Err(listing_failure(&f, prefix))
+        } else {
+            Err(unexpected(&reply))
+        }
+    }
+
+    /// Adds what a sweep finds to the page. Returns the partitions that are left, and the number of all.
+    async fn merge_sweep(
+        &self,
+        merge: &mut PageMerge<KeyInfo>,
+        prefix: &str,
+        after: Option<&Key>,
+    ) -> Result<(Vec<PartitionId>, usize), ApiError> {
+        let target = SweepTarget::Listing { prefix: Key::new(prefix.as_bytes()), after: after.cloned() };
+        let swept = self.sweep(SweepQuery { snapshot: None, target, budget: merge.budget() }, prefix).await?;
+        // Without a filter and values, only a lock leaves a key unresolved.
+        let keys =
+            swept.page.found.into_iter().map(|Found { item, value_bytes, ttl, is_unresolved }| KeyInfo {
+                key: item.key,
+                version: item.mod_revision,
+                value_bytes,
+                value: None,
+                ttl,
+                is_locked: is_unresolved,
+            });
+        merge.add(keys.map(|info| (info.key.clone(), info.size_bytes(), info)), swept.page.next);
+        Ok((swept.missing.iter().collect(), swept.partitions))
     }
 
     /// The first keys of all partitions, and the number of partitions that a stale read could not reach.
     async fn merge_partitions(
         &self,
         mut merge: PageMerge<KeyInfo>,
-        partitions: usize,
         prefix: &str,
         after: Option<&Key>,
         staleness: Option<Staleness>,
     ) -> Result<(Stale<KeyPage>, u32), ApiError> {
+        let (unread, partitions) = if staleness.is_some() {
+            let partitions = self.on_behalf_of(Caller::default()).node_status().await?.partitions;
+            ((0..crate::convert::to_u32(partitions)).map(PartitionId).collect(), partitions)
+        } else {
+            self.merge_sweep(&mut merge, prefix, after).await?
+        };
         let budget =
             PageBudget { keys_max: merge.keys_per_partition(partitions), bytes_max: PARTITION_BYTES_MAX };
         let (prefix_key, count) = (Key::new(prefix.as_bytes()), crate::convert::to_u32(partitions));
         let read = |partition| {
-            let (partition, prefix, after) = (PartitionId(partition), prefix_key.clone(), after.cloned());
+            let (prefix, after) = (prefix_key.clone(), after.cloned());
             self.query_keys(KeyQuery::Page { partition, prefix, after, budget }, staleness)
         };
-        let mut reads = stream::iter(0..count).map(read).buffer_unordered(READS_MAX);
+        let mut reads = stream::iter(unread).map(read).buffer_unordered(READS_MAX);
         let (mut age, mut missing) = (Some(Duration::ZERO), 0);
         while let Some(read) = reads.next().await {
             match read? {

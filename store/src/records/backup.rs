@@ -9,6 +9,8 @@
 //!
 //! Source: `docs/design/protocol.md`, "Backup and restore".
 
+pub(super) mod cut;
+
 use super::Records;
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
 use crate::collection::{Collection, CollectionItem};
@@ -27,6 +29,8 @@ const PINS_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Pin {
     id: PinId,
+    /// Otherwise it belongs to the cut of a snapshot.
+    is_of_backup: bool,
     summary: PinSummary,
     locks: BTreeMap<Key, Lock>,
     /// The pinned state of the leases, the locked keys and the keys that have changed. `None` means absent.
@@ -36,8 +40,10 @@ pub(crate) struct Pin {
 
 impl Pin {
     fn save(&mut self, position: BackupPosition, entry: Option<BackupEntry>) {
+        // The entry has the size of the key, but a key that was absent has no entry.
+        let key_bytes = if let BackupPosition::Key(key) = &position { key.heap_bytes() } else { 0 };
         self.saved.entry(position).or_insert_with(|| {
-            self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(0, BackupEntry::size_bytes);
+            self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::size_bytes);
             entry
         });
     }
@@ -62,30 +68,13 @@ impl Records {
             return (pin.id == id).then(|| pin.summary.clone());
         }
         self.unpin(id.backup);
-        if self.pins.len() >= PINS_MAX {
+        if self.pins.iter().filter(|pin| pin.is_of_backup).count() >= PINS_MAX {
             return None;
         }
-        let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
-        let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
-        let commits = self.decisions.iter().filter(|(_, d)| matches!(d, Decision::Committed(_)));
+        let mut pin = Pin { is_of_backup: true, ..self.pin_plain_keys(id, index) };
         let quotas = self.collections.iter().filter(|(_, c)| c.quota_bytes().is_some()).count();
-        let summary = PinSummary {
-            index,
-            version_max: self.version_at(index),
-            entries: u64::try_from(self.len() + self.collections.lease_count() + quotas).unwrap_or(u64::MAX),
-            locked_by: locks.values().map(|lock| lock.tx).collect::<BTreeSet<_>>().into_iter().collect(),
-            commits: commits.map(|(name, _)| *name).collect(),
-        };
-        let mut pin = Pin {
-            id,
-            summary: summary.clone(),
-            locks: BTreeMap::new(),
-            saved: BTreeMap::new(),
-            saved_bytes: 0,
-        };
-        for key in locks.keys() {
-            pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
-        }
+        pin.summary.entries =
+            u64::try_from(self.len() + self.collections.lease_count() + quotas).unwrap_or(u64::MAX);
         for (name, collection) in self.collections.of_clients() {
             for (lease, granted) in collection.leases() {
                 let entry = BackupEntry::Lease { collection: name.clone(), lease, ttl_s: granted.ttl_s };
@@ -96,18 +85,45 @@ impl Records {
                 pin.save(BackupPosition::Quota(name.clone()), Some(entry));
             }
         }
-        self.pins.push(Pin { locks, ..pin });
+        let summary = pin.summary.clone();
+        self.pins.push(pin);
         Some(summary)
     }
 
-    /// Drops a backup's pin.
-    pub fn unpin(&mut self, backup: u64) {
-        self.pins.retain(|pin| pin.id.backup != backup);
+    fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
+        let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
+        let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
+        let commits = self.decisions.iter().filter(|(_, d)| matches!(d, Decision::Committed(_)));
+        let summary = PinSummary {
+            index,
+            version_max: self.version_at(index),
+            entries: ring::to_u64(self.records.len()),
+            locked_by: locks.values().map(|lock| lock.tx).collect::<BTreeSet<_>>().into_iter().collect(),
+            commits: commits.map(|(name, _)| *name).collect(),
+        };
+        let mut pin = Pin {
+            id,
+            is_of_backup: false,
+            summary,
+            locks: BTreeMap::new(),
+            saved: BTreeMap::new(),
+            saved_bytes: 0,
+        };
+        for key in locks.keys() {
+            pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
+        }
+        Pin { locks, ..pin }
     }
 
-    /// Approximate memory of the states that pins have saved.
+    /// Drops the pin of a backup or a cut.
+    pub fn unpin(&mut self, backup: u64) {
+        self.pins.retain(|pin| pin.id.backup != backup);
+        self.pins.shrink_to_fit();
+    }
+
+    /// Approximate memory of the states that the pins of backups have saved.
     pub fn pinned_bytes(&self) -> usize {
-        self.pins.iter().map(|pin| pin.saved_bytes).sum()
+        self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| pin.saved_bytes).sum()
     }
 
     /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`.
@@ -189,7 +205,7 @@ impl Records {
 
     /// Saves the former state of the keys that `revision` has just changed in a collection.
     pub(crate) fn save_items(&mut self, name: &Key, revision: Index) {
-        for pin in self.pins.iter_mut().filter(|_| is_of_clients(name)) {
+        for pin in self.pins.iter_mut().filter(|pin| pin.is_of_backup && is_of_clients(name)) {
             let Some(collection) = self.collections.all.get(name) else { return };
             for (key, item) in collection.replaced_by(revision) {
                 let (position, entry) = item_entry(name, key, item);
@@ -205,7 +221,7 @@ impl Records {
         former: Option<&Collection>,
         new: Option<&Collection>,
     ) {
-        for pin in &mut self.pins {
+        for pin in self.pins.iter_mut().filter(|pin| pin.is_of_backup) {
             let added = new.into_iter().flat_map(|c| c.history_keys(None)).map(|key| (key, None));
             for (key, item) in former.into_iter().flat_map(|c| c.items_after(None)).chain(added) {
                 let (position, entry) = item_entry(name, key, item);

@@ -68,6 +68,8 @@ impl ClientOutcome {
                 | Reply::Queried(_)
                 | Reply::Keys(_)
                 | Reply::Found(_)
+                | Reply::Swept(_)
+                | Reply::Snapshot(_)
                 | Reply::KeyChanges(_)
                 | Reply::PositionLost
                 | Reply::Stale { .. }

@@ -57,6 +57,9 @@ pub const MESSAGES: &[&str] = &[
     "message Synced",
     "message ChangePoll",
     "message ChangePollReply",
+    "message Sweep",
+    "message SweepReply",
+    "message Cut",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -99,6 +102,9 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::LastCopy { .. } => 44,
         Message::ChangePoll { .. } => 47,
         Message::ChangePollReply { .. } => 48,
+        Message::Sweep(_) => 49,
+        Message::SweepReply(_) => 50,
+        Message::Cut(_) => 51,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,

@@ -93,6 +93,7 @@ impl Wire for Message {
             Self::NoRoom { .. } | Self::LastCopy { .. } => Capability::SnapshotNotices.protocol(),
             Self::LocalCollections { .. } => Capability::CollectionSummaries.protocol(),
             Self::SnapshotAbort { .. } => Capability::FlowControl.protocol(),
+            Self::Sweep(_) | Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
         }
     }

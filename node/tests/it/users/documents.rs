@@ -48,3 +48,26 @@ fn updates_history_and_undo_need_permission_for_each_key() {
         assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_needs_and_enforces_the_ordinary_read_permissions() {
+    let ring = NodeWithUsers::start();
+    let (root, shop) = (ring.connect(&ring.root).await, ring.connect(&ring.shop).await);
+    for key in ["hidden", "r/1", "s/hidden", "w/1"] {
+        root.put(key, Value::int(1)).await.unwrap();
+    }
+    assert_eq!(ring.client(&ring.shop, &["ls", "", "--snapshot"]), ring.client(&ring.shop, &["ls", ""]));
+    let snapshot = shop.snapshot().await.unwrap();
+    assert!(snapshot.get_many(["r/1", "w/1"]).await.unwrap().iter().all(Option::is_some));
+    let refusals = [
+        snapshot.get_many(["r/1", "hidden"]).await.unwrap_err(),
+        snapshot.list_keys("s/", None, 0).await.unwrap_err(),
+        snapshot.find(&Find::prefix("s/")).await.unwrap_err(),
+    ];
+    assert!(refusals.iter().all(|e| e.detail().unwrap().status == tonic::Code::PermissionDenied));
+    for name in ["hidden", "r/jobs"] {
+        root.collection(name).put("r/2", &Value::int(1)).await.unwrap();
+    }
+    let (code, exported) = ring.client(&ring.shop, &["export", "--snapshot", "--prefix", "r/"]);
+    assert!(code == Some(0) && exported.contains("exported 2") && !exported.contains("hidden"), "{exported}");
+}

@@ -7,6 +7,7 @@ use messages::collections::Query;
 use messages::find::FindScope;
 use messages::keys::KeyQuery;
 use messages::stale::StaleTarget;
+use messages::sweep::SweepTarget;
 use messages::{Failure, Reply, Request};
 use ring::PartitionId;
 use std::collections::BTreeMap;
@@ -27,6 +28,11 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
         Request::Find(query) if !matches!(query.scope, FindScope::Plain(PartitionId(1..))) => {
             range_listing(query.collection(), &query.span)
         }
+        Request::Sweep(query) => match &query.target {
+            SweepTarget::Listing { prefix, .. } => Some(Entry::of_prefix("list", prefix.as_bytes())),
+            SweepTarget::Range { span, .. } => range_listing(None, span),
+            SweepTarget::Keys(_) | SweepTarget::Collections(_) => None,
+        },
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, range, _) => range_listing(Some(collection), &range.span),
             StaleTarget::Keys(query) => plain_listing(query),
@@ -100,6 +106,8 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Query { .. }
         | Request::Keys(_)
         | Request::Find(_)
+        | Request::Sweep(_)
+        | Request::Snapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }
         | Request::Status

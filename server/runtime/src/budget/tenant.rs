@@ -45,6 +45,8 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
         | Request::Change { .. }
         | Request::Transact(_)
         | Request::Keys(_)
+        | Request::Sweep(_)
+        | Request::Snapshot(_)
         | Request::Scan { .. } => PLAIN_KEYS,
         _ => return None,
     })

@@ -76,6 +76,7 @@ pub(super) fn request_bytes(request: &Request) -> usize {
         Request::Edit { edit, .. } => edit.size_bytes(),
         Request::Query { query: Query::Page(range, _), .. } => range.span.size_bytes(),
         Request::Keys(query) => query.size_bytes(),
+        Request::Sweep(query) => query.size_bytes(),
         Request::Find(query) => query.size_bytes(),
         Request::ReadStale { target, .. } => target.size_bytes(),
         Request::Transact(transaction) => {
@@ -110,7 +111,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Query { collection, .. } if collection.is_ring_collection() => Some(OperationKind::Probe),
         Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
         // A listing or a find reads every partition, and would look like a burst of reads.
-        Request::Find(_) => None,
+        Request::Find(_) | Request::Sweep(_) | Request::Snapshot(_) => None,
         Request::Keys(query) if matches!(**query, KeyQuery::Page { .. }) => None,
         Request::ReadStale { target, .. } if matches!(**target, StaleTarget::Keys(KeyQuery::Page { .. })) => {
             None

@@ -8,17 +8,18 @@ use super::{DocumentFilter, too_new};
 use crate::Api;
 use crate::collections::CollectionError;
 use crate::error::{closed, collection_error, unexpected};
-use crate::page_merge::PageMerge;
 use crate::plain_keys::{
     LOCKED_READS_MAX, PAGE_BYTES_MAX, PARTITION_BYTES_MAX, READS_MAX, listing_failure, page_keys,
 };
 use core::time::Duration;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use messages::cut::SnapshotId;
 use messages::find::{FindPage, FindQuery, FindScope, Found};
+use messages::page_merge::PageMerge;
+use messages::sweep::{SweepPlan, SweepQuery, SweepTarget};
 use messages::{Reply, Request};
 use proto::error::ApiError;
-use proto::v1;
-use ring::{PartitionId, to_u64};
+use ring::to_u64;
 use runtime::budget::{Class, Grant, Work};
 use store::Key;
 use store::collection::{KeyRange, PageBudget, RangeEnd, RangeQuery};
@@ -32,6 +33,8 @@ const PAGE_TIME_MAX: Duration = Duration::from_secs(1);
 pub struct Find {
     /// The collection, unless it is among the plain keys.
     pub collection: Option<Key>,
+    /// The snapshot in which to read the plain keys, if any.
+    pub snapshot: Option<SnapshotId>,
     /// The prefix.
     pub prefix: String,
     /// Without a filter, every key matches.
@@ -56,7 +59,7 @@ pub struct FindResult {
     /// The revision at which the collection was read.
     pub revision: u64,
     /// How they were found.
-    pub plan: v1::FindPlan,
+    pub plan: SweepPlan,
     /// The memory of the matches.
     pub(super) memory: Grant,
 }
@@ -69,39 +72,33 @@ impl Find {
         size_of::<Found>() + found.item.key.as_bytes().len() + value_bytes
     }
 
+    fn sweep_query(&self, span: KeyRange, budget: PageBudget) -> SweepQuery {
+        let filter = self.filter.as_ref().map(DocumentFilter::source);
+        let target = SweepTarget::Range { span, filter, include_values: self.include_values };
+        SweepQuery { snapshot: self.snapshot, target, budget }
+    }
+
     fn query(&self, scope: FindScope, span: KeyRange, budget: PageBudget) -> FindQuery {
         let filter = self.filter.as_ref().map(DocumentFilter::source);
         FindQuery { scope, span, filter, include_values: self.include_values, budget }
     }
 }
 
-impl FindResult {
-    fn count(&mut self, page: &FindPage) {
-        self.revision = page.revision;
-        self.plan.keys_read += page.keys_read;
-        *if page.index.is_some() { &mut self.plan.indexed_reads } else { &mut self.plan.scans } += 1;
-        if let Some(field) = page.index.as_ref().filter(|field| !self.plan.indexes.contains(field)) {
-            self.plan.indexes.push(field.clone());
-        }
-    }
-}
-
 impl Api {
     /// Returns one page of the keys that match.
     pub async fn find(&self, find: &Find) -> Result<FindResult, ApiError> {
-        let (prefixes, _slot, partitions) = if let Some(name) = &find.collection {
+        let (prefixes, _slot) = if let Some(name) = &find.collection {
             let span = KeyRange::prefix(find.prefix.as_bytes());
             self.collections().check_range_permission(name, &span).map_err(closed)?;
             let slot =
                 self.collections().enter(Work::Scan, name).await.map_err(|e| collection_error(name, e))?;
-            (vec![find.prefix.clone()], slot, 1)
+            (vec![find.prefix.clone()], slot)
         } else {
             let prefixes = self.readable_prefixes(&find.prefix)?;
-            let (slot, partitions) = self.begin_listing(&find.prefix, false).await?;
-            (prefixes, slot, partitions)
+            (prefixes, self.begin_listing(&find.prefix, false).await?)
         };
         let (limit, began) = (page_keys(find.limit), Instant::now());
-        let (plan, memory) = (v1::FindPlan::default(), self.account().grant(Class::Responses));
+        let (plan, memory) = (SweepPlan::default(), self.account().grant(Class::Responses));
         let mut result = FindResult { found: Vec::new(), next: None, revision: find.revision, plan, memory };
         let mut is_first = true;
         for prefix in prefixes {
@@ -109,14 +106,15 @@ impl Api {
             span.from = span.from.max(find.from.clone().unwrap_or_else(|| Key::new(b"")));
             while !span.is_empty() {
                 // Another round over all partitions would cost as much as the next page.
-                let is_enough = result.found.len() >= limit || partitions > 1 && !result.found.is_empty();
+                let is_enough =
+                    result.found.len() >= limit || find.collection.is_none() && !result.found.is_empty();
                 let is_late = !core::mem::take(&mut is_first) && began.elapsed() >= PAGE_TIME_MAX;
                 if is_enough || is_late || result.memory.bytes() >= PAGE_BYTES_MAX {
                     return Ok(FindResult { next: Some(span.from), ..result });
                 }
                 let merge =
                     PageMerge::new(limit - result.found.len(), PAGE_BYTES_MAX - result.memory.bytes());
-                let (found, next) = self.read_partitions(find, &span, partitions, merge, &mut result).await?;
+                let (found, next) = self.read_partitions(find, &span, merge, &mut result).await?;
                 let Some(next) = self.resolve_all(find, found, &mut result).await?.or(next) else { break };
                 span.from = next;
             }
@@ -129,18 +127,21 @@ impl Api {
         &self,
         find: &Find,
         span: &KeyRange,
-        partitions: usize,
         mut merge: PageMerge<Found>,
         result: &mut FindResult,
     ) -> Result<(Vec<Found>, Option<Key>), ApiError> {
+        let sized = |found: Found| (found.item.key.clone(), find.size_bytes(&found), found);
+        let (scopes, partitions) = if let Some(name) = &find.collection {
+            (vec![FindScope::Collection { name: name.clone(), revision: result.revision }], 1)
+        } else {
+            let swept = self.sweep(find.sweep_query(span.clone(), merge.budget()), &find.prefix).await?;
+            result.plan.add(swept.page.plan);
+            merge.add(swept.page.found.into_iter().map(sized), swept.page.next);
+            (swept.missing.iter().map(FindScope::Plain).collect(), swept.partitions)
+        };
         let bytes_max = PARTITION_BYTES_MAX.max(to_u64(PAGE_BYTES_MAX / partitions.max(1)));
         let budget = PageBudget { keys_max: merge.keys_per_partition(partitions), bytes_max };
-        let revision = result.revision;
-        let mut scopes = (0..crate::convert::to_u32(partitions)).map(|partition| match &find.collection {
-            Some(name) => FindScope::Collection { name: name.clone(), revision },
-            None => FindScope::Plain(PartitionId(partition)),
-        });
-        let mut reads = FuturesUnordered::new();
+        let (mut scopes, mut reads) = (scopes.into_iter(), FuturesUnordered::new());
         loop {
             for scope in scopes.by_ref().take(READS_MAX - reads.len()) {
                 // The later partitions need not search beyond the end of the page.
@@ -151,9 +152,9 @@ impl Api {
                 ));
             }
             let Some(page) = reads.next().await.transpose()? else { return Ok(merge.finish()) };
-            result.count(&page);
-            merge
-                .add(page.found.into_iter().map(|f| (f.item.key.clone(), find.size_bytes(&f), f)), page.next);
+            result.revision = page.revision;
+            result.plan.add(SweepPlan::of(&page));
+            merge.add(page.found.into_iter().map(sized), page.next);
         }
     }
 
@@ -212,6 +213,8 @@ impl Api {
         let item = if let Some(name) = &find.collection {
             let range = RangeQuery { revision, ..RangeQuery::of(KeyRange::one(key)) };
             self.collections().page(name, &range).await.map_err(|e| collection_error(name, e))?.items.pop()
+        } else if let Some(snapshot) = find.snapshot {
+            self.snapshot_get(snapshot, vec![key]).await?.found.pop().map(|found| found.item)
         } else {
             let entry = self.read_value(&String::from_utf8_lossy(key.as_bytes()), None).await?.value;
             entry.map(|entry| Found::plain_item(key, entry.version, Some(entry.value)))

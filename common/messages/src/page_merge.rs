@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 use store::Key;
+use store::collection::PageBudget;
 
 /// A page under construction. It never holds more than its limits and one partition's part.
 #[derive(Debug)]
-pub(crate) struct PageMerge<T> {
+pub struct PageMerge<T> {
     /// Each entry with its size.
     entries: BTreeMap<Key, (usize, T)>,
     bytes: usize,
@@ -19,26 +20,37 @@ pub(crate) struct PageMerge<T> {
 
 impl<T> PageMerge<T> {
     /// A page of at most `keys_max` keys. Only a page of one key may exceed `bytes_max`.
-    pub(crate) fn new(keys_max: usize, bytes_max: usize) -> PageMerge<T> {
+    pub fn new(keys_max: usize, bytes_max: usize) -> PageMerge<T> {
         PageMerge { entries: BTreeMap::new(), bytes: 0, keys_max, bytes_max, end: None }
     }
 
+    /// The limits of the page.
+    pub fn budget(&self) -> PageBudget {
+        PageBudget { keys_max: ring::to_u64(self.keys_max), bytes_max: ring::to_u64(self.bytes_max) }
+    }
+
     /// How many keys to ask each partition for: twice its share and a few more, so that it rarely ends the page early.
-    pub(crate) fn keys_per_partition(&self, partitions: usize) -> u64 {
+    pub fn keys_per_partition(&self, partitions: usize) -> u64 {
         ring::to_u64((2 * self.keys_max / partitions.max(1) + 8).min(self.keys_max))
     }
 
     /// The key before which the page ends, as far as that is known yet.
-    pub(crate) fn end(&self) -> Option<&Key> {
+    pub fn end(&self) -> Option<&Key> {
         self.end.as_ref()
     }
 
+    /// The approximate memory of the entries.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes + self.entries.len() * size_of::<T>()
+    }
+
     /// Adds the keys of one partition before `end`, each with its size.
-    pub(crate) fn add(&mut self, part: impl IntoIterator<Item = (Key, usize, T)>, end: Option<Key>) {
+    pub fn add(&mut self, part: impl IntoIterator<Item = (Key, usize, T)>, end: Option<Key>) {
         self.end = self.end.take().into_iter().chain(end).min();
         for (key, bytes, entry) in part {
             self.bytes += bytes;
-            self.entries.insert(key, (bytes, entry));
+            // Two successive leaders may both have read a partition.
+            self.bytes -= self.entries.insert(key, (bytes, entry)).map_or(0, |(bytes, _)| bytes);
         }
         while self.is_too_long()
             && let Some((dropped, (bytes, _))) = self.entries.pop_last()
@@ -57,7 +69,7 @@ impl<T> PageMerge<T> {
     }
 
     /// The entries in order, and the key at which the next page starts.
-    pub(crate) fn finish(self) -> (Vec<T>, Option<Key>) {
+    pub fn finish(self) -> (Vec<T>, Option<Key>) {
         (self.entries.into_values().map(|(_, entry)| entry).collect(), self.end)
     }
 }

@@ -1,0 +1,132 @@
+//! Snapshots for clients, and the cuts that they read. Between nodes they need peer protocol 6.
+//!
+//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+
+use crate::partition_set::PartitionSet;
+use core::time::Duration;
+use serde::{Deserialize, Serialize};
+use store::TxId;
+
+/// The longest life of a snapshot.
+pub const SNAPSHOT_TTL_MAX: Duration = Duration::from_secs(600);
+/// The most cuts that a node keeps for snapshots. A write saves the former state of its key in each.
+pub const CUTS_MAX: usize = 32;
+
+/// Identifies a snapshot at every node of its ring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotId {
+    /// The cut, which other snapshots may share.
+    pub cut: u64,
+    /// A random number that tells this snapshot from those others.
+    pub reader: u64,
+}
+
+/// A client's request about a snapshot. [`crate::sweep`] has the reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotRequest {
+    /// Opens a snapshot that has every write which was acknowledged before this request.
+    Open {
+        /// Its life, which is limited to [`SNAPSHOT_TTL_MAX`].
+        ttl: Duration,
+    },
+    /// Ends a snapshot early.
+    Release(SnapshotId),
+}
+
+/// The reply to the opening of a snapshot, or to a read that it cannot serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotReply {
+    /// The snapshot is open.
+    Opened(SnapshotId),
+    /// No cut was taken before the deadline.
+    Postponed(CutObstacle),
+    /// To a sweep: the snapshot has ended, or no live node has its state of some partition.
+    Lost,
+}
+
+/// Why no cut is taken at the moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CutObstacle {
+    /// The last cut has held back writes too recently.
+    #[default]
+    Pause,
+    /// A node has [`CUTS_MAX`] cuts.
+    TooMany,
+    /// A restore is in progress.
+    Restoring,
+    /// Some partition has no leader that responds and reaches a quorum.
+    NoLeader,
+    /// Some partition has changed during the cut.
+    Changed,
+}
+
+/// The second phase of a cut.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutConfirmation {
+    /// The nonce of the receiver's [`CutPins`].
+    pub nonce: u64,
+    /// The sender's promise count for the receiver, as in an attempt.
+    pub promise_count: u64,
+    /// Those of the transactions with locks at the receiver that have committed.
+    pub committed: Vec<TxId>,
+    /// The snapshots that share the cut, each with its life.
+    pub readers: Vec<(u64, Duration)>,
+}
+
+/// What a node has pinned for a cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutPins {
+    /// Tells these pins from those that a duplicate of the request could make later.
+    pub nonce: u64,
+    /// The partitions.
+    pub partitions: PartitionSet,
+    /// The transactions that have locked a key there in order to write it.
+    pub locked_by: Vec<TxId>,
+    /// The commit decisions that are recorded there.
+    pub commits: Vec<TxId>,
+}
+
+/// A message about snapshots. Unless stated otherwise, the first number is the id of a cut.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CutMessage {
+    /// From a gateway to the coordinator, repeatedly: asks for a snapshot with this reader and life.
+    Open(u64, Duration),
+    /// Replies to `Open`.
+    Opened(SnapshotId),
+    /// Tells the gateway why this reader still waits.
+    Waiting(u64, CutObstacle),
+    /// From the coordinator: holds back proposals for at most this time, and pins the partitions that the receiver leads.
+    Pin(u64, Duration),
+    /// Replies to `Pin`.
+    Pinned(u64, CutPins),
+    /// Replies to `Pin`: the sender takes part in no cut for this time.
+    Refused(u64, CutObstacle, Duration),
+    /// From the coordinator: ends the hold, and keeps the pins of the partitions that have not changed.
+    Confirm(u64, CutConfirmation),
+    /// Replies to `Confirm` with those partitions, and the time until the sender takes part in another cut.
+    Confirmed(u64, PartitionSet, Duration),
+    /// From the coordinator: drops the hold and the pins.
+    Abort(u64),
+    /// From a gateway: ends a snapshot.
+    Release(SnapshotId),
+}
+
+impl CutMessage {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            CutMessage::Pinned(_, pins) => {
+                pins.partitions.size_bytes() + 24 * (pins.locked_by.len() + pins.commits.len())
+            }
+            CutMessage::Confirm(_, second) => 24 * (second.committed.len() + second.readers.len()),
+            CutMessage::Confirmed(_, partitions, _) => partitions.size_bytes(),
+            CutMessage::Open(..)
+            | CutMessage::Opened(_)
+            | CutMessage::Waiting(..)
+            | CutMessage::Pin(..)
+            | CutMessage::Refused(..)
+            | CutMessage::Abort(_)
+            | CutMessage::Release(_) => 0,
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Snapshots for clients. Their cut is that of a backup (`backup::cut`), with one message to each node in each phase.
+//!
+//! Every node has three roles: it forwards its clients' requests (`opening`), takes the cuts if the gateways choose it
+//! (`coordinator`), and keeps the pins of the partitions that it led (`participant`). A read is a sweep, and needs only the pins.
+//!
+//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+
+mod coordinator;
+mod opening;
+mod participant;
+
+use crate::context::Context;
+use crate::replication::Replicas;
+use coordinator::CutCoordinator;
+use core::time::Duration;
+use messages::api::{Reply, RequestId};
+use messages::cut::{CutMessage, SnapshotId, SnapshotRequest};
+use messages::message::Message;
+use opening::Openings;
+use participant::CutParticipant;
+use ring::members::for_retries;
+use ring::{NodeRef, Time};
+
+/// The pause after a hold is this many times as long, so that writes are held back for at most 5 % of the time.
+const PAUSE_FACTOR: u32 = 19;
+/// The shortest pause, which bounds the work of cuts.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The most snapshots that wait at one node, and so the most that share a cut.
+const READERS_MAX: usize = 1024;
+
+fn send(ctx: &mut Context, to: NodeRef, message: CutMessage) {
+    ctx.send(to, Message::Cut(Box::new(message)));
+}
+
+fn live_members(ctx: &Context) -> Vec<NodeRef> {
+    ctx.members.live_infos().map(|m| m.node).collect()
+}
+
+/// How long a phase may take, apart from the hold.
+fn phase_timeout(ctx: &Context) -> Duration {
+    ctx.config.attempt_timeout + 3 * for_retries(ctx.round_trip_max())
+}
+
+/// This node's part in snapshots.
+#[derive(Debug, Default)]
+pub(crate) struct Cuts {
+    openings: Openings,
+    coordinator: CutCoordinator,
+    participant: CutParticipant,
+}
+
+impl Cuts {
+    pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, request: SnapshotRequest) {
+        match request {
+            SnapshotRequest::Open { ttl } => self.openings.begin(ctx, id, ttl),
+            SnapshotRequest::Release(snapshot) => {
+                live_members(ctx).into_iter().for_each(|node| send(ctx, node, CutMessage::Release(snapshot)));
+                ctx.reply(id, Reply::Ok);
+            }
+        }
+    }
+
+    pub(crate) fn on_message(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        message: CutMessage,
+    ) {
+        let Cuts { openings, coordinator, participant } = self;
+        match message {
+            CutMessage::Open(reader, ttl) => coordinator.on_open(ctx, from, reader, ttl),
+            CutMessage::Opened(snapshot) => openings.on_opened(ctx, snapshot),
+            CutMessage::Waiting(reader, obstacle) => openings.on_waiting(reader, obstacle),
+            CutMessage::Pin(cut, hold) => participant.on_pin(ctx, replicas, from, cut, hold),
+            CutMessage::Pinned(cut, pins) => coordinator.on_pinned(ctx, from, cut, pins),
+            CutMessage::Refused(cut, obstacle, pause) => coordinator.on_refused(ctx, cut, obstacle, pause),
+            CutMessage::Confirm(cut, confirmation) => {
+                participant.on_confirm(ctx, replicas, cut, confirmation)
+            }
+            CutMessage::Confirmed(cut, partitions, pause) => {
+                coordinator.on_confirmed(ctx, from, cut, &partitions, pause)
+            }
+            CutMessage::Abort(cut) => participant.drop_cut(ctx, replicas, cut),
+            CutMessage::Release(snapshot) => participant.release(ctx, snapshot),
+        }
+    }
+
+    /// Whether this node's pins may be read for this snapshot.
+    pub(crate) fn is_open(&self, ctx: &Context, snapshot: SnapshotId) -> bool {
+        self.participant.is_open(ctx, snapshot)
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        self.participant.handle_timeout(ctx, replicas);
+        self.coordinator.handle_timeout(ctx);
+        self.openings.handle_timeout(ctx);
+    }
+
+    pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        let others = self.openings.next_timeout().into_iter().chain(self.coordinator.next_timeout());
+        others.chain(self.participant.next_timeout(ctx, replicas)).min().map(|at| at.max(ctx.now))
+    }
+}

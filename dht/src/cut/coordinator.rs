@@ -1,0 +1,200 @@
+//! Takes one cut at a time, for all snapshots that wait for one.
+//!
+//! Invariants:
+//! 1. A snapshot gets only a cut whose second phase began after its request had arrived.
+//! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every partition. All of them
+//!    had their pinned state when that phase began.
+//! 3. Only pins whose locks and decisions were reported in the first phase are confirmed.
+
+use super::opening::REPEAT_INTERVAL;
+use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, live_members, phase_timeout, send};
+use crate::context::Context;
+use crate::partition::HOLD_MAX;
+use core::time::Duration;
+use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId};
+use messages::partition_set::PartitionSet;
+use rand_core::RngCore;
+use ring::{NodeId, NodeRef, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use store::TxId;
+
+/// The shortest limit on a hold. The second phase usually ends the hold much earlier.
+const HOLD_MIN: Duration = Duration::from_millis(80);
+
+#[derive(Debug)]
+struct Reader {
+    gateway: NodeRef,
+    ttl: Duration,
+    asked_at: Time,
+}
+
+#[derive(Debug)]
+enum CutPhase {
+    Pin(Vec<(NodeRef, CutPins)>),
+    /// With the readers that share the cut.
+    Confirm(Vec<u64>),
+}
+
+#[derive(Debug)]
+struct CutAttempt {
+    cut: u64,
+    phase: CutPhase,
+    /// The nodes that have yet to reply in this phase, and the partitions that no reply has named.
+    awaited: BTreeMap<NodeId, NodeRef>,
+    missing: PartitionSet,
+    began: Time,
+    /// The longest that the nodes can have held back writes.
+    hold: Duration,
+    deadline: Time,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CutCoordinator {
+    readers: BTreeMap<u64, Reader>,
+    attempt: Option<CutAttempt>,
+    /// The latest snapshots, for a repeated request that has crossed its reply.
+    opened: VecDeque<SnapshotId>,
+    paused_until: Time,
+    obstacle: CutObstacle,
+    /// How long it last took to pin every partition.
+    pin_time: Duration,
+}
+
+impl CutCoordinator {
+    pub(super) fn on_open(&mut self, ctx: &mut Context, gateway: NodeRef, reader: u64, ttl: Duration) {
+        if let Some(known) = self.readers.get_mut(&reader) {
+            known.asked_at = ctx.now;
+            send(ctx, gateway, CutMessage::Waiting(reader, self.obstacle));
+        } else if let Some(snapshot) = self.opened.iter().find(|snapshot| snapshot.reader == reader) {
+            send(ctx, gateway, CutMessage::Opened(*snapshot));
+        } else if self.readers.len() < READERS_MAX {
+            self.readers.insert(reader, Reader { gateway, ttl, asked_at: ctx.now });
+        } else {
+            send(ctx, gateway, CutMessage::Waiting(reader, self.obstacle));
+        }
+    }
+
+    fn pin(&mut self, ctx: &mut Context) {
+        let cut = ctx.rng.next_u64();
+        let hold = (HOLD_MIN + 2 * self.pin_time.max(ctx.round_trip_max())).min(HOLD_MAX);
+        let nodes = live_members(ctx).into_iter().filter(|node| ctx.is_unsuspected(node.id));
+        let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
+        awaited.values().for_each(|node| send(ctx, *node, CutMessage::Pin(cut, hold)));
+        self.attempt = Some(CutAttempt {
+            cut,
+            phase: CutPhase::Pin(Vec::new()),
+            awaited,
+            missing: ctx.partitions.all().collect(),
+            began: ctx.now,
+            hold,
+            deadline: ctx.now + hold + phase_timeout(ctx),
+        });
+    }
+
+    pub(super) fn on_pinned(&mut self, ctx: &mut Context, from: NodeRef, cut: u64, pins: CutPins) {
+        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.cut == cut) else { return };
+        let CutPhase::Pin(pinned) = &mut attempt.phase else { return };
+        if attempt.awaited.remove(&from.id).is_some() && !pins.partitions.is_empty() {
+            attempt.missing.subtract(&pins.partitions);
+            pinned.push((from, pins));
+        }
+        if attempt.missing.is_empty() {
+            let pinned = core::mem::take(pinned);
+            self.confirm(ctx, pinned);
+        } else if attempt.awaited.is_empty() {
+            self.fail(ctx, CutObstacle::NoLeader);
+        }
+    }
+
+    fn confirm(&mut self, ctx: &mut Context, pinned: Vec<(NodeRef, CutPins)>) {
+        let Some(attempt) = &mut self.attempt else { return };
+        for late in core::mem::take(&mut attempt.awaited).into_values() {
+            send(ctx, late, CutMessage::Abort(attempt.cut));
+        }
+        self.pin_time = ctx.now.since(attempt.began);
+        attempt.hold = attempt.hold.min(self.pin_time);
+        attempt.phase = CutPhase::Confirm(self.readers.keys().copied().collect());
+        (attempt.missing, attempt.deadline) = (ctx.partitions.all().collect(), ctx.now + phase_timeout(ctx));
+        let mut undecided: BTreeSet<TxId> =
+            pinned.iter().flat_map(|(_, pins)| &pins.locked_by).copied().collect();
+        for tx in pinned.iter().flat_map(|(_, pins)| &pins.commits) {
+            undecided.remove(tx);
+        }
+        for (node, pins) in pinned {
+            let confirmation = CutConfirmation {
+                nonce: pins.nonce,
+                promise_count: ctx.process.promise_count(node.id),
+                committed: pins.locked_by.into_iter().filter(|tx| !undecided.contains(tx)).collect(),
+                readers: self.readers.iter().map(|(id, reader)| (*id, reader.ttl)).collect(),
+            };
+            attempt.awaited.insert(node.id, node);
+            send(ctx, node, CutMessage::Confirm(attempt.cut, confirmation));
+        }
+    }
+
+    pub(super) fn on_confirmed(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        cut: u64,
+        partitions: &PartitionSet,
+        pause: Duration,
+    ) {
+        self.pause(ctx, pause);
+        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.cut == cut) else { return };
+        let CutPhase::Confirm(readers) = &attempt.phase else { return };
+        attempt.awaited.remove(&from.id);
+        attempt.missing.subtract(partitions);
+        if attempt.missing.is_empty() {
+            for (reader, Reader { gateway, .. }) in
+                readers.iter().filter_map(|id| self.readers.remove_entry(id))
+            {
+                self.opened.truncate(READERS_MAX - 1);
+                self.opened.push_front(SnapshotId { cut, reader });
+                send(ctx, gateway, CutMessage::Opened(SnapshotId { cut, reader }));
+            }
+            (self.attempt, self.obstacle) = (None, CutObstacle::Pause);
+        } else if attempt.awaited.is_empty() {
+            self.fail(ctx, CutObstacle::Changed);
+        }
+    }
+
+    pub(super) fn on_refused(&mut self, ctx: &mut Context, cut: u64, obstacle: CutObstacle, pause: Duration) {
+        self.pause(ctx, pause);
+        if self.attempt.as_ref().is_some_and(|attempt| attempt.cut == cut) {
+            self.fail(ctx, obstacle);
+        }
+    }
+
+    fn pause(&mut self, ctx: &Context, pause: Duration) {
+        self.paused_until = self.paused_until.max(ctx.now + pause.min(HOLD_MAX * PAUSE_FACTOR));
+    }
+
+    /// Ends the attempt, and waits until the nodes' pauses are over. The jitter separates two coordinators.
+    fn fail(&mut self, ctx: &mut Context, obstacle: CutObstacle) {
+        let Some(attempt) = self.attempt.take() else { return };
+        live_members(ctx).into_iter().for_each(|node| send(ctx, node, CutMessage::Abort(attempt.cut)));
+        let held = ctx.now.since(attempt.began).min(attempt.hold);
+        let pause = held * PAUSE_FACTOR + ctx.jitter(2 * PAUSE_MIN + held);
+        self.pause(ctx, pause);
+        self.obstacle = obstacle;
+    }
+
+    pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
+        if self.next_timeout().is_none_or(|at| at > ctx.now) {
+            return;
+        } else if self.attempt.is_some() {
+            return self.fail(ctx, CutObstacle::NoLeader);
+        }
+        // A gateway that has stopped asking would never release its snapshot.
+        self.readers.retain(|_, reader| ctx.now.since(reader.asked_at) <= 2 * REPEAT_INTERVAL);
+        if !self.readers.is_empty() {
+            self.pin(ctx);
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Time> {
+        let next_cut = (!self.readers.is_empty()).then_some(self.paused_until);
+        self.attempt.as_ref().map(|attempt| attempt.deadline).or(next_cut)
+    }
+}

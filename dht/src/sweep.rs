@@ -1,0 +1,258 @@
+//! The gateway's side of a sweep: asks each node once for all partitions that it can read, and merges the replies.
+//!
+//! Invariants:
+//! 1. A page has every key of the target before its `next` key, from all partitions that it does not report as missing.
+//! 2. A sweep of a snapshot has read every partition, or it fails.
+//! 3. A sweep of the current state waits for no election. Its caller reads the missing partitions one by one, with the
+//!    gateway's retries.
+//!
+//! Source: `docs/design/protocol.md`, "Listing plain keys".
+
+mod lookup;
+pub(crate) mod scan;
+
+use crate::context::Context;
+use core::time::Duration;
+use messages::api::{Failure, Reply, RequestId};
+use messages::compat::Capability;
+use messages::cut::SnapshotReply;
+use messages::find::Found;
+use messages::link::Lane;
+use messages::message::Message;
+use messages::page_merge::PageMerge;
+use messages::partition_set::PartitionSet;
+use messages::sweep::{SweepPage, SweepPlan, SweepQuery, SweepReply, SweepRequest, SweepTarget, Swept};
+use ring::members::for_retries;
+use ring::{NodeId, NodeRef, PartitionId, Time, to_u64};
+use std::collections::BTreeMap;
+use store::Key;
+use store::collection::PageBudget;
+
+/// The upper limits of a page.
+const PAGE_MAX: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
+/// The wait before a node that had no room for a request is asked again.
+const BACKOFF: Duration = Duration::from_millis(50);
+
+fn to_usize(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+/// The limits on `part` of the `whole` partitions or keys. The margin keeps a node from ending the page early.
+fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> PageBudget {
+    let share =
+        |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
+    let bytes_max = PAGE_MAX.bytes_max.min(to_u64(ctx.config.payload_bytes_max() / 4));
+    PageBudget {
+        keys_max: share(budget.keys_max.min(PAGE_MAX.keys_max), 32),
+        bytes_max: share(budget.bytes_max.min(bytes_max), 8 << 10),
+    }
+}
+
+/// A page under construction.
+#[derive(Debug)]
+struct PageDraft {
+    merge: PageMerge<Found>,
+    plan: SweepPlan,
+}
+
+impl PageDraft {
+    fn new(budget: PageBudget, end: Option<Key>) -> PageDraft {
+        let mut merge = PageMerge::new(to_usize(budget.keys_max), to_usize(budget.bytes_max));
+        merge.add([], end);
+        PageDraft { merge, plan: SweepPlan::default() }
+    }
+
+    fn add(&mut self, found: impl IntoIterator<Item = Found>, next: Option<Key>) {
+        self.merge.add(found.into_iter().map(|f| (f.item.key.clone(), f.item.size_bytes(), f)), next);
+    }
+
+    fn finish(self) -> SweepPage {
+        let (found, next) = self.merge.finish();
+        SweepPage { found, next, plan: self.plan }
+    }
+}
+
+/// A node that may still read some partitions.
+#[derive(Debug)]
+struct Asked {
+    node: NodeRef,
+    part: u32,
+    /// Whether it has yet to reply. Otherwise it had no room, and is asked again.
+    is_in_flight: bool,
+    wake_at: Time,
+}
+
+#[derive(Debug)]
+struct PendingSweep {
+    id: u64,
+    request: RequestId,
+    query: SweepQuery,
+    missing: PartitionSet,
+    draft: PageDraft,
+    asked: BTreeMap<NodeId, Asked>,
+    /// Whether all members were asked, instead of only the likely leaders of some keys.
+    has_asked_all: bool,
+    /// When the last partitions arrived.
+    progress_at: Time,
+}
+
+impl PendingSweep {
+    fn ask(&mut self, ctx: &mut Context, node: NodeRef, part: u32, partitions: PartitionSet) {
+        let mut query = self.query.clone();
+        if let SweepTarget::Keys(keys) = &mut query.target {
+            let whole = keys.len();
+            keys.retain(|key| partitions.contains(ctx.partition(key)));
+            query.budget = share_of(ctx, query.budget, keys.len(), whole);
+        }
+        let (promise_count, end) = (ctx.process.promise_count(node.id), self.draft.merge.end().cloned());
+        let request = SweepRequest { sweep: self.id, part, promise_count, partitions, query, end };
+        ctx.send(node, Message::Sweep(Box::new(request)));
+        let wake_at = ctx.now + ctx.config.attempt_timeout + 2 * for_retries(ctx.round_trip_max());
+        self.asked.insert(node.id, Asked { node, part, is_in_flight: true, wake_at });
+    }
+
+    fn ask_all(&mut self, ctx: &mut Context) {
+        self.has_asked_all = true;
+        // Nobody else has the pins of a suspected node.
+        let is_useful = |node: &NodeRef| self.query.snapshot.is_some() || ctx.is_unsuspected(node.id);
+        for node in ctx.members.live_infos().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {
+            self.ask(ctx, node, 0, self.missing.clone());
+        }
+    }
+
+    /// Repeats or gives up the requests that are due.
+    fn retry(&mut self, ctx: &mut Context) {
+        let now = ctx.now;
+        for (id, asked) in self.asked.extract_if(.., |_, asked| asked.wake_at <= now).collect::<Vec<_>>() {
+            let is_in_transit = ctx.links.is_reply_arriving(id) || ctx.links.is_sending(id, Lane::Other);
+            if asked.is_in_flight && is_in_transit && ctx.is_unsuspected(id) {
+                self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
+            } else if !asked.is_in_flight
+                || self.query.snapshot.is_some() && self.has_asked_all && ctx.is_live(id)
+            {
+                self.ask(ctx, asked.node, asked.part, self.missing.clone());
+            }
+        }
+    }
+
+    fn deadline(&self, ctx: &Context) -> Time {
+        self.progress_at + ctx.config.operation_deadline
+    }
+
+    fn next_timeout(&self, ctx: &Context) -> Time {
+        self.asked.values().map(|asked| asked.wake_at).fold(self.deadline(ctx), Time::min)
+    }
+
+    fn into_reply(self, ctx: &Context) -> Reply {
+        let is_busy = |asked: &Asked| asked.part > 0 || ctx.links.is_reply_arriving(asked.node.id);
+        if self.missing.is_empty() || self.asked.is_empty() && self.query.snapshot.is_none() {
+            let partitions = to_usize(ctx.partitions.count().into());
+            Reply::Swept(Box::new(Swept { page: self.draft.finish(), missing: self.missing, partitions }))
+        } else if self.asked.is_empty() {
+            Reply::Snapshot(SnapshotReply::Lost)
+        } else if self.asked.values().any(is_busy) {
+            Reply::Failed(Failure::Busy)
+        } else {
+            Reply::Failed(Failure::Unavailable { waited: ctx.now.since(self.progress_at) })
+        }
+    }
+}
+
+/// The sweeps for which this node is the gateway.
+#[derive(Debug, Default)]
+pub(crate) struct Sweeps {
+    pending: BTreeMap<u64, PendingSweep>,
+}
+
+impl Sweeps {
+    /// Starts a sweep. `leader` gives the last known leader of a partition, which probably has its pins.
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        request: RequestId,
+        mut query: SweepQuery,
+        leader: impl Fn(PartitionId) -> Option<NodeRef>,
+    ) {
+        if self.pending.len() >= scan::SWEEPS_MAX {
+            return ctx.reply(request, Reply::Failed(Failure::Busy));
+        }
+        query.budget = share_of(ctx, query.budget, 1, 1);
+        let (mut by_leader, mut end) = (BTreeMap::<NodeRef, PartitionSet>::new(), None);
+        let missing = if let SweepTarget::Keys(keys) = &mut query.target {
+            end = lookup::keep_first(keys, query.budget);
+            let partitions: PartitionSet = keys.iter().map(|key| ctx.partition(key)).collect();
+            for id in partitions.iter() {
+                let node = leader(id).or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
+                by_leader.entry(ctx.resolve(node.unwrap_or(ctx.me))).or_default().insert(id);
+            }
+            partitions
+        } else {
+            ctx.partitions.all().collect()
+        };
+        let mut sweep = PendingSweep {
+            id: ctx.next_id(),
+            request,
+            missing,
+            draft: PageDraft::new(query.budget, end),
+            asked: BTreeMap::new(),
+            has_asked_all: query.snapshot.is_none() && !ctx.all_have(Capability::Sweeps),
+            progress_at: ctx.now,
+            query,
+        };
+        by_leader.into_iter().for_each(|(node, partitions)| sweep.ask(ctx, node, 0, partitions));
+        self.proceed(ctx, sweep);
+    }
+
+    fn proceed(&mut self, ctx: &mut Context, mut sweep: PendingSweep) {
+        if !sweep.missing.is_empty() && sweep.asked.is_empty() && !sweep.has_asked_all {
+            // A late reply to a request for fewer partitions must not count for this one.
+            sweep.id = ctx.next_id();
+            sweep.ask_all(ctx);
+        }
+        if sweep.missing.is_empty() || sweep.asked.is_empty() || sweep.deadline(ctx) <= ctx.now {
+            ctx.reply(sweep.request, sweep.into_reply(ctx));
+        } else {
+            self.pending.insert(sweep.id, sweep);
+        }
+    }
+
+    pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeRef, reply: SweepReply) {
+        let Some(mut sweep) = self.pending.remove(&reply.sweep) else { return };
+        if sweep.asked.get(&from.id).is_some_and(|asked| asked.part == reply.part) {
+            let (has_progress, part) = (!reply.partitions.is_empty(), reply.part.saturating_add(1));
+            if has_progress {
+                sweep.progress_at = ctx.now;
+                sweep.missing.subtract(&reply.partitions);
+                sweep.draft.plan.add(reply.page.plan);
+                sweep.draft.add(reply.page.found, reply.page.next);
+            }
+            if reply.is_unfinished {
+                let wake_at = if has_progress { ctx.now } else { ctx.now + BACKOFF };
+                sweep.asked.insert(from.id, Asked { node: from, part, is_in_flight: false, wake_at });
+            } else {
+                sweep.asked.remove(&from.id);
+            }
+        }
+        self.proceed(ctx, sweep);
+    }
+
+    /// Stops waiting for the replies of a node that is now suspected or gone.
+    pub(crate) fn on_node_lost(&mut self, ctx: &Context, node: NodeId) {
+        for asked in self.pending.values_mut().filter_map(|sweep| sweep.asked.get_mut(&node)) {
+            asked.wake_at = ctx.now;
+        }
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        let due: Vec<_> =
+            self.pending.extract_if(.., |_, sweep| sweep.next_timeout(ctx) <= ctx.now).collect();
+        for (_, mut sweep) in due {
+            sweep.retry(ctx);
+            self.proceed(ctx, sweep);
+        }
+    }
+
+    pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
+        self.pending.values().map(|sweep| sweep.next_timeout(ctx)).min()
+    }
+}

@@ -1,0 +1,64 @@
+//! Samples of the sweeps and cuts of version 6.
+
+use crate::samples::key;
+use core::time::Duration;
+use filter::FilterSource;
+use messages::Message;
+use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId};
+use messages::find::Found;
+use messages::partition_set::PartitionSet;
+use messages::sweep::{SweepPage, SweepPlan, SweepQuery, SweepReply, SweepRequest, SweepTarget};
+use ring::PartitionId;
+use store::collection::{KeyRange, PageBudget};
+use store::{TxId, Value};
+
+const SNAPSHOT: SnapshotId = SnapshotId { cut: 1, reader: 2 };
+const TIME: Duration = Duration::from_secs(3);
+
+pub(crate) fn all() -> Vec<(&'static str, Message)> {
+    let cut = |message| Message::Cut(Box::new(message));
+    let tx = |seq| vec![TxId { partition: PartitionId(4), session: 5, seq }];
+    let filter = Some(FilterSource { expression: "a == 1".to_owned(), parameters: Vec::new() }.into());
+    let pins = CutPins { nonce: 2, partitions: partitions(), locked_by: tx(6), commits: tx(7) };
+    let confirmation =
+        CutConfirmation { nonce: 2, promise_count: 3, committed: tx(6), readers: vec![(7, TIME)] };
+    vec![
+        ("sweep-listing", sweep(SweepTarget::Listing { prefix: key("p"), after: Some(key("a")) })),
+        ("sweep-range", sweep(SweepTarget::Range { span: KeyRange::all(), filter, include_values: true })),
+        ("sweep-keys", sweep(SweepTarget::Keys(vec![key("k")]))),
+        ("sweep-collections", sweep(SweepTarget::Collections(key("c")))),
+        ("sweep-reply", reply()),
+        ("cut-open", cut(CutMessage::Open(2, TIME))),
+        ("cut-opened", cut(CutMessage::Opened(SNAPSHOT))),
+        ("cut-pause", cut(CutMessage::Waiting(2, CutObstacle::Pause))),
+        ("cut-restoring", cut(CutMessage::Waiting(2, CutObstacle::Restoring))),
+        ("cut-no-leader", cut(CutMessage::Waiting(2, CutObstacle::NoLeader))),
+        ("cut-changed", cut(CutMessage::Waiting(2, CutObstacle::Changed))),
+        ("cut-pin", cut(CutMessage::Pin(1, TIME))),
+        ("cut-pinned", cut(CutMessage::Pinned(1, pins))),
+        ("cut-refused", cut(CutMessage::Refused(1, CutObstacle::TooMany, TIME))),
+        ("cut-confirm", cut(CutMessage::Confirm(1, confirmation))),
+        ("cut-confirmed", cut(CutMessage::Confirmed(1, partitions(), TIME))),
+        ("cut-abort", cut(CutMessage::Abort(1))),
+        ("cut-release", cut(CutMessage::Release(SNAPSHOT))),
+    ]
+}
+
+fn partitions() -> PartitionSet {
+    [0, 10].map(PartitionId).into_iter().collect()
+}
+
+fn sweep(target: SweepTarget) -> Message {
+    let query =
+        SweepQuery { snapshot: Some(SNAPSHOT), target, budget: PageBudget { keys_max: 6, bytes_max: 7 } };
+    let (partitions, end) = (partitions(), Some(key("e")));
+    Message::Sweep(Box::new(SweepRequest { sweep: 3, part: 4, promise_count: 5, partitions, query, end }))
+}
+
+fn reply() -> Message {
+    let item = Found::plain_item(key("k"), 1, Some(Value::int(2)));
+    let found = vec![Found { item, value_bytes: 9, ttl: Some(TIME), is_unresolved: false }];
+    let plan = SweepPlan { keys_read: 5, indexed_reads: 6, scans: 7, indexes: vec!["a".to_owned()] };
+    let (partitions, page) = (partitions(), SweepPage { found, next: Some(key("n")), plan });
+    Message::SweepReply(Box::new(SweepReply { sweep: 3, part: 4, partitions, page, is_unfinished: true }))
+}

@@ -1,0 +1,172 @@
+//! Opens and releases snapshots of the plain keys, and reads in them. A find takes its snapshot in [`Find`].
+//!
+//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+
+use crate::Api;
+use crate::documents::{Find, FindResult};
+use crate::error::{closed, failure, unexpected};
+use crate::plain_keys::PAGE_BYTES_MAX;
+use auth::{Caller, Permission, Scope};
+use core::time::Duration;
+use errors::Diagnostic;
+use messages::cut::{CUTS_MAX, CutObstacle, SNAPSHOT_TTL_MAX, SnapshotId, SnapshotReply, SnapshotRequest};
+use messages::sweep::{SWEEP_KEYS_MAX, SweepPage, SweepQuery, SweepTarget};
+use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
+use ring::to_u64;
+use store::Key;
+use store::collection::PageBudget;
+
+/// The error for a read of a snapshot that has ended.
+pub(crate) fn lost() -> ApiError {
+    let cause = "it has expired or was released, or it was lost because a node stopped, a replica moved or writes needed its memory";
+    let fix = "start again with a new snapshot, and discard what was read from this one";
+    Diagnostic::new(errors::SNAPSHOT_LOST, "the snapshot has ended", cause, fix).into()
+}
+
+fn successor(key: &[u8]) -> Key {
+    Key::new(&[key, b"\0"].concat())
+}
+
+fn postponed(obstacle: CutObstacle) -> ApiError {
+    let too_many = format!("the ring keeps snapshots of {CUTS_MAX} instants already");
+    let (code, cause, fix) = match obstacle {
+        CutObstacle::Pause => (
+            errors::NODE_BUSY,
+            "snapshots may hold back writes for only 5 % of the time, and the last one has used that up",
+            "retry with a longer timeout, or let several reads share one snapshot",
+        ),
+        CutObstacle::TooMany => (
+            errors::NODE_BUSY,
+            too_many.as_str(),
+            "release each snapshot after its last read, or wait until one expires",
+        ),
+        CutObstacle::Restoring => (
+            errors::NODE_BUSY,
+            "a restore is in progress, or was interrupted",
+            "retry when the restore has finished",
+        ),
+        CutObstacle::Changed => (
+            errors::NODE_BUSY,
+            "the partitions were never all unchanged at once, because leaders changed or nodes were slow",
+            "retry; 'kvnode status' shows slow nodes and moving replicas",
+        ),
+        CutObstacle::NoLeader => (
+            errors::NO_QUORUM,
+            "a snapshot needs a quorum of every partition, and too few replicas responded",
+            errors::UNAVAILABLE_FIX,
+        ),
+    };
+    Diagnostic::new(code, "no snapshot could be taken in time", cause, fix).into()
+}
+
+fn refusal(reply: &Reply) -> ApiError {
+    if let Reply::Snapshot(SnapshotReply::Postponed(obstacle)) = reply {
+        postponed(*obstacle)
+    } else if let Reply::Failed(Failure::UpgradeNotFinished) = reply {
+        let (message, cause) =
+            ("the ring has no snapshots yet", "some of its members run a release before 0.6");
+        Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes").into()
+    } else if let Reply::Failed(f) = reply {
+        failure(f, "")
+    } else {
+        unexpected(reply)
+    }
+}
+
+impl Api {
+    /// Opens a snapshot that ends after `ttl`.
+    pub async fn open_snapshot(&self, ttl: Duration) -> Result<SnapshotId, ApiError> {
+        if ttl > SNAPSHOT_TTL_MAX {
+            let cause =
+                format!("it is {} s, and the limit is {} s", ttl.as_secs(), SNAPSHOT_TTL_MAX.as_secs());
+            let fix = "ask for a shorter one; 'kvnode backup' keeps an instant for longer";
+            return Err(Diagnostic::new(
+                errors::REQUEST_MALFORMED,
+                "the snapshot's TTL is too long",
+                cause,
+                fix,
+            )
+            .into());
+        }
+        let reply =
+            self.handle.request(Request::Snapshot(SnapshotRequest::Open { ttl })).await.map_err(closed)?;
+        if let Reply::Snapshot(SnapshotReply::Opened(id)) = reply { Ok(id) } else { Err(refusal(&reply)) }
+    }
+
+    /// Ends a snapshot, unless it has ended already.
+    pub async fn release_snapshot(&self, id: SnapshotId) -> Result<(), ApiError> {
+        let reply =
+            self.handle.request(Request::Snapshot(SnapshotRequest::Release(id))).await.map_err(closed)?;
+        if reply == Reply::Ok { Ok(()) } else { Err(refusal(&reply)) }
+    }
+
+    /// Reads those of the keys that existed in a snapshot, up to the end of the page.
+    pub async fn snapshot_get(&self, id: SnapshotId, keys: Vec<Key>) -> Result<SweepPage, ApiError> {
+        if keys.len() > SWEEP_KEYS_MAX {
+            let cause = format!("it has {} keys, the limit is {SWEEP_KEYS_MAX}", keys.len());
+            let (message, fix) = ("the request has too many keys", "read them in several calls");
+            return Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into());
+        }
+        // A find reads single keys while it has its slot.
+        let _slot = if keys.len() > 1 { Some(self.begin_listing("", false).await?) } else { None };
+        self.snapshot_page(id, SweepTarget::Keys(keys)).await
+    }
+
+    /// Lists the collections that the caller may read as a whole, from the name `from` on, as in [`SweepTarget::Collections`].
+    pub async fn snapshot_collections(&self, id: SnapshotId, mut from: Key) -> Result<SweepPage, ApiError> {
+        let _slot = self.begin_listing("", false).await?;
+        let (caller, node) = (self.handle.caller(), self.on_behalf_of(Caller::default()));
+        if !caller.may_read_whole_collections() {
+            caller.authorize(Permission::Read(&[]))?;
+        }
+        loop {
+            let mut page = node.snapshot_page(id, SweepTarget::Collections(from)).await?;
+            page.found.retain(|found| caller.may(Permission::ReadIn(&found.item.key, Scope::All)));
+            let Some(next) = page.next.take() else { return Ok(page) };
+            if let Some(last) = page.found.last() {
+                // The next name may be one that the caller must not learn.
+                page.next = Some(successor(last.item.key.as_bytes()));
+                return Ok(page);
+            }
+            from = next;
+        }
+    }
+
+    /// Lists keys without their values. Unlike the page of a find, the result is empty only if no key follows.
+    pub async fn snapshot_keys(
+        &self,
+        id: SnapshotId,
+        prefix: String,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<FindResult, ApiError> {
+        let from = after.map(|after| successor(after.as_bytes()));
+        let mut find = Find { snapshot: Some(id), prefix, limit, from, ..Find::default() };
+        loop {
+            let page = self.find(&find).await?;
+            if !page.found.is_empty() || page.next.is_none() {
+                return Ok(page);
+            }
+            find.from = page.next;
+        }
+    }
+
+    async fn snapshot_page(&self, id: SnapshotId, target: SweepTarget) -> Result<SweepPage, ApiError> {
+        let budget = PageBudget { keys_max: to_u64(SWEEP_KEYS_MAX), bytes_max: to_u64(PAGE_BYTES_MAX) };
+        Ok(self.sweep(SweepQuery { snapshot: Some(id), target, budget }, "").await?.page)
+    }
+}
+
+/// The error for a read of a snapshot whose pins are at a node that does not respond.
+pub(crate) fn unanswered(waited: Duration) -> ApiError {
+    let cause =
+        format!("a node that holds a part of it did not respond within {}", errors::duration_text(waited));
+    Diagnostic::new(
+        errors::NO_QUORUM,
+        "the snapshot cannot be read at the moment",
+        cause,
+        errors::UNAVAILABLE_FIX,
+    )
+    .into()
+}

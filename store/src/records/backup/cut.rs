@@ -1,0 +1,129 @@
+//! The pins of snapshots for clients. They save only plain keys, because a collection has its own history.
+//!
+//! Invariant: after its locks are resolved, a pin gives the same state of each key whenever it is read.
+//!
+//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+
+use super::{Pin, Records};
+use crate::backup::{BackupEntry, BackupPosition, PinId, PinSummary};
+use crate::collections::is_of_clients;
+use crate::key::Key;
+use crate::record::{Index, RecordRef};
+use crate::transaction::TxId;
+use core::ops::Bound;
+
+/// The memory of a pin that has saved nothing.
+pub const PIN_BYTES: usize = size_of::<Pin>();
+
+/// A partition as it was at a cut.
+#[derive(Clone, Copy, Debug)]
+pub struct CutView<'a> {
+    records: &'a Records,
+    pin: &'a Pin,
+}
+
+impl Records {
+    /// Pins the plain keys of the current state, whose last log entry is `index`. [`Records::unpin`] drops the pin.
+    pub fn pin_for_cut(&mut self, cut: u64, index: Index) -> PinSummary {
+        let mut pin = self.pin_plain_keys(PinId { backup: cut, round: 0 }, index);
+        let kept = PinSummary { locked_by: Vec::new(), commits: Vec::new(), ..pin.summary };
+        let summary = core::mem::replace(&mut pin.summary, kept);
+        self.pins.reserve_exact(1);
+        self.pins.push(pin);
+        summary
+    }
+
+    /// Gives the keys that were locked at the cut the writes of the transactions that had committed, which are in order.
+    pub fn resolve_cut(&mut self, cut: u64, committed: &[TxId]) {
+        let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(cut)) else { return };
+        for (key, lock) in pin.locks.iter().filter(|(_, lock)| committed.binary_search(&lock.tx).is_ok()) {
+            let position = BackupPosition::Key(key.clone());
+            let entry = pin.resolve(&position, &[lock.tx]);
+            pin.saved_bytes += entry.as_ref().map_or(0, BackupEntry::size_bytes);
+            pin.saved.insert(position, entry);
+        }
+        pin.locks.clear();
+    }
+
+    /// The state at a cut, if this replica has its pin.
+    pub fn at_cut(&self, cut: u64) -> Option<CutView<'_>> {
+        self.pins.iter().find(|pin| pin.is_of_cut(cut)).map(|pin| CutView { records: self, pin })
+    }
+
+    /// Approximate memory of the pins of snapshots.
+    #[inline]
+    pub fn cut_bytes(&self) -> usize {
+        self.pins.iter().filter(|pin| !pin.is_of_backup).map(|pin| PIN_BYTES + pin.saved_bytes).sum()
+    }
+}
+
+impl Pin {
+    fn is_of_cut(&self, cut: u64) -> bool {
+        !self.is_of_backup && self.id.backup == cut
+    }
+}
+
+fn saved_record(entry: Option<&BackupEntry>) -> Option<RecordRef<'_>> {
+    let BackupEntry::Key { value, version, .. } = entry? else { return None };
+    Some(RecordRef { version: *version, value: Some(value.into()) })
+}
+
+impl<'a> CutView<'a> {
+    /// The last log entry of the pinned state.
+    pub fn index(self) -> Index {
+        self.pin.summary.index
+    }
+
+    /// The record of a plain key, if it existed.
+    pub fn get(self, key: &Key) -> Option<RecordRef<'a>> {
+        match self.pin.saved.get(&BackupPosition::Key(key.clone())) {
+            Some(entry) => saved_record(entry.as_ref()),
+            None => self.records.record(key),
+        }
+    }
+
+    /// The TTL with which a key was written, if it had one and has changed since the cut.
+    pub fn saved_ttl_ms(self, key: &Key) -> Option<u64> {
+        let entry = self.pin.saved.get(&BackupPosition::Key(key.clone()))?.as_ref()?;
+        if let BackupEntry::Key { ttl_ms, .. } = entry { *ttl_ms } else { None }
+    }
+
+    /// The keys from `start` on whose pinned state may differ from their current one, in order.
+    pub fn changed_from(
+        self,
+        start: &Key,
+    ) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
+        self.pin.saved.range(BackupPosition::Key(start.clone())..).map_while(|(position, entry)| {
+            let BackupPosition::Key(key) = position else { return None };
+            Some((key, saved_record(entry.as_ref())))
+        })
+    }
+
+    /// The plain keys from `start` on, in order. Those that were created later have no record, so each step is short.
+    pub fn keys_from(self, start: &Key) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
+        let mut changed = self.changed_from(start).peekable();
+        let mut current = self.records.records_from(Bound::Included(start)).peekable();
+        core::iter::from_fn(move || {
+            let Some(saved) = changed.next_if(|(key, _)| current.peek().is_none_or(|(next, _)| key <= next))
+            else {
+                return current.next().map(|(key, record)| (key, Some(record)));
+            };
+            current.next_if(|(key, _)| *key == saved.0);
+            Some(saved)
+        })
+    }
+
+    /// The collections from the name `start` on, each with a revision that shows it as it was at the cut, unless it is known to
+    /// have been empty. Returns `None` if a collection may have been dropped since.
+    pub fn collections_from(
+        self,
+        start: &Key,
+    ) -> Option<impl Iterator<Item = (&'a Key, Option<Index>)> + use<'a>> {
+        let (collections, pinned) = (&self.records.collections, self.pin.summary.version_max);
+        let of_clients = collections.all.range(start.clone()..).filter(|(name, _)| is_of_clients(name));
+        (collections.dropped <= pinned).then_some(of_clients.map(move |(name, collection)| {
+            let was_empty = collection.is_empty() && collection.revision() <= pinned;
+            (name, (!was_empty).then_some(collection.revision().min(pinned)))
+        }))
+    }
+}

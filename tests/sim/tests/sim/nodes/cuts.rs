@@ -1,0 +1,278 @@
+//! A client's snapshot shows one instant or is lost, and takes little time and no memory from writes.
+
+use super::sweeps::sweep;
+use core::time::Duration;
+use dht::Config;
+use messages::api::{TxOutcome, TxRequest};
+use messages::cut::{CUTS_MAX, CutObstacle, SnapshotId, SnapshotReply, SnapshotRequest};
+use messages::sweep::SweepTarget;
+use messages::tx::Step;
+use messages::{Failure, Reply, Request};
+use sim::hosts::{Hosts, PARTITIONS};
+use sim::network::NetworkConditions;
+use std::collections::{BTreeMap, BTreeSet};
+use store::collection::KeyRange;
+use store::{Change, Condition, Key, Value};
+
+const OPEN: Request = Request::Snapshot(SnapshotRequest::Open { ttl: Duration::from_secs(60) });
+const LOST: Result<Entries, Reply> = Err(Reply::Snapshot(SnapshotReply::Lost));
+
+type Entries = BTreeMap<Key, Value>;
+
+fn key(number: i64) -> Key {
+    Key::new(format!("k/{number}").as_bytes())
+}
+
+fn put(value: Value) -> Change {
+    Change::Put { value, condition: Condition::Always }
+}
+
+fn set(number: i64, value: Value) -> Request {
+    Request::Change { key: key(number), change: put(value) }
+}
+
+/// A transaction that gives six keys the same value.
+fn set_all(value: i64) -> Request {
+    let steps = (0..6).map(|n| Step { key: key(n), change: Some(put(Value::int(value))) }).collect();
+    Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() }))
+}
+
+fn is_commit(reply: &Reply) -> bool {
+    matches!(reply, Reply::Transacted(done) if matches!(done.outcome, TxOutcome::Committed(_)))
+}
+
+fn opened(reply: Option<Reply>) -> SnapshotId {
+    let Some(Reply::Snapshot(SnapshotReply::Opened(id))) = reply else { panic!("no snapshot: {reply:?}") };
+    id
+}
+
+fn open(h: &mut Hosts, host: u16) -> SnapshotId {
+    opened(Some(h.call(host, OPEN)))
+}
+
+fn release(h: &mut Hosts, id: SnapshotId) {
+    h.submit(1, Request::Snapshot(SnapshotRequest::Release(id)));
+}
+
+fn read(h: &mut Hosts, host: u16, id: SnapshotId, target: SweepTarget) -> Result<Entries, Reply> {
+    let reply = h.call(host, sweep(Some(id), target));
+    let Reply::Swept(swept) = reply else { return Err(reply) };
+    assert!(swept.missing.is_empty() && swept.page.next.is_none());
+    Ok(swept.page.found.into_iter().map(|f| (f.item.key, f.item.value.expect("it is resolved"))).collect())
+}
+
+fn scan(h: &mut Hosts, host: u16, id: SnapshotId) -> Result<Entries, Reply> {
+    read(h, host, id, SweepTarget::Range { span: KeyRange::all(), filter: None, include_values: true })
+}
+
+fn get(h: &mut Hosts, host: u16, id: SnapshotId, count: i64) -> Result<Entries, Reply> {
+    read(h, host, id, SweepTarget::Keys((0..count).map(key).collect()))
+}
+
+fn all(count: i64, value: i64) -> Result<Entries, Reply> {
+    Ok((0..count).map(|n| (key(n), Value::int(value))).collect())
+}
+
+fn fill(h: &mut Hosts, host: u16, count: i64, value: &Value) {
+    (0..count).for_each(|n| assert!(matches!(h.call(host, set(n, value.clone())), Reply::Changed { .. })));
+}
+
+fn cut_bytes(h: &Hosts) -> usize {
+    h.cluster.processes().flat_map(|p| p.machine.partitions()).map(|p| p.records.cut_bytes()).sum()
+}
+
+#[test]
+fn every_node_reads_the_same_instant_after_keys_have_changed() {
+    let mut h = Hosts::durable_ring(1, 5);
+    h.advance_ms(5000);
+    let empty = open(&mut h, 1);
+    fill(&mut h, 1, 30, &Value::int(1));
+    let id = open(&mut h, 2);
+    fill(&mut h, 1, 10, &Value::int(2));
+    h.call(1, set(35, Value::int(2)));
+    h.call(1, Request::Change { key: key(20), change: Change::Delete { condition: Condition::Always } });
+    for host in 1..=5 {
+        assert_eq!((scan(&mut h, host, id), get(&mut h, host, id, 40)), (all(30, 1), all(30, 1)));
+        assert_eq!(scan(&mut h, host, empty), all(0, 0));
+    }
+}
+
+#[test]
+fn a_snapshot_has_each_acknowledged_transaction_and_no_part_of_another() {
+    let (mut locked, mut read) = (0, 0);
+    for seed in 1..=4 {
+        let mut h = if seed <= 2 { Hosts::ring(seed, 5) } else { Hosts::durable_ring(seed, 5) };
+        h.advance_ms(5000);
+        let (reliable, duplicate_per_mille) = (NetworkConditions::reliable(Duration::from_millis(2)), 200);
+        h.cluster.network().set_conditions(NetworkConditions { duplicate_per_mille, ..reliable });
+        for round in 0..30 {
+            assert!(is_commit(&h.call(1, set_all(2 * round))));
+            h.advance_ms(500);
+            let second = h.submit(2, set_all(2 * round + 1));
+            h.advance_ms(round.unsigned_abs());
+            let early = h.take(second);
+            locked +=
+                usize::from((1..=5).any(|host| h.node(host).partitions().any(|p| !p.records.has_no_locks())));
+            let id = open(&mut h, 3);
+            let seen = scan(&mut h, 4, id);
+            assert!(
+                seen == all(6, 2 * round + 1) || early.is_none() && seen == all(6, 2 * round),
+                "{seen:?}"
+            );
+            read += usize::from(seen == all(6, 2 * round));
+            assert!(early.unwrap_or_else(|| h.reply(second)).as_ref().is_some_and(is_commit));
+            assert_eq!(get(&mut h, 5, id, 6), seen);
+            release(&mut h, id);
+        }
+    }
+    assert!(locked > 0 && read > 0, "{locked} cuts met locks, and {read} came before the commit");
+}
+
+#[test]
+fn a_cut_whose_holds_have_expired_does_not_miss_a_write() {
+    let mut h = Hosts::ring(1, 3);
+    h.advance_ms(5000);
+    fill(&mut h, 1, 20, &Value::int(0));
+    for (host, other) in [(1, 2), (2, 3), (3, 1)] {
+        // The paused node pins late, when the others have gone on writing.
+        let (paused, value) = (h.at(host), Value::int(host.into()));
+        h.cluster.pause(paused);
+        let first = h.submit(other, OPEN);
+        h.advance_ms(10);
+        let writes: Vec<_> = (0..20).map(|n| (n, h.submit(other, set(n, value.clone())))).collect();
+        h.advance_ms(120);
+        let acknowledged: Vec<_> = writes.into_iter().filter(|(_, id)| h.take(*id).is_some()).collect();
+        let second = h.submit(other, OPEN);
+        h.advance_ms(10);
+        h.cluster.resume(paused).expect("no invariant is violated");
+        opened(h.reply(first));
+        let id = opened(h.reply(second));
+        let seen = scan(&mut h, other, id).expect("the snapshot is open");
+        assert!(!acknowledged.is_empty() && acknowledged.iter().all(|(n, _)| seen[&key(*n)] == value));
+        h.advance_ms(5000);
+        // This shortens the next hold again.
+        open(&mut h, other);
+        h.advance_ms(500);
+    }
+}
+
+#[test]
+fn concurrent_requests_share_a_cut_that_ends_with_its_last_snapshot() {
+    let mut h = Hosts::ring(1, 3);
+    h.advance_ms(5000);
+    open(&mut h, 1);
+    let requests = [1, 2, 3].map(|host| h.submit(host, OPEN));
+    let [first, second, third] = requests.map(|id| opened(h.reply(id)));
+    assert!(first.cut == second.cut && second.cut == third.cut);
+    let bytes = cut_bytes(&h);
+    [first, first, second].into_iter().for_each(|id| release(&mut h, id));
+    h.advance_ms(20);
+    assert_eq!((scan(&mut h, 2, first), scan(&mut h, 2, third)), (LOST, all(0, 0)));
+    release(&mut h, third);
+    h.advance_ms(20);
+    assert_eq!(cut_bytes(&h), bytes / 2);
+}
+
+#[test]
+fn endless_requests_at_all_nodes_hold_writes_back_for_a_twentieth_of_the_time() {
+    let count_writes = |readers: &[u16]| {
+        let mut h = Hosts::ring(1, 3);
+        h.delay(&[1, 2, 3], Duration::from_millis(2));
+        h.advance_ms(5000);
+        let mut opening: Vec<_> = readers.iter().map(|host| (*host, h.submit(*host, OPEN))).collect();
+        let mut writing: Vec<_> = (0..8).map(|n| (n, h.submit(1, set(n, Value::int(0))))).collect();
+        let (mut writes, mut cuts) = (0, BTreeSet::new());
+        for _ in 0..4000 {
+            h.advance_ms(1);
+            for (n, request) in &mut writing {
+                if h.take(*request).is_some() {
+                    (writes, *request) = (writes + 1, h.submit(1, set(*n, Value::int(0))));
+                }
+            }
+            for (host, request) in &mut opening {
+                if let Some(id) = h.take(*request).map(opened) {
+                    cuts.insert(id.cut);
+                    release(&mut h, id);
+                    *request = h.submit(*host, OPEN);
+                }
+            }
+        }
+        (writes, cuts.len())
+    };
+    let ((alone, _), (beside, cuts)) = (count_writes(&[]), count_writes(&[1, 2, 3]));
+    assert!(cuts >= 10 && beside * 100 >= alone * 95, "{beside} of {alone} writes beside {cuts} cuts");
+}
+
+#[test]
+fn snapshots_that_are_not_released_are_limited_and_expire() {
+    let mut h = Hosts::ring(1, 3);
+    h.advance_ms(5000);
+    let ids: Vec<_> = (0..CUTS_MAX).map(|_| open(&mut h, 1)).collect();
+    assert_eq!(h.call(2, OPEN), Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::TooMany)));
+    assert_eq!(scan(&mut h, 1, ids[0]), all(0, 0));
+    let backup = h.call(1, Request::Backup(Box::new(messages::api::backup::BackupRequest::Begin)));
+    assert!(matches!(backup, Reply::Backup(begun) if begun.is_ok()), "a backup has a pin of its own");
+    h.advance_ms(60_000);
+    assert_eq!((cut_bytes(&h), scan(&mut h, 1, ids[0])), (0, LOST));
+    open(&mut h, 2);
+}
+
+#[test]
+fn a_snapshot_ends_before_its_memory_refuses_a_write() {
+    let config = Config { partitions: PARTITIONS, memory_bytes_max: 4 << 20, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    let large = |byte| Value::bytes(&vec![byte; 32 << 10]);
+    fill(&mut h, 1, 110, &large(1));
+    h.advance_ms(5000);
+    let id = open(&mut h, 1);
+    fill(&mut h, 1, 2, &large(2));
+    assert!(cut_bytes(&h) > 64 << 10 && get(&mut h, 1, id, 1) == Ok([(key(0), large(1))].into()));
+    fill(&mut h, 1, 110, &large(3));
+    assert!(scan(&mut h, 1, id) == LOST);
+
+    assert!((110..200).any(|n| h.call(1, set(n, large(4))) == Reply::Failed(Failure::Full)));
+    let id = open(&mut h, 1);
+    assert!(get(&mut h, 1, id, 1) == Ok([(key(0), large(3))].into()), "a full ring can be exported");
+}
+
+#[test]
+fn a_snapshot_survives_a_change_of_leaders_but_not_a_restart() {
+    let mut h = Hosts::durable_ring(1, 3);
+    fill(&mut h, 1, 30, &Value::int(1));
+    h.advance_ms(5000);
+    let id = open(&mut h, 1);
+    h.isolate(3);
+    fill(&mut h, 1, 30, &Value::int(2));
+    h.heal();
+    h.advance_ms(2000);
+    assert_eq!((get(&mut h, 2, id, 30), scan(&mut h, 2, id)), (all(30, 1), all(30, 1)));
+    h.cut_power(3);
+    h.advance_ms(10_000);
+    assert_eq!(scan(&mut h, 1, id), LOST);
+    let without_node = open(&mut h, 2);
+    h.restart(&[3]);
+    h.advance_ms(20_000);
+    assert_eq!((get(&mut h, 3, id, 30), get(&mut h, 3, without_node, 30)), (LOST, all(30, 2)));
+}
+
+#[test]
+fn a_node_without_a_quorum_opens_no_snapshot_and_keeps_no_pin() {
+    let mut h = Hosts::durable_ring(1, 3);
+    h.isolate(1);
+    assert_eq!(h.call(1, OPEN), Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::NoLeader)));
+    h.advance_ms(3000);
+    assert_eq!(cut_bytes(&h), 0);
+}
+
+#[test]
+fn a_snapshot_is_read_over_long_and_narrow_links() {
+    let mut h = Hosts::durable_ring(1, 3);
+    fill(&mut h, 1, 100, &Value::bytes(&[1; 5000]));
+    h.delay(&[1, 2, 3], Duration::from_millis(300));
+    h.limit_rate(&[2, 3], &[1], 250_000);
+    h.advance_ms(60_000);
+    h.submit(2, set(100, Value::int(1)));
+    let id = open(&mut h, 1);
+    assert!(scan(&mut h, 1, id).expect("the snapshot is open").len() >= 100);
+    assert_eq!(h.cluster.coverage().reached()["message SweepReply"], 2, "a page was sent twice");
+}

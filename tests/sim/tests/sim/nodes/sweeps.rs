@@ -1,0 +1,113 @@
+//! A sweep reads all partitions with one request to each node, and names those that it could not read linearizably.
+
+use core::time::Duration;
+use dht::Config;
+use messages::compat::Protocol;
+use messages::cut::{SnapshotId, SnapshotRequest};
+use messages::sweep::{SweepQuery, SweepTarget, Swept};
+use messages::{Failure, Reply, Request};
+use sim::hosts::{Hosts, PARTITIONS};
+use store::Key;
+use store::collection::PageBudget;
+
+pub(super) fn sweep(snapshot: Option<SnapshotId>, target: SweepTarget) -> Request {
+    let budget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
+    Request::Sweep(Box::new(SweepQuery { snapshot, target, budget }))
+}
+
+fn listing() -> Request {
+    sweep(None, SweepTarget::Listing { prefix: Key::new(b"k/"), after: None })
+}
+
+fn list(h: &mut Hosts, host: u16) -> Swept {
+    let reply = h.call(host, listing());
+    let Reply::Swept(swept) = reply else { panic!("a listing was answered {reply:?}") };
+    *swept
+}
+
+fn write_keys(h: &mut Hosts, host: u16, count: usize) {
+    (0..count).for_each(|n| h.write(host, &format!("k/{n}")));
+}
+
+#[test]
+fn a_listing_sends_one_request_to_each_node() {
+    let mut h = Hosts::durable_ring(1, 3);
+    write_keys(&mut h, 1, 11);
+    h.advance_ms(5000);
+    // This renews the votes that the first elections have outdated.
+    list(&mut h, 2);
+    list(&mut h, 2);
+    let sent = |h: &mut Hosts| {
+        let counts = h.cluster.coverage().reached();
+        ["Sweep", "LeadershipCheck", "Attempt", "Accept"]
+            .map(|name| counts.get(format!("message {name}").as_str()).copied().unwrap_or(0))
+    };
+    let before = sent(&mut h);
+    let swept = list(&mut h, 2);
+    assert_eq!((swept.page.found.len(), swept.page.next, swept.missing.is_empty()), (11, None, true));
+    let new: Vec<u64> = sent(&mut h).iter().zip(before).map(|(after, before)| after - before).collect();
+    assert!(matches!(new[..], [2, ..=6, 0, 0]), "{new:?}");
+}
+
+#[test]
+fn a_deposed_leader_lists_nothing() {
+    let mut h = Hosts::durable_ring(2, 3);
+    let deposed = h.at(1);
+    h.cluster.pause(deposed);
+    h.isolate(1);
+    write_keys(&mut h, 2, 40);
+    assert!(h.node(1).partitions().any(|p| p.log.is_leader()));
+    let id = h.submit(1, listing());
+    h.cluster.resume(deposed).expect("no invariant is violated");
+    let Some(Reply::Swept(swept)) = h.reply(id) else { panic!("the listing has failed") };
+    assert_eq!(swept.missing.iter().count(), swept.partitions);
+}
+
+#[test]
+fn the_partitions_of_a_node_that_does_not_reply_are_left_to_the_caller() {
+    let mut h = Hosts::ring(3, 3);
+    write_keys(&mut h, 1, 40);
+    h.advance_ms(5000);
+    h.mute(&[3], &[1], "SweepReply");
+    let swept = list(&mut h, 1);
+    let led: Vec<_> = h.node(3).partitions().filter(|p| p.log.is_leader()).collect();
+    assert!(!led.is_empty() && swept.missing.iter().eq(led.iter().map(|p| p.id)));
+    assert_eq!(swept.page.found.len() + led.iter().map(|p| p.records.len()).sum::<usize>(), 40);
+}
+
+#[test]
+fn a_lost_leadership_check_only_delays_a_listing() {
+    let mut h = Hosts::ring(4, 5);
+    write_keys(&mut h, 1, 40);
+    h.advance_ms(5000);
+    h.mute(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], "LeadershipCheck");
+    let swept = list(&mut h, 1);
+    assert_eq!((swept.page.found.len(), swept.missing.is_empty()), (40, true));
+}
+
+#[test]
+fn a_slow_node_replies_in_parts() {
+    let config = Config { partitions: 256, slice_work_bytes: 1 << 10, ..Config::default() };
+    let mut h = Hosts::with(5, config).formed(3);
+    write_keys(&mut h, 1, 5);
+    h.advance_ms(5000);
+    // Renewing the outdated votes would take a slow node longer than a sweep waits.
+    list(&mut h, 1);
+    list(&mut h, 1);
+    let replies = h.cluster.coverage().reached()["message SweepReply"];
+    let slow = h.at(2);
+    h.cluster.slow_down(slow, Some(Duration::from_millis(5))).expect("no invariant is violated");
+    let swept = list(&mut h, 1);
+    assert_eq!((swept.page.found.len(), swept.missing.is_empty()), (5, true));
+    assert!(h.cluster.coverage().reached()["message SweepReply"] > replies + 2);
+}
+
+#[test]
+fn a_ring_with_an_older_protocol_lists_by_partition_and_has_no_snapshots() {
+    let config = Config { partitions: PARTITIONS, peer_protocol_max: Protocol::V5, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    let swept = list(&mut h, 1);
+    assert_eq!(swept.missing.iter().count(), swept.partitions);
+    let open = Request::Snapshot(SnapshotRequest::Open { ttl: Duration::from_secs(1) });
+    assert_eq!(h.call(1, open), Reply::Failed(Failure::UpgradeNotFinished));
+}
