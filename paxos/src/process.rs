@@ -143,9 +143,9 @@ impl ProcessState {
         self.check_replies.get(&node).is_some_and(|(q, n)| *q >= check_id && *n == promise_count)
     }
 
-    /// Whether the latest reply of `node` carried `promise_count`, or there is no reply yet.
+    /// Whether no reply of `node` has shown a higher promise count. A vote may be newer than the latest reply.
     pub(crate) fn is_promise_count_current(&self, node: NodeId, promise_count: u64) -> bool {
-        self.check_replies.get(&node).is_none_or(|a| a.1 == promise_count)
+        self.check_replies.get(&node).is_none_or(|a| a.1 <= promise_count)
     }
 
     /// Drops all state about a node that is long gone.
@@ -154,5 +154,21 @@ impl ProcessState {
         self.needs_whole_promises.remove(&node);
         self.promise_counts.remove(&node);
         self.check_replies.remove(&node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_vote_that_is_newer_than_the_last_check_needs_only_another_check() {
+        let (me, peer) = (NodeRef { id: NodeId(1), addr: ([127, 0, 0, 1], 1).into() }, NodeId(2));
+        let mut process = ProcessState::new(me);
+        process.on_check_reply(peer, 1, 5);
+        assert_eq!([4, 5, 6].map(|count| process.is_promise_count_current(peer, count)), [false, true, true]);
+        assert!(!process.still_follows(peer, 6, 1));
+        process.on_check_reply(peer, 2, 6);
+        assert!(process.still_follows(peer, 6, 2));
     }
 }
