@@ -443,6 +443,11 @@ impl Coordinator {
 
     /// Handles a conflict. For a retried commit, the cause may be that the earlier attempt succeeded.
     fn conflict(&mut self) -> Vec<CoordinatorOutput> {
+        let may_write = self.request.steps.iter().any(|s| s.change.is_some());
+        if self.request.is_retry && may_write && self.results.is_empty() {
+            // The steps have not run, so it is unknown which partition has the id.
+            return self.finish(Reply::Failed(Failure::Unknown { waited: Default::default() }));
+        }
         let written = self.log.writes().next().map(|(k, _, _)| self.partition(k));
         if self.request.is_retry
             && let (Some(op), Some(id)) = (self.request.op, written)
