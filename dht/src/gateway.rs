@@ -16,6 +16,7 @@
 //! Source: Lee et al. 2015 (RIFL); `docs/design/protocol.md`, on client sessions.
 
 mod acks;
+mod decisions;
 mod handover;
 pub(crate) mod limits;
 mod operation;
@@ -29,6 +30,8 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use acks::Acks;
 use core::time::Duration;
+use decisions::UnackedDecisions;
+use messages::compat::Capability;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use paxos::Index;
@@ -38,7 +41,7 @@ use sessions::GatewaySessions;
 pub(crate) use sessions::SessionKey;
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
-use store::{CommandResult, SessionSeq, TxId};
+use store::{CommandResult, SessionSeq};
 use windows::Windows;
 
 /// The backoff after the first rejection.
@@ -64,6 +67,7 @@ pub(crate) struct Gateway {
     /// The value of `Members::deaths_refuted` when the sessions were last doubted.
     deaths_refuted: u64,
     acks: Acks,
+    decisions: UnackedDecisions,
     windows: Windows,
     /// The timeouts of ordinary attempts, in ascending order. Those of completed operations do not wake the node.
     timeouts: VecDeque<(Time, u64)>,
@@ -98,7 +102,9 @@ impl Gateway {
 
     /// Whether any write is pending.
     pub(crate) fn has_pending_writes(&self) -> bool {
-        let is_change = |o: &PendingOperation| o.operation.action().is_some() && o.waiter != Waiter::Ack;
+        let is_change = |o: &PendingOperation| {
+            o.operation.action().is_some() && !matches!(o.waiter, Waiter::Ack | Waiter::DecisionAck(_))
+        };
         self.pending.iter().flatten().any(is_change)
     }
 
@@ -179,26 +185,10 @@ impl Gateway {
         op_id
     }
 
-    /// Reserves the sequence number of a transaction's decision, which is its id. `None` until the session
-    /// opens.
-    pub(crate) fn allocate_decision_seq(
-        &mut self,
-        ctx: &mut Context,
-        partition: PartitionId,
-    ) -> Option<SessionSeq> {
-        let session = SessionKey { partition, for_decisions: true };
-        let allocated = self.sessions.get(session).next_seq(0);
-        if allocated.is_none() {
-            self.open_session(ctx, session);
-        }
-        allocated
-    }
-
-    /// Lets the session drop the decision of a transaction that has finished in all partitions.
-    pub(crate) fn release_decision(&mut self, tx: &TxId) {
-        self.sessions
-            .get(SessionKey { partition: tx.partition, for_decisions: true })
-            .complete(tx.session, tx.seq);
+    /// Starts to open sessions, and returns whether all of them are open.
+    pub(crate) fn open_sessions(&mut self, ctx: &mut Context, sessions: Vec<SessionKey>) -> bool {
+        sessions.iter().for_each(|session| self.open_session(ctx, *session));
+        sessions.into_iter().all(|session| self.sessions.get(session).is_usable())
     }
 
     /// Starts to open a session, unless it is open or opening.
@@ -217,7 +207,10 @@ impl Gateway {
         };
         let needs_seq = o.seq.is_none();
         let mut op = match &o.operation {
-            GatewayOp::Read(key) | GatewayOp::ReadAfterLock(key) => PartitionOp::Read(key.clone()),
+            GatewayOp::TxnRead { key, .. } if ctx.ring_has(Capability::SharedLocks) => {
+                PartitionOp::TxnRead(key.clone())
+            }
+            GatewayOp::Read(key) | GatewayOp::TxnRead { key, .. } => PartitionOp::Read(key.clone()),
             GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
@@ -268,7 +261,10 @@ impl Gateway {
         (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
         let promise_count = ctx.process.promise_count(target.id);
-        let waits_for_locks = !matches!(o.operation, GatewayOp::TryExecute(_) | GatewayOp::Read(_));
+        let waits_for_locks = !matches!(
+            o.operation,
+            GatewayOp::TryExecute(_) | GatewayOp::Read(_) | GatewayOp::TxnRead { waits_for_locks: false, .. }
+        );
         // Behind the timeout of a long poll, no ordinary one would fit the order.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
         if is_ordinary && self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
@@ -398,6 +394,8 @@ impl Gateway {
                 if is_certain && !decision {
                     // The write was not applied in the closed session, so it can be retried in a new one.
                     self.send_attempt(ctx, op_id);
+                } else if is_certain {
+                    self.complete(ctx, op_id, OperationResult::Answered(result));
                 } else {
                     self.complete(ctx, op_id, OperationResult::Unknown(waited));
                 }
@@ -408,6 +406,7 @@ impl Gateway {
                 self.on_applied(ctx, op_id, answer);
             }
             AttemptResult::Read { .. }
+            | AttemptResult::TxnRead { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
@@ -486,6 +485,12 @@ impl Gateway {
             // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
             session.complete(t.session, t.seq);
         }
+        if matches!(o.waiter, Waiter::Coordinator(..)) && !result.waited().is_zero() {
+            // Later transactions wait for this partition before they lock keys in healthy ones.
+            for for_decisions in [false, true] {
+                self.sessions.get(SessionKey { partition: o.partition, for_decisions }).doubt();
+            }
+        }
         if o.seq.is_some() || o.waiter == Waiter::Ack {
             self.acks.on_end(ctx.now, &o, &result);
         }
@@ -516,7 +521,7 @@ impl Gateway {
 
     /// Ends all operations and drops all sessions and cached leaders, because this node has changed rings.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
-        (self.sessions, self.acks) = (GatewaySessions::default(), Acks::default());
+        (self.sessions, self.acks, self.decisions) = Default::default();
         let op_ids: Vec<u64> = self.pending.iter().flatten().map(|o| o.id).collect();
         for op_id in op_ids {
             let now = ctx.now;
@@ -564,6 +569,7 @@ impl Gateway {
     /// Retries operations whose timeout or backoff has elapsed, and fails those that are past their deadline.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         self.send_acks(ctx);
+        self.acknowledge_decisions(ctx);
         let now = ctx.now;
         let mut due: Vec<u64> = Vec::new();
         while self.timeouts.front().is_some_and(|t| t.0 <= now) {
@@ -597,6 +603,11 @@ impl Gateway {
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let first = self.timeouts.front().map(|t| t.0);
-        first.into_iter().chain(self.wakeups.first().map(|p| p.0)).chain(self.acks.due).min()
+        first
+            .into_iter()
+            .chain(self.wakeups.first().map(|p| p.0))
+            .chain(self.acks.due)
+            .chain(self.decisions.due)
+            .min()
     }
 }

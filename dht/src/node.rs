@@ -372,7 +372,7 @@ impl DhtNode {
             Request::WatchKeys(watch) => self.begin_key_watch(id, *watch),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(tx_request) => match self.not_ready() {
-                None => self.tx.begin(&mut self.ctx, &mut self.gateway, id, *tx_request),
+                None => self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, *tx_request),
                 Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
             },
             Request::Status => {

@@ -15,6 +15,7 @@ pub(crate) mod find;
 mod freshness;
 pub(crate) mod index;
 mod keys;
+mod lock_queue;
 mod probes;
 mod query;
 mod quota;
@@ -25,10 +26,12 @@ mod undecided;
 use crate::context::{Context, OwnEntry};
 pub(crate) use backup::HOLD_MAX;
 use backup::Holds;
+use blocked::{BlockedRead, KeyRead};
 use expiry::Expiry;
 use find::RunningFind;
 use freshness::Freshness;
 use index::Indexes;
+use lock_queue::LockQueue;
 use messages::backup::BackupOp;
 use messages::compat::Capability;
 use messages::link::size::size_estimate;
@@ -38,11 +41,11 @@ use paxos::{Index, Outbox, Replica};
 use query::ParkedWatch;
 pub(crate) use query::summary;
 use reads::{PendingRead, ReadTarget};
-use ring::{NodeId, NodeRef, PartitionId, Time};
+use ring::{NodeId, NodeRef, PartitionId};
 use smallvec::{SmallVec, smallvec};
 use std::collections::{BTreeMap, VecDeque};
 use store::change_log::ChangeLog;
-use store::{Action, Command, CommandResult, Key, Records, SessionSeq, TxId};
+use store::{Action, Command, CommandResult, Records, TxId};
 use undecided::UndecidedWork;
 
 /// The sender of an attempt, to whom the reply goes.
@@ -60,7 +63,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// The caller of a read that the leader makes for itself. No operation has its id, so a reply is dropped.
+    /// The caller of a request that the leader makes for itself. No operation has its id, so a reply is dropped.
     fn internal(me: NodeRef) -> Caller {
         Caller {
             node: me,
@@ -77,6 +80,7 @@ impl Caller {
         let is_read = matches!(
             outcome,
             AttemptResult::Read { .. }
+                | AttemptResult::TxnRead { .. }
                 | AttemptResult::Queried(_)
                 | AttemptResult::Keys(_)
                 | AttemptResult::Found(_)
@@ -94,21 +98,6 @@ impl Caller {
         }
         ctx.send(self.node, reply);
     }
-}
-
-/// A request that waits for a transaction's lock.
-#[derive(Debug)]
-struct BlockedRequest {
-    caller: Caller,
-    tx: TxId,
-    since: Time,
-    op: BlockedOp,
-}
-
-#[derive(Debug)]
-enum BlockedOp {
-    Read(Key),
-    Execute(SessionSeq, Action),
 }
 
 /// The recovery epoch is stored in the upper bits of a log index, see `admin::forced_recovery`.
@@ -159,7 +148,8 @@ impl ProposalKey {
 struct PendingRequests {
     reads: Vec<PendingRead>,
     proposals: BTreeMap<ProposalKey, SmallVec<[Caller; 1]>>,
-    blocked: Vec<BlockedRequest>,
+    blocked: Vec<BlockedRead>,
+    locks: LockQueue,
     watches: Vec<ParkedWatch>,
     finds: VecDeque<(Caller, RunningFind)>,
     holds: Holds,
@@ -297,7 +287,13 @@ impl Partition {
     /// The numbers of pending reads, proposals and blocked requests, for debugging.
     pub(crate) fn describe_waiting(&self) -> String {
         let d = &self.pending;
-        format!("{}/{}/{} {:?}", d.reads.len(), d.proposals.len(), d.blocked.len(), d.proposals.keys().next())
+        format!(
+            "{}/{}/{} {:?}",
+            d.reads.len(),
+            d.proposals.len(),
+            d.blocked.len() + d.locks.len(),
+            d.proposals.keys().next()
+        )
     }
 
     /// Whether the replica holds client data, decided or not.
@@ -337,6 +333,7 @@ impl Partition {
         self.pending.reads.len()
             + self.pending.proposals.len()
             + self.pending.blocked.len()
+            + self.pending.locks.len()
             + self.pending.holds.waiting.len()
     }
 
@@ -371,7 +368,12 @@ impl Partition {
             PartitionOp::Query(..) | PartitionOp::ReadIndex | PartitionOp::Execute(_, Action::Edit { .. })
         ));
         match op {
-            PartitionOp::Read(key) => self.handle_read(ctx, caller, ReadTarget::Key(key)),
+            PartitionOp::Read(key) => {
+                self.handle_read(ctx, caller, ReadTarget::Key(KeyRead { key, wants_point: false }))
+            }
+            PartitionOp::TxnRead(key) => {
+                self.handle_read(ctx, caller, ReadTarget::Key(KeyRead { key, wants_point: true }))
+            }
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
             PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),
@@ -393,32 +395,13 @@ impl Partition {
             PartitionOp::OpenSession(nonce) => {
                 self.propose(ctx, caller, Command::OpenSession { gateway: caller.node.id, nonce })
             }
-            PartitionOp::FinishTxn(tx, commits) => {
-                self.propose(ctx, caller, Command::FinishTxn { tx, commits })
+            PartitionOp::FinishTxn(tx, commits) => self.finish_txn(ctx, caller, tx, commits),
+            PartitionOp::Execute(seq, action) => {
+                if ctx.ring_has(Capability::FirstRevisionKept) && self.may_compact_first_revision(&action) {
+                    self.propose_internal(Command::KeepFirstRevision);
+                }
+                self.execute(ctx, caller, seq, action)
             }
-            PartitionOp::Execute(seq, action) => match self.blocking_lock(&action) {
-                Some(_) if !caller.waits_for_locks => {
-                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
-                    AttemptEffect::Nothing
-                }
-                Some(tx) => {
-                    let since = ctx.now;
-                    self.pending.blocked.push(BlockedRequest {
-                        caller,
-                        tx,
-                        since,
-                        op: BlockedOp::Execute(seq, action),
-                    });
-                    AttemptEffect::Nothing
-                }
-                None => {
-                    if ctx.ring_has(Capability::FirstRevisionKept) && self.may_compact_first_revision(&action)
-                    {
-                        self.propose_internal(Command::KeepFirstRevision);
-                    }
-                    self.propose(ctx, caller, Command::Execute { seq, action })
-                }
-            },
         }
     }
 
@@ -509,35 +492,38 @@ impl Partition {
 
     /// Applies the decided entries and replies to their callers. Returns the work that this took.
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
-        let mut work_bytes = 0;
+        let (mut work_bytes, mut have_locks_changed) = (0, false);
         while let Some((index, entry)) = self.log.next_decided() {
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
             if self.log.is_stale(&entry) {
                 continue;
             }
+            let ttl_writes = self.ttl_writes(index, command);
             let answer = self.indexes.apply(&mut self.records, index, command);
             if let Command::FinishTxn { tx, .. } = command {
-                self.unblock(ctx, *tx);
+                self.unblock_reads(ctx, *tx);
+                have_locks_changed = true;
+            } else if let Command::Execute { action, .. } = command {
+                have_locks_changed |= action.lock_holder().is_some();
             }
             if self.log.is_leader() {
+                self.start_ttls(ctx, ttl_writes);
                 self.track_expiry(ctx, self.records.version_at(index), command);
             } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
                 ctx.local_results.push_back((self.id, own, answer.clone()));
             }
             let callers = ProposalKey::of(command).and_then(|key| self.pending.end(key)).unwrap_or_default();
             for caller in callers {
-                if matches!(answer, CommandResult::Locked(_)) && !caller.waits_for_locks {
-                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
-                } else if let (CommandResult::Locked(tx), Command::Execute { seq, action }) =
-                    (&answer, command)
-                {
-                    let what = BlockedOp::Execute(*seq, action.clone());
-                    self.pending.blocked.push(BlockedRequest { caller, tx: *tx, since: ctx.now, op: what });
+                if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (&answer, command) {
+                    self.execute(ctx, caller, *seq, action.clone());
                 } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
                     caller.respond_applied(ctx, command, &answer);
                 }
             }
+        }
+        if have_locks_changed {
+            self.grant_locks(ctx);
         }
         self.start_timers(ctx);
         self.notify_watches(ctx);
@@ -563,6 +549,7 @@ impl Partition {
         pending.holds.reject(ctx);
         let refused =
             pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
+        let refused = refused.chain(pending.locks.into_callers());
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
         let refused = refused.chain(pending.finds.into_iter().map(|(caller, _)| caller));
         for caller in refused {
@@ -609,5 +596,6 @@ fn learns_result_locally(
     let may_learn = caller.attempt == 1 && !caller.is_traced;
     // Gateways of peer protocol 2 take only these results from their replicas.
     let is_one_step = matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
-    may_learn && is_one_step && is_final(answer) && log.is_learnt_by(caller.node.id, index)
+    let is_taken = is_one_step || action.accesses().is_some();
+    may_learn && is_taken && is_final(answer) && log.is_learnt_by(caller.node.id, index)
 }

@@ -3,48 +3,64 @@
 //!
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
-//! 2. A job ends only when none of its locks can exist, or when its locks are left to transaction recovery.
+//! 2. All attempts of a call have the age of its first one, so that it eventually is the oldest.
 
+mod admission;
+mod clock;
 mod coordinator;
 pub(crate) mod recovery;
 
 use crate::context::Context;
 use crate::gateway::{Gateway, OperationResult, Waiter};
-use coordinator::{Coordinator, CoordinatorOutput};
+use crate::replication::Replicas;
+use clock::TxnClock;
+use coordinator::{Coordinator, CoordinatorOutput, TxCall, applied};
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId, TxOutcome, TxRequest, TxResponse};
+use messages::message::Message;
 use messages::trace::Trace;
 use messages::tx::TxLog;
 use messages::tx_report::{TxRecorder, TxReport};
-use ring::{PartitionId, Time};
+use ring::{NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use store::Key;
+use store::{CommandResult, Key};
 
 /// The backoff after the first conflict. It grows with the number of conflicts.
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(2);
 /// The most unread reports. Further ones are dropped.
 const REPORTS_MAX: usize = 1024;
-/// How often a transaction retries to allocate its id while the session is opening.
-const ID_RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// A transaction checks its opening sessions at first this often, and later after a fraction of the time so far.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const SESSION_POLL_FRACTION: u32 = 32;
+/// A slow coordinator reports its progress this many times within the age at which its locks would be aborted.
+const PROGRESS_REPORTS: u32 = 4;
 
+/// The client that waits for a call.
+#[derive(Debug)]
+struct TxClient {
+    request: RequestId,
+    began: Time,
+    recorder: Option<Box<TxRecorder>>,
+}
+
+/// One attempt of a call.
 #[derive(Debug)]
 struct TxJob {
-    coordinator: Coordinator,
-    /// The request to reply to. `None` once it has been answered or passed on to a retry.
-    request: Option<RequestId>,
-    began: Time,
-    conflicts: u32,
-    recorder: Option<Box<TxRecorder>>,
+    coordinator: Box<Coordinator>,
+    /// `None` once it has been answered or passed on to the next attempt.
+    client: Option<TxClient>,
+    /// When it got its first lock, or last reported progress.
+    reported_at: Option<Time>,
     /// The trace context of the job's operations.
     trace: Option<Trace>,
 }
 
 #[derive(Debug)]
 enum TxWakeup {
-    /// Retries a transaction after a conflict.
-    Retry(Box<TxRequest>, RequestId, Time, Option<Box<TxRecorder>>),
-    /// Retries to allocate a transaction id.
-    AllocateId(u64, PartitionId),
+    /// Starts the next attempt of a call.
+    Attempt(Box<TxCall>, TxClient, Option<Trace>),
+    /// Checks the sessions of this job again.
+    AllocateId(u64),
 }
 
 /// The transactions of this node's clients.
@@ -54,6 +70,7 @@ pub(crate) struct Transactions {
     last_job: u64,
     wakes: BTreeMap<(Time, u64), TxWakeup>,
     last_wake: u64,
+    clock: TxnClock,
     reports: VecDeque<TxReport>,
 }
 
@@ -72,41 +89,38 @@ impl Transactions {
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
+        replicas: &Replicas,
         gateway: &mut Gateway,
         id: RequestId,
-        tx_request: TxRequest,
+        request: TxRequest,
     ) {
-        if let Some(f) = check(ctx, &tx_request) {
-            return ctx.reply(id, Reply::Failed(f));
+        let busy = (self.jobs.len() >= ctx.config.transactions_max).then_some(Failure::Busy);
+        if let Some(failure) = admission::check(ctx, &request).or(busy) {
+            return ctx.reply(id, Reply::Failed(failure));
         }
-        if self.jobs.len() >= ctx.config.transactions_max {
-            return ctx.reply(id, Reply::Failed(Failure::Busy));
-        }
+        let overwritten = admission::overwritten_keys(ctx, replicas, &request);
+        let call =
+            TxCall { request, started_us: self.clock.next_us(ctx.now), locks_decider: false, overwritten };
         let recorder = ctx.config.reports_transactions.then(Box::default);
-        self.run(ctx, gateway, id, tx_request, ctx.now, recorder);
+        self.attempt(ctx, gateway, call, TxClient { request: id, began: ctx.now, recorder }, ctx.trace);
     }
 
-    fn run(
+    fn attempt(
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
-        id: RequestId,
-        tx_request: TxRequest,
-        began: Time,
-        recorder: Option<Box<TxRecorder>>,
+        call: TxCall,
+        client: TxClient,
+        trace: Option<Trace>,
     ) {
         self.last_job += 1;
-        let conflicts = tx_request.conflicts;
-        let mut coordinator = Coordinator::new(ctx.partitions, tx_request, &ctx.config);
+        let coordinator = Coordinator::begin(ctx, call);
         let sessions = coordinator.sessions();
-        let outputs = coordinator.begin();
-        let job = TxJob { coordinator, request: Some(id), began, conflicts, recorder, trace: ctx.trace };
-        self.jobs.insert(self.last_job, job);
-        self.process_outputs(ctx, gateway, self.last_job, outputs);
+        self.jobs
+            .insert(self.last_job, TxJob { coordinator, client: Some(client), reported_at: None, trace });
+        self.process_outputs(ctx, gateway, self.last_job);
         // Sessions open during the reads. They are requested second, because a read waits for earlier entries.
-        for session in sessions {
-            gateway.open_session(ctx, session);
-        }
+        gateway.open_sessions(ctx, sessions);
     }
 
     /// Handles the result of an operation that a job submitted.
@@ -114,49 +128,63 @@ impl Transactions {
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
-        job: u64,
+        id: u64,
         op_index: usize,
         result: OperationResult,
     ) {
-        let Some(j) = self.jobs.get_mut(&job) else { return };
-        let outputs = j.coordinator.on_result(op_index, result);
-        self.process_outputs(ctx, gateway, job, outputs);
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        if let Some(CommandResult::Evaluated(evaluated)) = applied(&result) {
+            self.clock.observe(ctx.now, evaluated.clock_us);
+        }
+        let is_answered = matches!(result, OperationResult::Answered(_));
+        job.coordinator.on_result(op_index, result);
+        if is_answered {
+            job.report_progress(ctx, gateway);
+        }
+        self.process_outputs(ctx, gateway, id);
     }
 
-    fn process_outputs(
-        &mut self,
-        ctx: &mut Context,
-        gateway: &mut Gateway,
-        job: u64,
-        outputs: Vec<CoordinatorOutput>,
-    ) {
-        let mut outputs = VecDeque::from(outputs);
-        while let Some(output) = outputs.pop_front() {
-            let Some(j) = self.jobs.get_mut(&job) else { return };
-            ctx.trace = j.trace;
-            if let (Some(t), Some(phase)) = (&mut j.recorder, j.coordinator.phase()) {
-                t.enter(phase, ctx.now);
+    fn process_outputs(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
+        while let Some(job) = self.jobs.get_mut(&id) {
+            let Some(output) = job.coordinator.poll_output() else {
+                if job.coordinator.is_done() {
+                    self.jobs.remove(&id);
+                }
+                break;
+            };
+            ctx.trace = job.trace;
+            if let (Some(phase), Some(recorder)) = (job.coordinator.phase(), job.recorder()) {
+                recorder.enter(phase, ctx.now);
             }
             match output {
-                CoordinatorOutput::Submit(operations) => {
-                    for (op_index, partition, operation) in operations {
-                        gateway.begin(ctx, Waiter::Coordinator(job, op_index), partition, operation);
-                    }
+                CoordinatorOutput::Submit(op_index, partition, operation) => {
+                    gateway.begin(ctx, Waiter::Coordinator(id, op_index), partition, operation);
                 }
-                CoordinatorOutput::AllocateId(partition) => {
-                    match gateway.allocate_decision_seq(ctx, partition) {
-                        Some(seq) => outputs.extend(j.coordinator.on_id_allocated(partition, Some(seq))),
-                        None => self.wake(ctx.now + ID_RETRY_INTERVAL, TxWakeup::AllocateId(job, partition)),
-                    }
-                }
-                CoordinatorOutput::Reply(reply) => self.reply(ctx, job, reply),
-                CoordinatorOutput::Conflict(keys) => self.on_conflict(ctx, job, keys),
-                CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(&tx),
+                CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, id),
+                CoordinatorOutput::Reply(reply) => self.reply(ctx, id, reply),
+                CoordinatorOutput::Retry(keys) => self.retry(ctx, id, keys),
+                CoordinatorOutput::Restart => self.schedule_attempt(id, ctx.now, 0),
+                CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(ctx, &tx),
             }
         }
         ctx.trace = None;
-        if self.jobs.get(&job).is_some_and(|j| j.coordinator.is_done()) {
-            self.jobs.remove(&job);
+    }
+
+    /// Gives a job its id once all of its sessions are open, so that it takes no lock while a partition is unavailable.
+    fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
+        let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&id) else { return };
+        let waited = ctx.now.since(client.began);
+        if gateway.open_sessions(ctx, coordinator.sessions())
+            && let Some(tx) = gateway.allocate_txn_id(coordinator.decider())
+        {
+            coordinator.on_id_allocated(tx);
+        } else if waited < ctx.config.operation_deadline {
+            self.wake(
+                ctx.now + SESSION_POLL_INTERVAL.max(waited / SESSION_POLL_FRACTION),
+                TxWakeup::AllocateId(id),
+            );
+        } else {
+            coordinator.fail(Failure::Unavailable { waited });
         }
     }
 
@@ -165,62 +193,52 @@ impl Transactions {
         self.wakes.insert((at, self.last_wake), wake);
     }
 
-    fn reply(&mut self, ctx: &mut Context, job: u64, reply: Reply) {
-        let Some(j) = self.jobs.get_mut(&job) else { return };
-        let Some(request) = j.request.take() else { return };
-        let report = j
-            .recorder
-            .take()
-            .and_then(|mut t| t.report(j.began, ctx.now, j.conflicts, j.coordinator.log(), &reply));
-        if self.reports.len() < REPORTS_MAX {
-            self.reports.extend(report);
+    fn reply(&mut self, ctx: &mut Context, id: u64, reply: Reply) {
+        let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&id) else { return };
+        let Some(TxClient { request, began, recorder }) = client.take() else { return };
+        if let Some(mut recorder) = recorder.filter(|_| self.reports.len() < REPORTS_MAX) {
+            let conflicts = coordinator.call().request.conflicts;
+            self.reports.extend(recorder.report(began, ctx.now, conflicts, coordinator.log(), &reply));
         }
         ctx.reply(request, reply);
     }
 
-    /// Retries a self-contained transaction until the retry timeout. Otherwise reports the conflict.
-    fn on_conflict(&mut self, ctx: &mut Context, job: u64, keys: Vec<Key>) {
-        let Some(j) = self.jobs.get_mut(&job) else { return };
-        if let Some(t) = &mut j.recorder {
-            t.record_conflict(&keys);
+    /// Makes another attempt after a backoff, or reports the conflict after the retry timeout.
+    fn retry(&mut self, ctx: &mut Context, id: u64, keys: Vec<Key>) {
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        if let Some(recorder) = job.recorder() {
+            recorder.record_conflict(&keys);
         }
-        let has_time = ctx.now.since(j.began) < ctx.config.transaction_retry_timeout;
-        match j.coordinator.retry_request().filter(|_| has_time) {
-            Some(tx_request) => {
-                let Some(request) = j.request.take() else { return };
-                let (began, recorder) = (j.began, j.recorder.take());
-                let pause = CONFLICT_BACKOFF.max(ctx.distance() / 2) * tx_request.conflicts.min(16);
-                let at = ctx.now + ctx.random_wait(pause);
-                self.wake(at, TxWakeup::Retry(Box::new(tx_request), request, began, recorder));
-            }
-            None => {
-                let outcome = TxOutcome::Conflict(keys);
-                let transacted = TxResponse { log: TxLog::default(), results: Vec::new(), outcome };
-                self.reply(ctx, job, Reply::Transacted(Box::new(transacted)));
-            }
+        if job.client.as_ref().is_some_and(|c| ctx.now.since(c.began) < ctx.config.transaction_retry_timeout)
+        {
+            let factor = job.coordinator.call().request.conflicts.min(15) + 1;
+            let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
+            self.schedule_attempt(id, ctx.now + pause, 1);
+        } else {
+            let response =
+                TxResponse { log: TxLog::default(), results: Vec::new(), outcome: TxOutcome::Conflict(keys) };
+            self.reply(ctx, id, Reply::Transacted(Box::new(response)));
         }
+    }
+
+    fn schedule_attempt(&mut self, id: u64, at: Time, new_conflicts: u32) {
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(client) = job.client.take() else { return };
+        let (mut call, trace) = (Box::new(job.coordinator.call().clone()), job.trace);
+        call.request.conflicts = call.request.conflicts.saturating_add(new_conflicts);
+        self.wake(at, TxWakeup::Attempt(call, client, trace));
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
-        while self.wakes.first_key_value().is_some_and(|((t, _), _)| *t <= ctx.now) {
-            let Some((_, wake)) = self.wakes.pop_first() else { return };
-            match wake {
-                TxWakeup::Retry(tx_request, id, began, recorder) => {
-                    self.run(ctx, gateway, id, *tx_request, began, recorder)
+        while let Some(wake) = self.wakes.first_entry().filter(|wake| wake.key().0 <= ctx.now) {
+            match wake.remove() {
+                TxWakeup::Attempt(call, client, trace) => self.attempt(ctx, gateway, *call, client, trace),
+                TxWakeup::AllocateId(id) => {
+                    self.allocate_id(ctx, gateway, id);
+                    self.process_outputs(ctx, gateway, id);
                 }
-                TxWakeup::AllocateId(job, partition) => self.allocate_id(ctx, gateway, job, partition),
             }
         }
-    }
-
-    fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, job: u64, partition: PartitionId) {
-        let Some(j) = self.jobs.get_mut(&job).filter(|j| j.coordinator.is_allocating_id()) else { return };
-        let seq = gateway.allocate_decision_seq(ctx, partition);
-        if seq.is_none() && ctx.now.since(j.began) < ctx.config.operation_deadline {
-            return self.wake(ctx.now + ID_RETRY_INTERVAL, TxWakeup::AllocateId(job, partition));
-        }
-        let outputs = j.coordinator.on_id_allocated(partition, seq);
-        self.process_outputs(ctx, gateway, job, outputs);
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
@@ -235,28 +253,19 @@ impl Transactions {
     }
 }
 
-fn check(ctx: &Context, tx_request: &TxRequest) -> Option<Failure> {
-    let c = &ctx.config;
-    for s in &tx_request.steps {
-        if let Some(f) = crate::gateway::limits::check(c, &s.key, s.change.as_ref()) {
-            return Some(f);
+impl TxJob {
+    fn recorder(&mut self) -> Option<&mut TxRecorder> {
+        self.client.as_mut()?.recorder.as_deref_mut()
+    }
+
+    /// Tells the participants' leaders that a transaction which has held locks for a while is not stuck.
+    fn report_progress(&mut self, ctx: &mut Context, gateway: &Gateway) {
+        let Some((tx, partitions)) = self.coordinator.held_locks() else { return };
+        let reported_at = self.reported_at.get_or_insert(ctx.now);
+        if ctx.now.since(*reported_at) >= ctx.config.lock_age_max / PROGRESS_REPORTS {
+            *reported_at = ctx.now;
+            let leaders: BTreeSet<NodeRef> = partitions.filter_map(|id| gateway.cached_leader(id)).collect();
+            leaders.into_iter().for_each(|leader| ctx.send(leader, Message::TxnProgress(tx)));
         }
     }
-    // The log comes from the client and cannot be trusted.
-    for (key, entry) in &tx_request.log.entries {
-        if key.is_reserved() {
-            return Some(Failure::KeyReserved);
-        }
-        let size_bytes = entry.write.iter().flatten().map(|v| v.as_bytes().len()).max().unwrap_or(0);
-        if size_bytes > c.value_bytes_max {
-            return Some(Failure::ValueTooLong { size_bytes, limit_bytes: c.value_bytes_max });
-        }
-    }
-    let new: BTreeSet<&Key> = tx_request.steps.iter().map(|s| &s.key).collect();
-    if tx_request.op.is_some() && new.iter().any(|k| !tx_request.log.entries.contains_key(*k)) {
-        return Some(Failure::KeyNotInLog);
-    }
-    let keys = tx_request.log.entries.len()
-        + new.iter().filter(|k| !tx_request.log.entries.contains_key(**k)).count();
-    (keys > c.transaction_keys_max).then_some(Failure::TooManyKeys { keys, keys_max: c.transaction_keys_max })
 }

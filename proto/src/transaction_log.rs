@@ -6,9 +6,10 @@
 //! Invariants:
 //! 1. Any client input decodes to a log or an error. Reserved keys are an error.
 //! 2. Values that were only read are included if they are small. Larger ones are read again when needed.
+//! 3. The trailer follows the released encoding, because earlier releases ignore further bytes but reject another version.
 
 use crate::peer::PeerWireError;
-use messages::tx::TxLog;
+use messages::tx::{TxLog, TxLogTrailer};
 
 /// The first byte: the version of the format.
 const VERSION: u8 = 2;
@@ -25,7 +26,12 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     let mut carried = log.clone();
     normalize(&mut carried);
     let header = vec![VERSION];
-    postcard::to_extend(&carried, header).unwrap_or_default()
+    let encoded = if log.trailer == TxLogTrailer::default() {
+        postcard::to_extend(&carried, header)
+    } else {
+        postcard::to_extend(&(&carried, &log.trailer), header)
+    };
+    encoded.unwrap_or_default()
 }
 
 /// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.
@@ -52,7 +58,13 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     if *version != VERSION {
         return Err(PeerWireError::OutOfRange("version"));
     }
-    let mut log: TxLog = postcard::from_bytes(rest)?;
+    let (mut log, rest): (TxLog, _) = postcard::take_from_bytes(rest)?;
+    if !rest.is_empty() && !log.entries.is_empty() {
+        let (ring, rest) = postcard::take_from_bytes(rest)?;
+        let (read_points, rest) = postcard::take_from_bytes(bounded_map(rest, log.entries.len())?)?;
+        let ttls = postcard::from_bytes(bounded_map(rest, log.entries.len())?)?;
+        log.trailer = TxLogTrailer { ring, read_points, ttls };
+    }
     normalize(&mut log);
     if log.entries.keys().chain(&log.failed).any(store::Key::is_reserved) {
         return Err(PeerWireError::OutOfRange("key"));
@@ -60,12 +72,19 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     Ok(log)
 }
 
+/// Checks the length of an encoded map of the trailer, which the number of keys in the log bounds.
+fn bounded_map(bytes: &[u8], len_max: usize) -> Result<&[u8], PeerWireError> {
+    let (len, _) = postcard::take_from_bytes::<usize>(bytes)?;
+    if len <= len_max { Ok(bytes) } else { Err(PeerWireError::OutOfRange("trailer")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use messages::tx::TxLogEntry;
+    use messages::tx::{TxLogEntry, WriteTtl};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
+    use store::transaction::commit_id::ReadPoint;
     use store::{Key, ObservedState, Value};
 
     fn entry() -> impl Strategy<Value = TxLogEntry> {
@@ -86,7 +105,7 @@ mod tests {
             let key = |k: String| Key::new(k.as_bytes());
             let entries: BTreeMap<Key, TxLogEntry> = entries.into_iter().map(|(k, e)| (key(k), e)).collect();
             let is_snapshot = is_snapshot && !entries.is_empty();
-            let log = TxLog { entries, failed: failed.map(key), is_consistent_snapshot: is_snapshot };
+            let log = TxLog { entries, failed: failed.map(key), is_consistent_snapshot: is_snapshot, ..TxLog::default() };
             prop_assert_eq!(keys(&encode(&log)), log.entries.len());
             prop_assert_eq!(decode(&encode(&log)), Ok(log));
         }
@@ -96,6 +115,24 @@ mod tests {
             if let Ok(log) = decode(&b) {
                 prop_assert_eq!(decode(&encode(&log)), Ok(log));
             }
+        }
+    }
+
+    #[test]
+    fn the_trailer_follows_the_released_encoding() {
+        let released = [VERSION, 1, 1, b'k', 1, 3, 0, 1, 0, 0, 0];
+        let extended = [&released[..], &[1, 9, 1, 4, 5, 6, 1, 1, b'k', 1, 7]].concat();
+        let entry = TxLogEntry { seen: ObservedState::Version(3), value: None, write: Some(None) };
+        let log = TxLog { entries: [(Key::new(b"k"), entry)].into(), ..TxLog::default() };
+        let trailer = TxLogTrailer {
+            ring: Some(ring::RingId(9)),
+            read_points: [(ring::PartitionId(4), ReadPoint { lineage: 5, version: 6 })].into(),
+            ttls: [(Key::new(b"k"), WriteTtl::Set(7))].into(),
+        };
+        assert_eq!(postcard::from_bytes(&extended[1..]), Ok(log.clone()), "as an earlier release reads it");
+        for (bytes, log) in [(&released[..], log.clone()), (&extended, TxLog { trailer, ..log })] {
+            assert_eq!(encode(&log), bytes);
+            assert_eq!(decode(bytes), Ok(log));
         }
     }
 

@@ -15,6 +15,8 @@ pub const NUMBER_BYTES_MAX: usize = 1 << 16;
 pub const REMOVED_ITEMS_MAX: usize = 1 << 18;
 /// The cost of searching for one item, as the equivalent number of list bytes scanned.
 const REMOVED_ITEM_BYTES: usize = 64;
+/// This many passes of a patch over a document cost as much as one edit of a list of its size.
+const PATCH_PASSES_PER_EDIT: usize = 4;
 /// An integer with more bits is too large for a finite double.
 const DOUBLE_BITS_MAX: u64 = 1024;
 
@@ -40,7 +42,7 @@ pub enum Change {
         /// The precondition.
         condition: Condition,
     },
-    /// Writes `value` with a TTL: the key expires unless it is overwritten. Transactions ignore the TTL.
+    /// Writes `value` with a TTL: the key expires unless it is overwritten.
     PutFor {
         /// The new value.
         value: Value,
@@ -198,6 +200,11 @@ impl Change {
         matches!(self, Change::Put { value, condition: Condition::Always } if value.as_bytes().len() <= value_max_bytes)
     }
 
+    /// Whether a transaction commits although this change is refused. That holds for the deletion of a missing key.
+    pub fn is_optional(&self) -> bool {
+        matches!(self, Change::Delete { condition: Condition::Always })
+    }
+
     /// Bytes of the values that it carries.
     pub fn size_bytes(&self) -> usize {
         let len = |v: &Value| v.as_bytes().len();
@@ -222,8 +229,11 @@ impl Change {
         remove.items().map_or(0, Iterator::count)
     }
 
-    /// The cost of a list edit, in bytes scanned. Zero for other changes.
+    /// The cost of a list edit or a patch, in bytes scanned. Zero for other changes.
     pub fn edited_bytes(&self, current: Option<&Value>) -> usize {
+        if matches!(self, Change::Patch { .. }) {
+            return self.work_bytes(None, current.map_or(0, |v| v.as_bytes().len())) / PATCH_PASSES_PER_EDIT;
+        }
         let Change::AddDelOnList { add, remove } = self else { return 0 };
         let bytes = |v: &Value| v.as_bytes().len();
         let all = bytes(add) + bytes(remove) + current.map_or(0, bytes);

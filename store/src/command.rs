@@ -3,6 +3,7 @@
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
 
+mod locks;
 #[cfg(test)]
 mod tests;
 
@@ -12,6 +13,8 @@ use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError, TxnResu
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
+use crate::transaction::access::{Accesses, Conclusion, Evaluated};
+use crate::transaction::commit_id::ReadPoint;
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::value::Value;
@@ -193,6 +196,22 @@ pub enum Action {
         /// The step.
         step: AdminStep,
     },
+    /// Replaces `Lock` from feature level 4 on. Its locks have an age, and those for reading are shared.
+    Prepare {
+        /// The transaction. Its ID says where the decision will be recorded.
+        tx: TxId,
+        /// Its keys in this partition.
+        accesses: Box<Accesses>,
+    },
+    /// Replaces `Commit` and `Decide` from feature level 4 on. It needs no earlier locks in this partition.
+    Conclude(Box<Conclusion>),
+    /// Replaces `Resolve` from feature level 4 on. It does not mistake a forgotten ID for one that never committed.
+    Fence {
+        /// The commit ID.
+        id: CommitId,
+        /// Where the transaction read in this partition, before its commit was first sent.
+        read: Option<ReadPoint>,
+    },
 }
 
 /// The result of applying a command.
@@ -226,6 +245,10 @@ pub enum CommandResult {
     Committed,
     /// The session is closed, or the gateway has acknowledged this sequence number. Nothing was applied.
     Closed,
+    /// The result of [`Action::Prepare`] or [`Action::Conclude`]. It is small, and never truncated.
+    Evaluated(Box<Evaluated>),
+    /// The commit with this ID is fenced, but it may have been applied before the IDs that the partition still has.
+    Forgotten,
 }
 
 impl CommandResult {
@@ -240,7 +263,9 @@ impl CommandResult {
             CommandResult::Locked(_)
             | CommandResult::Aborted
             | CommandResult::Committed
+            | CommandResult::Forgotten
             | CommandResult::Closed => 0,
+            CommandResult::Evaluated(evaluated) => evaluated.size_bytes(),
         }
     }
 
@@ -251,6 +276,8 @@ impl CommandResult {
                 + edited.iter().flat_map(|e| &e.txn).map(TxnResult::heap_bytes).sum::<usize>()
         } else if let CommandResult::Conflict(keys) = self {
             self.size_bytes() + size_of::<Key>() * keys.capacity()
+        } else if matches!(self, CommandResult::Evaluated(_)) {
+            self.size_bytes() + size_of::<Evaluated>()
         } else {
             self.size_bytes()
         }
@@ -275,7 +302,9 @@ impl CommandResult {
             | CommandResult::Locked(_)
             | CommandResult::Aborted
             | CommandResult::Committed
-            | CommandResult::Closed => self.clone(),
+            | CommandResult::Closed
+            | CommandResult::Evaluated(_)
+            | CommandResult::Forgotten => self.clone(),
         }
     }
 
@@ -290,11 +319,13 @@ impl CommandResult {
                 matches!(**edited, Ok(EditResult { txn: None, .. }))
                     && matches!(action, Action::Edit { edit: CollectionEdit::Txn(_), .. })
             }
-            CommandResult::Conflict(keys) => keys.is_empty(),
+            CommandResult::Conflict(keys) => keys.is_empty() && !matches!(action, Action::Conclude(_)),
             CommandResult::Locked(_)
             | CommandResult::Aborted
             | CommandResult::Committed
-            | CommandResult::Closed => false,
+            | CommandResult::Closed
+            | CommandResult::Evaluated(_)
+            | CommandResult::Forgotten => false,
         }
     }
 }
@@ -330,7 +361,7 @@ impl Command {
 }
 
 /// The size of an [`Action::Commit`] or an [`Action::Lock`] of these keys.
-pub fn intents_bytes(keys: &[(Key, ObservedState, Intent)]) -> usize {
+fn intents_bytes(keys: &[(Key, ObservedState, Intent)]) -> usize {
     keys.iter().map(|(key, _, intent)| 32 + key.as_bytes().len() + intent.size_bytes()).sum()
 }
 
@@ -350,7 +381,9 @@ impl Action {
             Action::Restore { step, .. } => step.size_bytes(),
             Action::RaiseRevision { collection, .. } => collection.as_bytes().len(),
             Action::Administer { collection, step } => collection.as_bytes().len() + step.size_bytes(),
-            Action::Abort { .. } | Action::Resolve { .. } => 0,
+            Action::Prepare { accesses, .. } => accesses.size_bytes(),
+            Action::Conclude(c) => HEADER_BYTES + 8 * c.participants.len() + c.accesses.size_bytes(),
+            Action::Abort { .. } | Action::Resolve { .. } | Action::Fence { .. } => 0,
         }
     }
 
@@ -383,7 +416,11 @@ impl Action {
             Action::Administer { step, .. } => {
                 !matches!(step, AdminStep::BeginRestore { .. } | AdminStep::Load { .. })
             }
+            Action::Prepare { .. } | Action::Conclude(_) => {
+                self.accesses().is_some_and(Accesses::adds_no_data)
+            }
             Action::Decide { .. }
+            | Action::Fence { .. }
             | Action::Abort { .. }
             | Action::Resolve { .. }
             | Action::RaiseRevision { .. } => true,

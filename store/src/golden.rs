@@ -2,6 +2,7 @@
 //! data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
 
 mod level_3;
+mod level_4;
 
 use crate::admin::AdminStep;
 use crate::backup::BackupEntry;

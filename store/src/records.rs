@@ -15,6 +15,9 @@
 
 mod admin;
 mod backup;
+mod commit;
+mod legacy_commit;
+pub(crate) mod locks;
 mod replaced;
 mod restore;
 #[cfg(test)]
@@ -34,17 +37,16 @@ use crate::record::{Index, Record, RecordRef};
 use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
-use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+use crate::transaction::{CommitId, Decision, Intent, Lock, TxId};
 use crate::ttl::KeyAge;
 use backup::Pin;
 use core::hint::black_box;
 use core::ops::Bound;
+use locks::TxnState;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Approximate memory overhead of a lock: its tree slot, two reference counts and allocator overhead.
-const LOCK_BYTES: usize = 100;
 /// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
 const TTL_BYTES: usize = 200;
 /// Approximate memory of a decision or a commit ID.
@@ -58,7 +60,9 @@ pub struct Records {
     /// The plain keys, with their versions.
     pub(crate) records: PackedMap<Index>,
     pub(crate) sessions: ClientSessions,
+    /// The exclusive locks.
     pub(crate) locks: BTreeMap<Key, Lock>,
+    pub(crate) txn: Option<Box<TxnState>>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
     /// Commit IDs that a client may retry, with the index that recorded each and whether it committed.
@@ -89,7 +93,7 @@ pub struct Records {
 pub struct KeyView<'a> {
     /// The key's record, if it exists.
     pub record: Option<RecordRef<'a>>,
-    /// A transaction's lock on the key. If that transaction has committed, `record` is stale.
+    /// A transaction's exclusive lock on the key. If that transaction has committed, `record` is stale.
     pub lock: Option<&'a Lock>,
     /// The index of the last removal in this partition.
     pub removed: Index,
@@ -133,6 +137,7 @@ impl Records {
     pub fn prefetch_for_write(&self) {
         self.prefetch_for_read();
         black_box((
+            self.locks_bytes,
             self.pins.len(),
             self.expiring.len(),
             self.commits.len(),
@@ -202,17 +207,12 @@ impl Records {
 
     /// Whether no lock and no decision is left.
     pub fn has_no_open_transactions(&self) -> bool {
-        self.locks.is_empty() && self.decisions.is_empty()
+        self.has_no_locks() && self.decisions.is_empty()
     }
 
     /// Whether no lock, no decision and no commit ID is left.
     pub fn has_no_transaction_state(&self) -> bool {
         self.has_no_open_transactions() && self.commits.is_empty()
-    }
-
-    /// Whether no key is locked.
-    pub fn has_no_locks(&self) -> bool {
-        self.locks.is_empty()
     }
 
     /// Approximate memory use of keys, TTLs, locks, collections, cached results, decisions and commit IDs.
@@ -251,7 +251,7 @@ impl Records {
             Some((stored_key.or(locked_key)?, KeyView { record, lock, removed: self.removed }))
         });
         merged.filter(|(_, view)| {
-            view.record.is_some() || view.lock.is_some_and(|l| matches!(l.intent, Intent::Put(_)))
+            view.record.is_some() || view.lock.is_some_and(|l| l.intent.value().is_some())
         })
     }
 
@@ -268,11 +268,6 @@ impl Records {
     /// The members that the partition should have instead of its computed ones. Empty if there is no override.
     pub fn placement_override(&self) -> &[NodeId] {
         &self.placement_override
-    }
-
-    /// The locks of transactions.
-    pub fn locks(&self) -> impl Iterator<Item = (&Key, &Lock)> {
-        self.locks.iter()
     }
 
     /// The decisions whose coordinator's session is closed. Transaction recovery must deliver them.
@@ -315,21 +310,22 @@ impl Records {
                 self.decisions.retain(|(t, _), d| is_kept(*t, d));
                 CommandResult::Closed
             }
-            Command::FinishTxn { tx, commits } => self.finish_txn(index, tx, *commits),
+            Command::FinishTxn { tx, commits } => {
+                self.finish_txn(index, tx, *commits);
+                CommandResult::Done { version: index, value: None }
+            }
             Command::ForgetDecision { tx } => {
                 self.decisions.remove(&(tx.session, tx.seq));
                 CommandResult::Done { version: index, value: None }
             }
             Command::ForgetCommits { up_to } => {
-                self.commits.retain(|_, (recorded, _)| *recorded > *up_to);
+                self.forget_commits(*up_to);
                 CommandResult::Done { version: index, value: None }
             }
             Command::Expire { keys } => {
                 for (key, version) in keys {
-                    let is_expired = self.expiring.get(key).is_some_and(|(v, _)| v == version);
-                    // A locked key does not expire, because the transaction has already validated it.
-                    if is_expired && !self.locks.contains_key(key) {
-                        self.write(index, key, None);
+                    if self.expiring.get(key).is_some_and(|(v, _)| v == version) {
+                        self.expire(index, key);
                     }
                 }
                 CommandResult::Done { version: index, value: None }
@@ -398,8 +394,8 @@ impl Records {
             Action::RaiseRevision { collection, above } => self.raise_revision(index, collection, *above),
             Action::Administer { collection, step } => self.administer(index, collection, step),
             Action::Change { key, change, value_bytes_max } => {
-                if let Some(lock) = self.locks.get(key) {
-                    return CommandResult::Locked(lock.tx);
+                if let Some(locked) = self.find_lock(action) {
+                    return locked;
                 }
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
                 let current = if change.is_blind_write(limit) { None } else { self.record(key) };
@@ -429,41 +425,23 @@ impl Records {
                 self.save_items(collection, index);
                 CommandResult::Edited(Box::new(edited))
             }
-            Action::Commit { keys, op } => self.commit(index, keys, *op),
+            Action::Commit { keys, op } => self
+                .recorded_outcome(*op)
+                .or_else(|| self.find_lock(action))
+                .unwrap_or_else(|| self.commit(index, keys, *op)),
             Action::Lock { tx, keys } => {
-                if let Some(answer) = self.find_conflict(keys, Some(*tx)) {
-                    return answer;
-                }
-                for (key, _, intent) in keys {
-                    let lock = Lock { tx: *tx, version: index, intent: intent.clone() };
-                    self.locks_bytes += lock_bytes(key, &lock);
-                    if let Some(before) = self.locks.insert(key.clone(), lock) {
-                        self.release_bytes(lock_bytes(key, &before));
-                    }
-                }
-                CommandResult::Done { version: index, value: None }
+                self.find_lock(action).unwrap_or_else(|| self.lock(index, *tx, keys))
             }
-            Action::Decide { participants, op } => {
-                let name = (seq.session, seq.seq);
-                if self.decisions.contains_key(&name) {
-                    return CommandResult::Aborted;
-                }
-                match op.and_then(|op| self.commits.get(&op)) {
-                    Some((_, was_committed)) => {
-                        let answer =
-                            if *was_committed { CommandResult::Committed } else { CommandResult::Aborted };
-                        self.decisions.insert(name, Decision::Aborted);
-                        answer
-                    }
-                    None => {
-                        self.decisions.insert(name, Decision::Committed(participants.clone()));
-                        if let Some(op) = op {
-                            self.commits.insert(*op, (index, true));
-                        }
-                        CommandResult::Done { version: index, value: None }
-                    }
-                }
+            Action::Decide { participants, op } => self.decide(index, seq, participants, *op),
+            Action::Resolve { op } => self.resolve(index, *op),
+            Action::Prepare { tx, accesses } => {
+                self.find_lock(action).unwrap_or_else(|| self.prepare(index, *tx, accesses))
             }
+            Action::Conclude(conclusion) => self
+                .find_prior_outcome(conclusion)
+                .or_else(|| self.find_lock(action))
+                .unwrap_or_else(|| self.conclude(index, conclusion)),
+            Action::Fence { id, read } => self.fence(index, *id, *read),
             Action::Abort { tx } => match self.txn_status(tx) {
                 TxnStatus::Committed => CommandResult::Committed,
                 TxnStatus::Aborted => CommandResult::Aborted,
@@ -472,10 +450,6 @@ impl Records {
                     CommandResult::Aborted
                 }
             },
-            Action::Resolve { op } => {
-                let (_, was_committed) = self.commits.entry(*op).or_insert((index, false));
-                if *was_committed { CommandResult::Committed } else { CommandResult::Aborted }
-            }
         }
     }
 
@@ -490,63 +464,6 @@ impl Records {
             .map(|(_, ttl_ms)| *ttl_ms)
     }
 
-    fn commit(
-        &mut self,
-        index: Index,
-        keys: &[(Key, ObservedState, Intent)],
-        op: Option<CommitId>,
-    ) -> CommandResult {
-        if let Some((_, was_committed)) = op.and_then(|op| self.commits.get(&op)) {
-            return if *was_committed { CommandResult::Committed } else { CommandResult::Aborted };
-        }
-        if let Some(answer) = self.find_conflict(keys, None) {
-            return answer;
-        }
-        for (key, _, intent) in keys {
-            self.install(index, index, key, intent);
-        }
-        if let Some(op) = op {
-            self.commits.insert(op, (index, true));
-        }
-        CommandResult::Done { version: index, value: None }
-    }
-
-    /// Finds another transaction's lock on one of the keys, or else the keys that changed after being read.
-    fn find_conflict(
-        &self,
-        keys: &[(Key, ObservedState, Intent)],
-        own: Option<TxId>,
-    ) -> Option<CommandResult> {
-        let of_another = |k: &Key| self.locks.get(k).filter(|l| Some(l.tx) != own);
-        if let Some(lock) = keys.iter().find_map(|(k, _, _)| of_another(k)) {
-            return Some(CommandResult::Locked(lock.tx));
-        }
-        let differs = |(k, seen, _): &&(Key, ObservedState, Intent)| !seen.matches(self.record(k));
-        let changed: Vec<Key> = keys.iter().filter(differs).map(|(k, _, _)| k.clone()).collect();
-        (!changed.is_empty()).then_some(CommandResult::Conflict(changed))
-    }
-
-    fn finish_txn(&mut self, index: Index, tx: &TxId, commits: bool) -> CommandResult {
-        let keys: Vec<Key> = self.locks.iter().filter(|(_, l)| l.tx == *tx).map(|(k, _)| k.clone()).collect();
-        for key in keys {
-            if let Some(lock) = self.locks.remove(&key) {
-                self.release_bytes(lock_bytes(&key, &lock));
-                if commits {
-                    self.install(index, lock.version, &key, &lock.intent);
-                }
-            }
-        }
-        CommandResult::Done { version: index, value: None }
-    }
-
-    fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
-        match intent {
-            Intent::Keep => {}
-            Intent::Delete => self.write(index, key, None),
-            Intent::Put(value) => self.write(version, key, Some(value.clone())),
-        }
-    }
-
     pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
         if !self.pins.is_empty() {
             self.save_key(key);
@@ -554,7 +471,7 @@ impl Records {
         for o in &mut self.outgoing {
             o.mark_changed(SnapshotCursor::Key(key.clone()), version);
         }
-        if !self.locks.is_empty() && self.locks.contains_key(key) {
+        if self.is_locked(key) {
             self.violate("a locked key was written");
         }
         if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
@@ -573,13 +490,6 @@ impl Records {
         self.change_log.record(self.applied, key);
     }
 
-    fn release_bytes(&mut self, bytes: usize) {
-        match self.locks_bytes.checked_sub(bytes) {
-            Some(left) => self.locks_bytes = left,
-            None => self.violate("more bytes were freed than counted"),
-        }
-    }
-
     /// Checks the keys and TTLs of a snapshot that was installed.
     pub(crate) fn check_snapshot(&mut self) {
         let has_record = |(key, (version, _)): (&Key, &(Index, u64))| {
@@ -592,11 +502,6 @@ impl Records {
         } else if !KeyAge::are_ordered(&self.key_ages) {
             self.violate("a snapshot has ages of keys that are out of order");
         }
-    }
-
-    /// Recomputes the byte count after a snapshot was installed.
-    pub(crate) fn recount_bytes(&mut self) {
-        self.locks_bytes = self.locks.iter().map(|(k, l)| lock_bytes(k, l)).sum::<usize>();
     }
 
     /// The participants of a committed transaction whose decision is recorded here.
@@ -619,8 +524,4 @@ pub(crate) fn change_tracker<'a>(
             o.mark_changed(SnapshotCursor::CollectionKey(collection.clone(), key.clone()), index);
         }
     }
-}
-
-fn lock_bytes(key: &Key, lock: &Lock) -> usize {
-    LOCK_BYTES + key.as_bytes().len() + lock.intent.size_bytes()
 }

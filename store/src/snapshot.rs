@@ -263,6 +263,7 @@ impl Records {
             versioning: self.versioning,
             placement_override: self.placement_override.clone(),
             key_ages: self.key_ages.clone(),
+            txn: self.txn.clone(),
         }
     }
 
@@ -279,6 +280,7 @@ impl Records {
         self.placement_override = metadata.placement_override;
         self.expiring = metadata.expiring.into_iter().collect();
         self.key_ages = metadata.key_ages;
+        self.txn = metadata.txn;
         self.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
         self.check_snapshot();
     }

@@ -6,15 +6,17 @@
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
-//! 2. Parts are used only if the metadata is too large, or has logged remaining times or quotas, which need feature level 2.
+//! 2. Parts are used only if the metadata is too large, or has state that needs feature level 2 or later.
 
 use crate::collection::{CollectionMetadata, LeaseId};
 use crate::command::CommandResult;
 use crate::key::Key;
 use crate::record::Index;
+use crate::records::locks::TxnState;
 use crate::restore::Versioning;
 use crate::sessions::ClientSession;
-use crate::transaction::{CommitId, Decision, KeyLock, Lock};
+use crate::transaction::commit_id::CommitHorizon;
+use crate::transaction::{CommitId, Decision, KeyLock, Lock, TxId};
 use crate::ttl::KeyAge;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
@@ -64,6 +66,8 @@ pub(crate) struct Whole {
     pub(crate) placement_override: Vec<NodeId>,
     #[serde(skip)]
     pub(crate) key_ages: Vec<KeyAge>,
+    #[serde(skip)]
+    pub(crate) txn: Option<Box<TxnState>>,
 }
 
 /// Changes to the receiver's table.
@@ -91,6 +95,10 @@ pub(crate) enum ItemName {
     Collection(Key),
     Lease(Key, LeaseId),
     Quota(Key),
+    Transactions,
+    Holder(TxId),
+    SharedLock(Key, TxId),
+    ExpiredKey(Key),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -106,6 +114,10 @@ pub(crate) enum Item {
     Collection { revision: Index, compacted: Index },
     Lease { granted: Index, ttl_s: u64, remaining_ms: Option<u64> },
     Quota { quota_bytes: u64 },
+    Transactions { clock_us: u64, horizon: CommitHorizon },
+    Holder { started_us: u64 },
+    SharedLock,
+    ExpiredKey,
 }
 
 fn decision_bytes(decision: &Decision) -> usize {
@@ -118,12 +130,16 @@ fn change_bytes((name, item): &ItemChange) -> usize {
         | ItemName::Ttl(key)
         | ItemName::Collection(key)
         | ItemName::Lease(key, _)
+        | ItemName::SharedLock(key, _)
+        | ItemName::ExpiredKey(key)
         | ItemName::Quota(key) => key.as_bytes().len(),
         ItemName::Partition
         | ItemName::Session(_)
         | ItemName::Result(..)
         | ItemName::Decision(..)
         | ItemName::Commit(_)
+        | ItemName::Transactions
+        | ItemName::Holder(_)
         | ItemName::KeyAge(_) => 0,
     };
     let of_item = item.as_ref().map_or(0, |item| match item {
@@ -137,7 +153,11 @@ fn change_bytes((name, item): &ItemChange) -> usize {
         | Item::KeyAge { .. }
         | Item::Collection { .. }
         | Item::Lease { .. }
-        | Item::Quota { .. } => 0,
+        | Item::Quota { .. }
+        | Item::Transactions { .. }
+        | Item::Holder { .. }
+        | Item::SharedLock
+        | Item::ExpiredKey => 0,
     });
     ITEM_BYTES + of_name + of_item
 }
@@ -158,6 +178,7 @@ impl Whole {
     /// Whether it has state that only parts can carry.
     pub(crate) fn needs_parts(&self) -> bool {
         !self.key_ages.is_empty()
+            || self.txn.is_some()
             || self.collections.iter().any(|c| !c.remaining_ms.is_empty() || c.quota_bytes.is_some())
     }
 
@@ -201,6 +222,20 @@ impl Whole {
                 all.push((ItemName::Lease(name.clone(), id), Item::Lease { granted, ttl_s, remaining_ms }));
             }
             all.push((ItemName::Collection(name), Item::Collection { revision, compacted }));
+        }
+        if let Some(TxnState { holders, shared, expired, clock_us, horizon }) = self.txn.map(|txn| *txn) {
+            all.push((ItemName::Transactions, Item::Transactions { clock_us, horizon }));
+            all.extend(
+                holders
+                    .into_iter()
+                    .map(|(tx, h)| (ItemName::Holder(tx), Item::Holder { started_us: h.started_us })),
+            );
+            for (key, holders) in shared {
+                all.extend(
+                    holders.into_iter().map(|tx| (ItemName::SharedLock(key.clone(), tx), Item::SharedLock)),
+                );
+            }
+            all.extend(expired.into_iter().map(|key| (ItemName::ExpiredKey(key), Item::ExpiredKey)));
         }
         all.into_iter().collect()
     }
@@ -258,10 +293,26 @@ impl Whole {
                 (ItemName::Quota(name), Item::Quota { quota_bytes }) => {
                     whole.collection(&name)?.quota_bytes = Some(quota_bytes);
                 }
-                _ => return None,
+                other => whole.add_txn_item(other)?,
             }
         }
         Some(whole)
+    }
+
+    fn add_txn_item(&mut self, named: (ItemName, Item)) -> Option<()> {
+        let txn = self.txn.get_or_insert_default();
+        match named {
+            (ItemName::Transactions, Item::Transactions { clock_us, horizon }) => {
+                (txn.clock_us, txn.horizon) = (clock_us, horizon)
+            }
+            (ItemName::Holder(tx), Item::Holder { started_us }) => {
+                txn.holders.entry(tx).or_default().started_us = started_us
+            }
+            (ItemName::SharedLock(key, tx), Item::SharedLock) => _ = txn.share(&key, tx),
+            (ItemName::ExpiredKey(key), Item::ExpiredKey) => _ = txn.expired.insert(key),
+            _ => return None,
+        }
+        Some(())
     }
 
     fn collection(&mut self, name: &Key) -> Option<&mut CollectionMetadata> {

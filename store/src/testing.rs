@@ -1,9 +1,11 @@
 //! A log with one client session, for unit tests.
 
 use crate::collection::{KeyRange, Op, Put, RangeQuery, Txn};
+use crate::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
+use crate::transaction::commit_id::CommitTicket;
 use crate::{
-    Action, Change, CollectionEdit, Command, CommandResult, Condition, Index, Key, LeaseId, Records,
-    SessionSeq, Value,
+    Action, Change, CollectionEdit, Command, CommandResult, Condition, Index, Key, LeaseId, ObservedState,
+    Records, SessionSeq, TxId, Value,
 };
 
 /// The ID of the session.
@@ -71,4 +73,23 @@ pub(crate) fn put_op(name: &str, value: Value) -> Op {
 
 pub(crate) fn range_op(span: KeyRange) -> Op {
     Op::Range(RangeQuery::of(span))
+}
+
+/// A transaction whose decision is in another partition.
+pub(crate) fn tx(seq: u64) -> TxId {
+    TxId { partition: ring::PartitionId(8), session: 9, seq }
+}
+
+fn accesses(name: &str, access: Access) -> Accesses {
+    let keys = vec![KeyAccess { key: key(name), seen: ObservedState::Any, access, wants_value: true }];
+    Accesses { keys, started_us: 20, clock_us: 21, value_bytes_max: 16 << 20 }
+}
+
+pub(crate) fn prepare(seq: u64, name: &str, access: Access) -> Action {
+    Action::Prepare { tx: tx(seq), accesses: Box::new(accesses(name, access)) }
+}
+
+pub(crate) fn conclude(tx: Option<TxId>, ticket: Option<CommitTicket>, name: &str, access: Access) -> Action {
+    let participants = vec![ring::PartitionId(8)];
+    Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses: accesses(name, access) }))
 }

@@ -11,6 +11,9 @@
 //!
 //! Source: Gray and Lamport 2006, Consensus on transaction commit; `docs/design/transactions.md`.
 
+pub mod access;
+pub mod commit_id;
+
 use crate::key::Key;
 use crate::record::{Index, RecordRef};
 use crate::value::Value;
@@ -21,7 +24,7 @@ use serde::{Deserialize, Serialize};
 /// A transaction's ID, which also locates its decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TxId {
-    /// The partition of the first key written.
+    /// The partition that records the decision.
     pub partition: PartitionId,
     /// The coordinator's client session in that partition.
     pub session: Index,
@@ -55,7 +58,7 @@ pub enum ObservedState {
     Absent(u64),
     /// The key existed with this version.
     Version(u64),
-    /// Any state matches. A read-only transaction uses this to lock first and read afterwards.
+    /// Any state matches. A transaction uses this for a key that it has not read before it locks.
     Any,
 }
 
@@ -97,21 +100,41 @@ impl ObservedState {
 /// What happens to a key when its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intent {
-    /// Nothing. The key was only read, and must not change until the decision.
+    /// Nothing. The key must not change until the decision.
     Keep,
     /// The key is deleted.
     Delete,
     /// The key gets this value.
     Put(Value),
+    /// The key gets this value, and this TTL in milliseconds. Needs feature level 4.
+    PutFor(Value, u64),
 }
 
 impl Intent {
+    /// A write of this value, with a TTL or without.
+    pub fn put(value: Value, ttl_ms: Option<u64>) -> Intent {
+        match ttl_ms {
+            Some(ttl_ms) => Intent::PutFor(value, ttl_ms),
+            None => Intent::Put(value),
+        }
+    }
+
+    /// The value that it writes.
+    pub fn value(&self) -> Option<&Value> {
+        match self {
+            Intent::Keep | Intent::Delete => None,
+            Intent::Put(value) | Intent::PutFor(value, _) => Some(value),
+        }
+    }
+
+    /// The TTL that it sets.
+    pub fn ttl_ms(&self) -> Option<u64> {
+        if let Intent::PutFor(_, ttl_ms) = self { Some(*ttl_ms) } else { None }
+    }
+
     /// Bytes of its value.
     pub fn size_bytes(&self) -> usize {
-        match self {
-            Intent::Keep | Intent::Delete => 0,
-            Intent::Put(v) => v.as_bytes().len(),
-        }
+        self.value().map_or(0, |value| value.as_bytes().len())
     }
 }
 
@@ -124,7 +147,7 @@ pub enum Decision {
     Aborted,
 }
 
-/// A transaction's lock on a key.
+/// A transaction's exclusive lock on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
     /// The transaction that holds the lock.

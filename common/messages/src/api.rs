@@ -294,7 +294,7 @@ pub struct TxRequest {
     /// Whether to commit after the operations.
     pub commit: bool,
     /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
-    /// With an id, `steps` may only name keys that are already in the log.
+    /// Below feature level 4, `steps` may then only name keys that are already in the log.
     pub op: Option<CommitId>,
     /// Whether a commit with this id was sent before.
     pub is_retry: bool,
@@ -310,6 +310,7 @@ pub struct TxResponse {
     /// The log to pass to the next call; empty once the transaction has ended.
     pub log: TxLog,
     /// One reply for each operation: `Value`, `Changed` or `Refused`. Uncommitted writes have version 0.
+    /// Empty if an earlier sending has committed, and its results cannot be reproduced.
     pub results: Vec<Reply>,
     /// The state of the transaction after this call.
     pub outcome: TxOutcome,
@@ -325,7 +326,7 @@ pub enum TxOutcome {
     /// Not committed: an operation on this key failed.
     Failed(Key),
     /// Not committed: other clients changed or locked these keys. The list is empty if the transaction was
-    /// aborted because its coordinator was presumed dead.
+    /// aborted by another one, or because its coordinator was presumed dead.
     Conflict(Vec<Key>),
 }
 
@@ -359,7 +360,7 @@ pub enum Failure {
     UpgradeNotFinished,
     /// Not applied: the key is reserved for internal use.
     KeyReserved,
-    /// Not applied: a commit with an id names a key that is not in the transaction's log.
+    /// Not applied: below feature level 4, a commit with an id names a key that is not in the transaction's log.
     KeyNotInLog,
     /// Not applied: the transaction has too many keys.
     TooManyKeys {
@@ -368,7 +369,7 @@ pub enum Failure {
         /// The limit.
         keys_max: usize,
     },
-    /// Not applied: the call makes too many edits to large lists.
+    /// Not applied: the call makes too many edits to large lists or documents.
     TooMuchEdited {
         /// The limit on the edited bytes. A list's size counts once per edit.
         edited_bytes_max: usize,
@@ -396,6 +397,8 @@ pub enum Failure {
         /// The limit.
         limit_bytes: usize,
     },
+    /// Outcome unknown, for good: a repeated commit may have been applied before the ids that the ring remembers.
+    CommitUnknown,
     /// Outcome unknown: the write may have been applied, or may still be.
     Unknown {
         /// How long the gateway waited for a response.

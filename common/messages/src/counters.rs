@@ -152,8 +152,10 @@ impl MessageKind {
             Message::LeadershipCheck { .. } | Message::LeadershipCheckReply { .. } => {
                 MessageKind::LeadershipCheck
             }
-            Message::Attempt { .. } | Message::AttemptReply { .. } => MessageKind::Operation,
             Message::Sweep(_) | Message::SweepReply(_) | Message::Cut(_) => MessageKind::Operation,
+            Message::Attempt { .. } | Message::TxnProgress(_) | Message::AttemptReply { .. } => {
+                MessageKind::Operation
+            }
             Message::ChangePoll(_) | Message::ChangePollReply(_) => MessageKind::Operation,
             Message::SnapshotRequest { .. }
             | Message::SnapshotChunk { .. }

@@ -68,6 +68,7 @@ impl Lane {
             | Message::Chord(_)
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
+            | Message::TxnProgress(_)
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. } => Lane::Control,
             Message::FreshnessCheck { .. }

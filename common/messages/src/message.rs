@@ -33,6 +33,7 @@ use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
+use store::transaction::commit_id::ReadPoint;
 use store::{
     Action, Command, CommandResult, Key, SessionSeq, SnapshotChunk, StoreError, TxId, TxnStatus, Value,
 };
@@ -108,6 +109,8 @@ pub enum PartitionOp {
     Probe(WriteProbe),
     /// Find documents. Needs protocol 5.
     Find(Box<FindQuery>),
+    /// Read a key for a transaction. Needs protocol 6.
+    TxnRead(Key),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -166,6 +169,15 @@ pub enum AttemptResult {
     Keys(KeyPage),
     /// To [`PartitionOp::Find`].
     Found(Box<Result<FindPage, StoreError>>),
+    /// To [`PartitionOp::TxnRead`].
+    TxnRead {
+        /// The version, as for a `Read`.
+        version: Index,
+        /// The value.
+        value: Option<Value>,
+        /// Where in the partition's log the key was read.
+        point: ReadPoint,
+    },
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.
@@ -451,6 +463,8 @@ pub enum Message {
     SweepReply(Box<SweepReply>),
     /// Opens or ends a snapshot for a client. Needs protocol 6.
     Cut(Box<CutMessage>),
+    /// Tells a participant's leader that a slow transaction is making progress. Needs protocol 6.
+    TxnProgress(TxId),
 }
 
 impl Message {

@@ -4,15 +4,21 @@
 //! keeps it between calls. Operations execute against the log alone, and each sees the earlier ones.
 //!
 //! Invariants:
-//! 1. Every key in the log has been read. A commit is conditional on the versions read, so committing the
+//! 1. Every key in a client's log has been read. A commit is conditional on the versions read, so committing the
 //!    same log twice takes effect once.
 //! 2. The version read of a key never changes. If a key is read again and differs, that is a conflict.
 //!
 //! Source: Scalaris' transaction log; `docs/design/transactions.md`.
 
+use ring::{PartitionId, RingId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use store::transaction::access::Access;
+use store::transaction::commit_id::ReadPoint;
 use store::{Change, Intent, Key, ObservedState, Value};
+
+/// The log travels with each call, so it keeps no more than this of the values that earlier calls have read.
+const EARLIER_VALUES_BYTES_MAX: usize = 4 << 10;
 
 /// The read and the buffered write of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +41,29 @@ pub struct TxLog {
     /// Whether all reads were valid at one instant during the transaction. A read-only transaction is
     /// serialized at that instant.
     pub is_consistent_snapshot: bool,
+    /// What follows the released encoding. A node of an earlier release ignores and drops it.
+    #[serde(skip)]
+    pub trailer: TxLogTrailer,
+}
+
+/// The part of a log that release 0.6 has added.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct TxLogTrailer {
+    /// The ring in which the keys were read.
+    pub ring: Option<RingId>,
+    /// Where they were read in each partition's log. Empty below feature level 4.
+    pub read_points: BTreeMap<PartitionId, ReadPoint>,
+    /// The buffered writes that do not clear their key's TTL. Empty below feature level 4.
+    pub ttls: BTreeMap<Key, WriteTtl>,
+}
+
+/// The TTL that a buffered write gives its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriteTtl {
+    /// The key's present TTL starts again, if it has one.
+    Restart,
+    /// This many milliseconds.
+    Set(u64),
 }
 
 /// One operation of a transaction: a read or a write.
@@ -48,7 +77,7 @@ pub struct Step {
 
 impl Step {
     /// Whether the result depends on the key's current value.
-    fn needs_value(&self) -> bool {
+    pub fn needs_value(&self) -> bool {
         match &self.change {
             Some(Change::Put { condition, .. } | Change::PutFor { condition, .. }) => {
                 *condition != store::Condition::Always
@@ -103,19 +132,41 @@ impl TxLog {
         before.is_some_and(|e| e.seen.still_holds(seen))
     }
 
-    /// The write set: each key with the state in which it was read and its write intent.
-    pub fn writes(&self) -> impl Iterator<Item = (&Key, ObservedState, Intent)> {
-        self.entries.iter().filter_map(|(k, e)| {
-            let intent = match e.write.as_ref()? {
-                Some(v) => Intent::Put(v.clone()),
-                None => Intent::Delete,
-            };
-            Some((k, e.seen, intent))
-        })
+    /// Adds a key that the coordinator locks before it reads, or overwrites without reading.
+    pub fn add_unread(&mut self, key: &Key) {
+        self.entries.entry(key.clone()).or_insert(TxLogEntry {
+            seen: ObservedState::Any,
+            value: None,
+            write: None,
+        });
     }
 
-    /// The keys that were read but not written.
-    pub fn reads(&self) -> impl Iterator<Item = (&Key, ObservedState)> {
-        self.entries.iter().filter(|(_, e)| e.write.is_none()).map(|(k, e)| (k, e.seen))
+    /// The keys with a buffered write, in order.
+    pub fn written_keys(&self) -> impl Iterator<Item = &Key> {
+        self.entries.iter().filter(|(_, entry)| entry.write.is_some()).map(|(key, _)| key)
+    }
+
+    /// What a commit of this log does with a key.
+    pub fn access(&self, key: &Key) -> Access {
+        match (self.entries.get(key).and_then(|entry| entry.write.clone()), self.trailer.ttls.get(key)) {
+            (None, _) => Access::Read,
+            (Some(None), _) => Access::Write(Intent::Delete),
+            (Some(Some(value)), None) => Access::Write(Intent::Put(value)),
+            (Some(Some(value)), Some(WriteTtl::Set(ttl_ms))) => Access::Write(Intent::PutFor(value, *ttl_ms)),
+            (Some(Some(value)), Some(WriteTtl::Restart)) => Access::Rewrite(value),
+        }
+    }
+
+    /// Limits the values read before the call with these steps. A snapshot keeps them, since it cannot read them again.
+    pub fn omit_earlier_values(&mut self, steps: &[Step]) {
+        if self.is_consistent_snapshot {
+            return;
+        }
+        let (latest, mut bytes) = (steps.iter().map(|step| &step.key).collect::<BTreeSet<_>>(), 0);
+        for (_, entry) in self.entries.iter_mut().filter(|(key, _)| !latest.contains(key)) {
+            let Some(Some(value)) = &entry.value else { continue };
+            bytes += value.as_bytes().len();
+            entry.value.take_if(|_| bytes > EARLIER_VALUES_BYTES_MAX);
+        }
     }
 }

@@ -25,13 +25,12 @@ use paxos::{Index, Membership};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use store::transaction::commit_id::LINEAGE_SHIFT;
 
 /// How long members may take to reply to a survey.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most replica summaries in one message.
 const SUMMARIES_PER_MESSAGE: usize = 512;
-/// The position of the random bits in an index, directly below the recovery epoch.
-const RANDOM_BITS_SHIFT: u32 = 44;
 
 #[derive(Debug)]
 struct Survey {
@@ -136,7 +135,7 @@ impl ForcedRecovery {
         let mut report =
             RecoveryReport { unresponsive: s.awaited.len(), absent, ..RecoveryReport::default() };
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
-        let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - RANDOM_BITS_SHIFT));
+        let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - LINEAGE_SHIFT));
         for id in ctx.partitions.all() {
             let held = s.summaries.get(&id).map_or(&[][..], Vec::as_slice);
             let newest = held.iter().map(|(_, h)| &h.members).max_by_key(|m| m.index);
@@ -159,7 +158,7 @@ impl ForcedRecovery {
                 continue;
             };
             let start_index =
-                (recovery_epoch(top) + 1) << RECOVERY_EPOCH_SHIFT | random_bits << RANDOM_BITS_SHIFT;
+                (recovery_epoch(top) + 1) << RECOVERY_EPOCH_SHIFT | random_bits << LINEAGE_SHIFT;
             report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(start_index));
             ctx.send(to, Message::ForceRecovery { partition: id, lost_membership: top, start_index });
         }

@@ -100,7 +100,9 @@ fn may_return_data(action: &Action) -> bool {
         ),
         Action::Edit { edit, .. } => matches!(edit, CollectionEdit::Txn(_)),
         Action::Commit { keys, .. } | Action::Lock { keys, .. } => !keys.is_empty(),
+        Action::Prepare { .. } | Action::Conclude(_) => true,
         Action::Decide { .. }
+        | Action::Fence { .. }
         | Action::Abort { .. }
         | Action::Resolve { .. }
         | Action::Restore { .. }

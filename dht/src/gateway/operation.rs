@@ -27,6 +27,8 @@ pub(crate) enum Waiter {
     Compaction(PartitionId),
     /// This gateway, to acknowledge large responses.
     Ack,
+    /// This gateway, to acknowledge the decisions before this id.
+    DecisionAck(TxId),
     /// A phase of a backup or restore that this node coordinates, and the operation's partition.
     Backup(u64, PartitionId),
     /// The stale read with this id, which also accepts a current answer.
@@ -37,8 +39,11 @@ pub(crate) enum Waiter {
 #[derive(Clone, Debug)]
 pub(crate) enum GatewayOp {
     Read(Key),
-    /// Like `Read`, but waits for the decision of a transaction that has locked the key.
-    ReadAfterLock(Key),
+    /// Like `Read`, with a read point from feature level 4 on. It may wait for the decision about a write intent.
+    TxnRead {
+        key: Key,
+        waits_for_locks: bool,
+    },
     TxnStatus(TxId),
     /// Query a collection at its leader.
     Query(Key, Query),
@@ -67,7 +72,7 @@ impl GatewayOp {
             | GatewayOp::TryExecute(action)
             | GatewayOp::ExecuteWithSeq(_, action) => Some(action),
             GatewayOp::Read(_)
-            | GatewayOp::ReadAfterLock(_)
+            | GatewayOp::TxnRead { .. }
             | GatewayOp::TxnStatus(_)
             | GatewayOp::Query(..)
             | GatewayOp::Keys(_)
@@ -96,4 +101,14 @@ pub(crate) enum OperationResult {
     Rejected(Rejection),
     /// The outcome is still unknown after this time.
     Unknown(Duration),
+}
+
+impl OperationResult {
+    /// How long the gateway has waited in vain.
+    pub(crate) fn waited(&self) -> Duration {
+        match self {
+            OperationResult::Unavailable(waited) | OperationResult::Unknown(waited) => *waited,
+            OperationResult::Answered(_) | OperationResult::Rejected(_) => Duration::ZERO,
+        }
+    }
 }

@@ -59,7 +59,7 @@ impl PendingOperation {
         let is_reading = matches!(
             self.operation,
             GatewayOp::Read(_)
-                | GatewayOp::ReadAfterLock(_)
+                | GatewayOp::TxnRead { .. }
                 | GatewayOp::TxnStatus(_)
                 | GatewayOp::Query(..)
                 | GatewayOp::Keys(_)

@@ -42,6 +42,15 @@ impl GatewaySession {
         Some(SessionSeq { session: index, seq: self.last, acked_up_to })
     }
 
+    pub(super) fn is_usable(&self) -> bool {
+        self.index.is_some() && !self.is_doubted
+    }
+
+    /// Has an open session checked before its next use.
+    pub(super) fn doubt(&mut self) {
+        self.is_doubted = self.index.is_some();
+    }
+
     /// Whether the session with this ID is the open one.
     pub(super) fn is_open_as(&self, index: Index) -> bool {
         self.index == Some(index)
@@ -100,8 +109,7 @@ impl GatewaySession {
 
     /// Marks the session as opening, and returns the nonce for that. `None` if it is already usable or opening.
     pub(super) fn begin_opening(&mut self, new_nonce: impl FnOnce() -> u64) -> Option<u64> {
-        let is_usable = self.index.is_some() && !self.is_doubted;
-        if is_usable || core::mem::replace(&mut self.is_opening, true) {
+        if self.is_usable() || core::mem::replace(&mut self.is_opening, true) {
             return None;
         }
         if self.index.is_none() {
@@ -139,11 +147,8 @@ impl GatewaySessions {
         self.sessions.get_mut(i).expect("the vector was just resized").get_or_insert_default()
     }
 
-    /// Doubts the open sessions for ordinary writes.
     pub(super) fn doubt_all(&mut self) {
-        for session in self.sessions.iter_mut().step_by(2).flatten() {
-            session.is_doubted = session.index.is_some();
-        }
+        self.sessions.iter_mut().flatten().for_each(|session| session.doubt());
     }
 
     pub(super) fn leader(&self, partition: PartitionId) -> Option<NodeRef> {

@@ -95,6 +95,7 @@ impl DhtNode {
                     self.replicas.on_log(ctx, from, partition, message);
                 }
             }
+            Message::TxnProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
             Message::LeadershipCheck { check_id } => {
                 let promise_count = ctx.process.promise_count(from.id);
                 ctx.send(from, Message::LeadershipCheckReply { check_id, promise_count });
@@ -300,6 +301,7 @@ impl DhtNode {
                 let node = Components { ctx, replicas: &mut self.replicas, gateway: &mut self.gateway };
                 self.stale_reads.on_linearizable(node, read, result);
             }
+            Waiter::DecisionAck(ack) => self.gateway.on_decisions_acknowledged(ctx, &ack, &result),
             Waiter::Session(_) | Waiter::Ack => {}
         }
     }

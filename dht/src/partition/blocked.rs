@@ -1,97 +1,102 @@
-//! Requests that are blocked by transaction locks.
+//! Reads of a plain key, which a transaction's write intent may block.
 //!
-//! Invariant: a request that meets a lock waits for the transaction's decision. A read returns the old value
-//! only if the transaction aborted, or was still undecided after the read arrived.
+//! Invariant: a read that meets a write intent returns the old value only if the transaction aborted, or was still
+//! undecided after the read arrived.
 
-use super::reads::ReadTarget;
-use super::{BlockedOp, BlockedRequest, Partition};
+use super::{Caller, Partition};
 use crate::context::Context;
+use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
 use ring::Time;
-use std::collections::BTreeMap;
-use store::{Action, Command, Key, TxId, TxnStatus};
+use std::collections::BTreeSet;
+use store::{Key, TxId, TxnStatus};
+
+/// A read of a plain key.
+#[derive(Clone, Debug)]
+pub(super) struct KeyRead {
+    pub(super) key: Key,
+    /// Whether the reply says where in the log the key was read.
+    pub(super) wants_point: bool,
+}
+
+/// A read whose leadership check has succeeded, and that waits for the status of a transaction.
+#[derive(Debug)]
+pub(super) struct BlockedRead {
+    pub(super) caller: Caller,
+    read: KeyRead,
+    tx: TxId,
+    since: Time,
+}
 
 impl Partition {
-    /// The transaction whose lock blocks this action, if any.
-    pub(super) fn blocking_lock(&self, action: &Action) -> Option<TxId> {
-        if self.records.has_no_locks() {
-            return None;
-        }
-        let lock_holder = |key: &Key| self.records.lookup(key).lock.map(|l| l.tx);
-        match action {
-            Action::Change { key, .. } => lock_holder(key),
-            Action::Commit { keys, .. } => keys.iter().find_map(|(k, _, _)| lock_holder(k)),
-            Action::Lock { tx, keys } => keys.iter().find_map(|(k, _, _)| lock_holder(k).filter(|l| l != tx)),
-            Action::Edit { .. }
-            | Action::Decide { .. }
-            | Action::Abort { .. }
-            | Action::Resolve { .. }
-            | Action::Restore { .. }
-            | Action::Administer { .. }
-            | Action::RaiseRevision { .. } => None,
+    /// Answers a confirmed read, unless that needs a decision which another partition has.
+    pub(super) fn read_key(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
+        let state = self.records.lookup(&read.key);
+        let status = match state.lock.filter(|_| state.is_write_locked()).map(|lock| lock.tx) {
+            Some(tx) if tx.partition != self.id => {
+                return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
+            }
+            Some(tx) => self.records.txn_status(&tx),
+            None => TxnStatus::Pending,
+        };
+        caller.respond(ctx, self.read_result(&read, &state, status));
+    }
+
+    /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.
+    fn read_result(&self, read: &KeyRead, state: &store::KeyView<'_>, status: TxnStatus) -> AttemptResult {
+        let (version, value) = match (state.lock.filter(|_| status == TxnStatus::Committed), state.record) {
+            (Some(lock), _) if state.is_write_locked() => match lock.intent.value() {
+                Some(value) => (lock.version, Some(value.clone())),
+                None => (state.removed.max(lock.version), None),
+            },
+            (_, Some(record)) => (record.version, record.to_value()),
+            (_, None) => (state.removed, None),
+        };
+        if read.wants_point {
+            AttemptResult::TxnRead { version, value, point: self.records.read_point(self.log.chosen()) }
+        } else {
+            AttemptResult::Read { version, value }
         }
     }
 
-    /// The transactions that block requests, each with the arrival times of its first and last such request.
-    pub(crate) fn blocking_txns(&self) -> BTreeMap<TxId, (Time, Time)> {
-        let mut all: BTreeMap<TxId, (Time, Time)> = BTreeMap::new();
-        for b in &self.pending.blocked {
-            let times = all.entry(b.tx).or_insert((b.since, b.since));
-            *times = (times.0.min(b.since), times.1.max(b.since));
-        }
-        all
+    /// The transactions that keep a read waiting.
+    pub(crate) fn blockers_of_reads(&self) -> BTreeSet<TxId> {
+        self.pending.blocked.iter().map(|blocked| blocked.tx).collect()
     }
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
     pub(crate) fn on_txn_status(&mut self, ctx: &mut Context, tx: TxId, status: TxnStatus, checked_at: Time) {
-        let is_read = |b: &mut BlockedRequest| {
-            let is_answerable = status != TxnStatus::Pending || !b.caller.waits_for_locks;
-            b.tx == tx && matches!(b.op, BlockedOp::Read(_)) && b.since < checked_at && is_answerable
+        let is_answerable = |b: &mut BlockedRead| {
+            b.tx == tx && b.since < checked_at && (status != TxnStatus::Pending || !b.caller.waits_for_locks)
         };
-        let reads: Vec<BlockedRequest> = self.pending.blocked.extract_if(.., is_read).collect();
-        for b in reads {
-            if let BlockedOp::Read(key) = b.op {
-                // The lock may have been released meanwhile, or replaced by another.
-                let is_same = self.records.lookup(&key).lock.is_some_and(|l| l.tx == tx);
-                if is_same {
-                    let outcome = self.read_locked(&key, status);
-                    b.caller.respond(ctx, outcome);
-                } else {
-                    self.queue_read(b.caller, ReadTarget::Key(key));
-                }
+        for BlockedRead { caller, read, .. } in
+            self.pending.blocked.extract_if(.., is_answerable).collect::<Vec<_>>()
+        {
+            let state = self.records.lookup(&read.key);
+            if state.lock.is_some_and(|lock| lock.tx == tx) {
+                caller.respond(ctx, self.read_result(&read, &state, status));
+            } else {
+                self.read_key(ctx, caller, read);
             }
         }
         if status != TxnStatus::Pending && self.log.is_leader() {
-            self.propose_internal(Command::FinishTxn { tx, commits: status == TxnStatus::Committed });
+            self.finish_txn(ctx, Caller::internal(ctx.me), tx, status == TxnStatus::Committed);
         }
     }
 
-    /// Resumes the requests that were blocked by a transaction which has released its locks here.
-    pub(super) fn unblock(&mut self, ctx: &mut Context, tx: TxId) {
-        let free: Vec<BlockedRequest> = self.pending.blocked.extract_if(.., |b| b.tx == tx).collect();
-        for b in free {
-            match b.op {
-                BlockedOp::Read(key) => {
-                    self.queue_read(b.caller, ReadTarget::Key(key));
-                }
-                BlockedOp::Execute(seq, action) => match self.blocking_lock(&action) {
-                    Some(tx) => {
-                        let op = BlockedOp::Execute(seq, action);
-                        self.pending.blocked.push(BlockedRequest { tx, op, ..b });
-                    }
-                    None => {
-                        self.propose(ctx, b.caller, Command::Execute { seq, action });
-                    }
-                },
-            }
+    /// Answers the reads that waited for a transaction which has just released its locks. That happened after they
+    /// arrived, so they need no further leadership check, during which the next transaction would block them again.
+    pub(super) fn unblock_reads(&mut self, ctx: &mut Context, tx: TxId) {
+        for blocked in self.pending.blocked.extract_if(.., |b| b.tx == tx).collect::<Vec<_>>() {
+            self.read_key(ctx, blocked.caller, blocked.read);
         }
     }
 
-    /// Rejects the requests that were blocked earlier than `before`. None of them was applied.
-    pub(crate) fn reject_blocked(&mut self, ctx: &mut Context, before: Time) {
-        let late: Vec<BlockedRequest> = self.pending.blocked.extract_if(.., |b| b.since < before).collect();
-        for b in late {
-            b.caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
+    /// Rejects the reads that have waited for `wait_max`.
+    pub(crate) fn reject_late_reads(&mut self, ctx: &mut Context, wait_max: Duration) {
+        let now = ctx.now;
+        for blocked in self.pending.blocked.extract_if(.., |b| now.since(b.since) > wait_max) {
+            blocked.caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
     }
 }

@@ -132,22 +132,40 @@ impl Partition {
         Ok(self.log.last())
     }
 
-    /// Starts the timers that an applied command requires, and compacts a history that has grown too large.
+    /// The plain keys to which a command may give a TTL, with their new versions. The command is not applied yet.
+    pub(super) fn ttl_writes(&self, index: Index, command: &Command) -> Vec<(Key, Index)> {
+        if !self.expiry.is_started {
+            Vec::new()
+        } else if let Command::FinishTxn { tx, commits: true } = command {
+            let locks =
+                self.records.locks().filter(|(_, lock)| lock.tx == *tx && lock.intent.ttl_ms().is_some());
+            locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
+        } else if let Command::Execute { action, .. } = command
+            && let Action::Conclude(_)
+            | Action::Change { change: Change::PutFor { .. } | Change::Patch { .. }, .. } = action
+        {
+            action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Starts the timers of those that it has written with a TTL.
+    pub(super) fn start_ttls(&mut self, ctx: &Context, writes: Vec<(Key, Index)>) {
+        for (key, version) in writes {
+            if let Some((_, ttl_ms)) = self.records.expiring().get(&key).filter(|(v, _)| *v == version) {
+                let (expiring, ttl) = (Expiring::Key(key, version), Duration::from_millis(*ttl_ms));
+                self.expiry.timers(&ctx.config).schedule(ctx.running_time, &self.records, expiring, ttl);
+            }
+        }
+    }
+
+    /// Starts the timers of collections that an applied command requires, and compacts a history that has grown too large.
     pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
         if !self.expiry.is_started {
             return;
         }
         let collection = match command {
-            Command::Execute {
-                action: Action::Change { key, change: Change::PutFor { .. } | Change::Patch { .. }, .. },
-                ..
-            } => {
-                if let Some((_, ttl_ms)) = self.records.expiring().get(key).filter(|(v, _)| *v == index) {
-                    let (expiring, ttl) = (Expiring::Key(key.clone(), index), Duration::from_millis(*ttl_ms));
-                    self.expiry.timers(&ctx.config).schedule(ctx.running_time, &self.records, expiring, ttl);
-                }
-                return;
-            }
             Command::Execute { action: Action::Edit { collection, edit }, .. } => {
                 if let CollectionEdit::Grant { lease, ttl_s } = edit
                     && self

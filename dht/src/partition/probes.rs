@@ -7,10 +7,9 @@ use messages::message::{AttemptResult, Rejection, WriteProbe};
 impl Partition {
     /// Treats a probe like a repetition of its write, as far as that needs no payload.
     pub(super) fn handle_probe(&mut self, ctx: &mut Context, caller: Caller, probe: WriteProbe) {
-        let is_same = |other: &Caller| other.node.id == caller.node.id && other.operation == caller.operation;
         if self.join_proposal(caller, probe.seq) {
             return;
-        } else if self.pending.blocked.iter().any(|blocked| is_same(&blocked.caller)) {
+        } else if self.pending.locks.renew(ctx.now, caller).is_some() {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
         let size_bytes = usize::try_from(probe.size_bytes).unwrap_or(usize::MAX);

@@ -3,7 +3,8 @@
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.
 
-use super::{AttemptEffect, BlockedOp, BlockedRequest, Caller, Partition};
+use super::blocked::KeyRead;
+use super::{AttemptEffect, Caller, Partition};
 use crate::context::Context;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
@@ -14,7 +15,7 @@ use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
 use store::backup::PinId;
-use store::{Key, TxId, TxnStatus};
+use store::{Key, TxId};
 
 /// A read that waits for a leadership check, or for entries to be applied.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ pub(super) enum LeadershipProof {
 
 #[derive(Clone, Debug)]
 pub(super) enum ReadTarget {
-    Key(Key),
+    Key(KeyRead),
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
     TxnStatus(TxId),
@@ -159,7 +160,7 @@ impl Partition {
 
     pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: Caller, target: ReadTarget) {
         let backup = |result| AttemptResult::Backup(Box::new(result));
-        let key = match target {
+        let read = match target {
             ReadTarget::Pin(id) => {
                 let result = self.pin(ctx, id);
                 return caller.respond(ctx, backup(result));
@@ -188,44 +189,8 @@ impl Partition {
                 return caller.respond(ctx, AttemptResult::Keys(page));
             }
             ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
-            ReadTarget::Key(key) => key,
+            ReadTarget::Key(read) => read,
         };
-        let state = self.records.lookup(&key);
-        if let Some(lock) = state.lock
-            && lock.intent != store::Intent::Keep
-        {
-            let tx = lock.tx;
-            if tx.partition == self.id {
-                let status = self.records.txn_status(&tx);
-                return caller.respond(ctx, self.read_locked(&key, status));
-            }
-            let since = ctx.now;
-            return self.pending.blocked.push(BlockedRequest { caller, tx, since, op: BlockedOp::Read(key) });
-        }
-        caller.respond(ctx, read_result(state.record, state.removed));
-    }
-
-    /// The result of reading a locked key, given the status of the transaction that holds the lock.
-    pub(super) fn read_locked(&self, key: &Key, status: TxnStatus) -> AttemptResult {
-        let state = self.records.lookup(key);
-        match (state.lock, status) {
-            (Some(lock), TxnStatus::Committed) => match &lock.intent {
-                store::Intent::Put(v) => {
-                    AttemptResult::Read { version: lock.version, value: Some(v.clone()) }
-                }
-                store::Intent::Delete => {
-                    AttemptResult::Read { version: state.removed.max(lock.version), value: None }
-                }
-                store::Intent::Keep => read_result(state.record, state.removed),
-            },
-            _ => read_result(state.record, state.removed),
-        }
-    }
-}
-
-fn read_result(record: Option<store::RecordRef<'_>>, removed: Index) -> AttemptResult {
-    match record {
-        Some(r) => AttemptResult::Read { version: r.version, value: r.to_value() },
-        None => AttemptResult::Read { version: removed, value: None },
+        self.read_key(ctx, caller, read);
     }
 }

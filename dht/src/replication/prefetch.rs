@@ -45,7 +45,10 @@ impl Replicas {
         for (p, message) in &all {
             if matches!(message, Message::Log { .. }) {
                 p.records.prefetch_for_write();
-            } else if matches!(message, Message::Attempt { op: PartitionOp::Read(_), .. }) {
+            } else if matches!(
+                message,
+                Message::Attempt { op: PartitionOp::Read(_) | PartitionOp::TxnRead(_), .. }
+            ) {
                 p.records.prefetch_for_read();
             }
             black_box(p.log.members().nodes.first().map(|member| member.id));

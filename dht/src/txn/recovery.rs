@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
-//! 2. A transaction that blocks a request and stays undecided for too long is aborted in its decision
-//!    partition.
+//! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it blocks any request
+//!    for too long without making progress.
 //! 3. An orphan is finished in every participant before its decision is dropped.
 //!
 //! Source: `docs/design/transactions.md`.
@@ -16,13 +16,15 @@ use core::time::Duration;
 use messages::message::AttemptResult;
 use paxos::Index;
 use ring::{PartitionId, Time};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use store::{Action, Command, CommandResult, Decision, TxId, TxnStatus};
 
 /// The delay before the first status check. Most transactions finish within it.
 const STATUS_CHECK_DELAY: Duration = Duration::from_millis(3);
 /// The longest time between two status checks of one transaction.
 const STATUS_CHECK_BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// An older transaction waits this long, plus a round trip, before it aborts a holder. Most holders finish sooner.
+const WOUND_DELAY: Duration = Duration::from_millis(9);
 /// A transaction holds a lock for about this many round trips: two for its other locks, and two for its decision.
 const LOCKED_ROUND_TRIPS: u32 = 4;
 
@@ -36,32 +38,91 @@ fn lock_timeouts(ctx: &Context) -> (Duration, Duration) {
     (grown(config.lock_age_max, wait * 3 / 4), wait)
 }
 
+/// A holder of locks in one partition.
 #[derive(Debug)]
 struct TrackedTxn {
-    since: Time,
+    /// When it was first seen, or when its coordinator last reported progress.
+    progressed_at: Time,
+    /// Since when it has kept a request waiting.
+    blocking_since: Option<Time>,
     /// When the pending status check was sent, if there is one.
     checked_at: Option<Time>,
     backoff: Duration,
     next: Time,
 }
 
+/// The most urgent of the requests that wait for a holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Blocked {
+    Write,
+    Read,
+    OlderTxn,
+}
+
+impl TrackedTxn {
+    fn new(now: Time) -> TrackedTxn {
+        let next = now + STATUS_CHECK_DELAY;
+        TrackedTxn {
+            progressed_at: now,
+            blocking_since: None,
+            checked_at: None,
+            backoff: STATUS_CHECK_DELAY,
+            next,
+        }
+    }
+
+    /// The abort or status check that is due, if any.
+    fn poll(
+        &mut self,
+        ctx: &Context,
+        tx: TxId,
+        blocked: Option<Blocked>,
+        lock_age_max: Duration,
+    ) -> Option<GatewayOp> {
+        self.blocking_since = blocked.map(|_| self.blocking_since.unwrap_or(ctx.now));
+        let (stalled, waited) =
+            (ctx.now.since(self.progressed_at), self.blocking_since.map(|at| ctx.now.since(at)));
+        let round_trip = ctx.round_trip_max();
+        let is_overdue = match waited {
+            Some(waited) => waited.min(stalled) >= lock_age_max,
+            // A large transaction takes time, and does no harm until it blocks a request.
+            None => {
+                stalled >= lock_age_max.max(ctx.config.operation_deadline + round_trip * LOCKED_ROUND_TRIPS)
+            }
+        };
+        let is_late = waited.is_some_and(|waited| waited >= WOUND_DELAY + round_trip);
+        let operation = if self.checked_at.is_some() {
+            return None;
+        } else if is_overdue || is_late && blocked == Some(Blocked::OlderTxn) {
+            GatewayOp::Execute(Action::Abort { tx })
+        } else if self.next <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
+            GatewayOp::TxnStatus(tx)
+        } else {
+            return None;
+        };
+        self.checked_at = Some(ctx.now);
+        Some(operation)
+    }
+}
+
 /// The transactions that hold state in the partitions that this node leads.
 #[derive(Debug, Default)]
 pub(crate) struct TxnRecovery {
-    pending: BTreeSet<PartitionId>,
-    tracked: BTreeMap<(PartitionId, TxId), TrackedTxn>,
+    /// The partitions to check, with the holders of their locks.
+    tracked: BTreeMap<PartitionId, BTreeMap<TxId, TrackedTxn>>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
-    /// For each partition, the index up to which commit ids expire next, and when (in running time).
-    commit_id_expiry: BTreeMap<PartitionId, (Index, Time)>,
+    /// When (in running time) the commit ids of a partition expire, and up to which index. The times ascend.
+    id_expiries: VecDeque<(Time, PartitionId, Index)>,
+    /// The partitions in that queue.
+    expiring_ids: BTreeSet<PartitionId>,
     next_check: Option<Time>,
 }
 
 impl TxnRecovery {
     /// Queues a check of a partition that holds transaction state.
     pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
-        if self.pending.insert(id) {
-            self.schedule(ctx.now + STATUS_CHECK_DELAY);
-        }
+        self.tracked.entry(id).or_default();
+        self.schedule(ctx.now + STATUS_CHECK_DELAY);
     }
 
     fn schedule(&mut self, at: Time) {
@@ -70,7 +131,13 @@ impl TxnRecovery {
 
     /// Whether no lock is tracked and no orphan is being finished.
     pub(crate) fn is_idle(&self) -> bool {
-        self.tracked.is_empty() && self.orphans.is_empty()
+        self.tracked.values().all(BTreeMap::is_empty) && self.orphans.is_empty()
+    }
+
+    pub(crate) fn on_progress(&mut self, ctx: &Context, tx: &TxId) {
+        for holder in self.tracked.values_mut().filter_map(|holders| holders.get_mut(tx)) {
+            holder.progressed_at = ctx.now;
+        }
     }
 
     pub(crate) fn handle_timeout(
@@ -79,33 +146,23 @@ impl TxnRecovery {
         replicas: &mut Replicas,
         gateway: &mut Gateway,
     ) {
-        if self.next_check.is_none_or(|t| t > ctx.now) {
+        if self.next_check.take_if(|at| *at <= ctx.now).is_none() {
             return;
         }
-        self.next_check = None;
-        for id in core::mem::take(&mut self.pending) {
-            if self.check_partition(ctx, replicas, gateway, id) {
-                self.pending.insert(id);
-            }
+        let mut tracked = core::mem::take(&mut self.tracked);
+        tracked.retain(|id, holders| self.check_partition(ctx, replicas, gateway, *id, holders));
+        self.tracked = tracked;
+        while let Some((_, id, up_to)) = self.id_expiries.pop_front_if(|(at, ..)| *at <= ctx.running_time) {
+            self.expiring_ids.remove(&id);
+            replicas.propose(id, Command::ForgetCommits { up_to });
         }
-        let due: Vec<PartitionId> = self
-            .commit_id_expiry
-            .iter()
-            .filter(|(_, (_, t))| *t <= ctx.running_time)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in due {
-            if let Some((up_to, _)) = self.commit_id_expiry.remove(&id) {
-                replicas.propose(id, Command::ForgetCommits { up_to });
-            }
+        if let Some((at, ..)) = self.id_expiries.front() {
+            self.schedule(ctx.now + at.since(ctx.running_time).max(STATUS_CHECK_DELAY));
         }
-        let next = self.tracked.values().filter(|m| m.checked_at.is_none()).map(|m| m.next).min();
-        let next = next
-            .into_iter()
-            .chain(self.commit_id_expiry.values().map(|r| ctx.now + r.1.since(ctx.running_time)))
-            .min();
-        if let Some(at) = next {
-            self.schedule(at.max(ctx.now + STATUS_CHECK_DELAY));
+        if self.tracked.values().flat_map(BTreeMap::values).any(|holder| holder.checked_at.is_none()) {
+            self.schedule(ctx.now + STATUS_CHECK_DELAY);
+        } else if !self.tracked.is_empty() {
+            self.schedule(ctx.now + STATUS_CHECK_BACKOFF_MAX);
         }
     }
 
@@ -116,57 +173,39 @@ impl TxnRecovery {
         replicas: &mut Replicas,
         gateway: &mut Gateway,
         id: PartitionId,
+        holders: &mut BTreeMap<TxId, TrackedTxn>,
     ) -> bool {
-        let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else {
-            self.tracked.retain(|(partition, _), _| *partition != id);
-            self.commit_id_expiry.remove(&id);
-            return false;
-        };
-        if let Some(up_to) = p.records.commits_up_to() {
-            self.commit_id_expiry
-                .entry(id)
-                .or_insert((up_to, ctx.running_time + ctx.config.commit_id_retention));
+        let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else { return false };
+        if !self.expiring_ids.contains(&id)
+            && let Some(up_to) = p.records.commits_up_to()
+        {
+            self.expiring_ids.insert(id);
+            self.id_expiries.push_back((ctx.running_time + ctx.config.commit_id_retention, id, up_to));
         }
-        let (lock_age_max, timeout) = lock_timeouts(ctx);
-        p.reject_blocked(
-            ctx,
-            Time(ctx.now.0.saturating_sub(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))),
-        );
-        let blocking = p.blocking_txns();
-        let locks: BTreeSet<TxId> = p.records.locks().map(|(_, l)| l.tx).collect();
-        self.tracked.retain(|(partition, tx), _| *partition != id || locks.contains(tx));
-        for tx in &locks {
-            let now = ctx.now;
-            let fresh = || TrackedTxn {
-                since: now,
-                checked_at: None,
-                backoff: STATUS_CHECK_DELAY,
-                next: now + STATUS_CHECK_DELAY,
+        let current = p.records.lock_holders();
+        holders.retain(|tx, _| current.contains(tx));
+        let (lock_age_max, wait_max) = lock_timeouts(ctx);
+        p.reject_late_reads(ctx, wait_max);
+        p.reject_late_writes(ctx, wait_max, lock_age_max);
+        let (of_reads, of_writes) = (p.blockers_of_reads(), p.blockers_of_writes());
+        for tx in current {
+            let blocked = match of_writes.get(&tx) {
+                Some(true) => Some(Blocked::OlderTxn),
+                _ if of_reads.contains(&tx) => Some(Blocked::Read),
+                other => other.map(|_| Blocked::Write),
             };
-            let m = self.tracked.entry((id, *tx)).or_insert_with(fresh);
-            // A large transaction takes time, and does no harm until it blocks a request.
-            let waited = blocking.get(tx).map(|(first, _)| now.since(*first));
-            let is_overdue = match waited {
-                Some(waited) => waited >= lock_age_max,
-                None => {
-                    now.since(m.since)
-                        >= lock_age_max
-                            .max(ctx.config.operation_deadline + ctx.round_trip_max() * LOCKED_ROUND_TRIPS)
-                }
-            };
-            if m.checked_at.is_some() || m.next > now || !is_overdue && waited.is_none() {
-                continue;
+            let holder = holders.entry(tx).or_insert_with(|| TrackedTxn::new(ctx.now));
+            if !p.is_finishing(tx)
+                && let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max)
+            {
+                gateway.begin(ctx, Waiter::TxnRecovery(id, tx), tx.partition, operation);
             }
-            m.checked_at = Some(now);
-            let operation = if is_overdue {
-                GatewayOp::Execute(Action::Abort { tx: *tx })
-            } else {
-                GatewayOp::TxnStatus(*tx)
-            };
-            gateway.begin(ctx, Waiter::TxnRecovery(id, *tx), tx.partition, operation);
+        }
+        if p.has_unsent {
+            replicas.mark_unsent(id);
         }
         self.adopt_orphans(ctx, replicas, gateway, id);
-        !locks.is_empty()
+        !holders.is_empty()
     }
 
     /// The leader of the decision partition finishes committed transactions whose coordinator is gone.
@@ -210,13 +249,11 @@ impl TxnRecovery {
         (id, tx): (PartitionId, TxId),
         result: &OperationResult,
     ) {
-        let Some(m) = self.tracked.get_mut(&(id, tx)) else { return };
+        let Some(m) = self.tracked.get_mut(&id).and_then(|holders| holders.get_mut(&tx)) else { return };
         let Some(checked_at) = m.checked_at.take() else { return };
         m.backoff = (m.backoff * 2).min(STATUS_CHECK_BACKOFF_MAX);
         m.next = ctx.now + m.backoff;
-        let at = m.next;
-        self.pending.insert(id);
-        self.schedule(at);
+        self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
             OperationResult::Answered(AttemptResult::TxnStatus(status)) => *status,
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {

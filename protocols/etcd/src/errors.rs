@@ -72,9 +72,10 @@ fn store_error_status(fault: StoreError) -> Status {
 fn failure_status(failure: &Failure) -> Status {
     match failure {
         Failure::NotReady { .. } => Status::unavailable(NOT_SERVING),
-        Failure::Unavailable { .. } | Failure::TooStale { .. } | Failure::Unknown { .. } => {
-            Status::unavailable(TIMED_OUT)
-        }
+        Failure::Unavailable { .. }
+        | Failure::TooStale { .. }
+        | Failure::Unknown { .. }
+        | Failure::CommitUnknown => Status::unavailable(TIMED_OUT),
         Failure::Busy => Status::resource_exhausted(BUSY),
         Failure::Full | Failure::QuotaExceeded => Status::resource_exhausted(FULL),
         Failure::KeyTwice => Status::invalid_argument(DUPLICATE_KEY),

@@ -82,7 +82,6 @@ impl GrpcApi {
     ) -> Result<ExecuteResponse, ApiError> {
         check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
         let log = decode_log(self.account(), &r)?;
-        // An ID with operations but an empty log is refused: fresh reads cannot be told apart from a retry.
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());

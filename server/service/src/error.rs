@@ -116,14 +116,20 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::KeyNotInLog => Diagnostic::new(
             errors::LOG_MALFORMED,
             "a commit with a commit_id may use only keys of its log; nothing was applied",
-            "an operation names a key that is not in the log",
+            "an operation names a key that is not in the log, which needs the upgrade to 0.6 to be finished",
             "send the operations without commit first, then commit with the log of that response",
+        ),
+        Failure::CommitUnknown => Diagnostic::new(
+            errors::COMMIT_UNKNOWN,
+            "the outcome of the repeated commit is unknown; it was applied at most once",
+            "the ring has no record of its commit_id, and cannot rule out that it has forgotten it",
+            "read the keys to see whether it was applied; repeating the commit again does not help",
         ),
         Failure::TooMuchEdited { edited_bytes_max } => Diagnostic::new(
             errors::TOO_MANY_OPERATIONS,
-            "the transaction edits large lists too often; nothing was applied",
+            "the transaction edits large lists or documents too often; nothing was applied",
             format!(
-                "one call may edit {} of lists in total, and a list counts each time it is edited",
+                "one call may edit {} in total, and a value counts each time it is edited",
                 size_of(*edited_bytes_max)
             ),
             "add and remove all items of a list in one operation",

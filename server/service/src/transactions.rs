@@ -21,8 +21,7 @@ impl Api {
         let key = txn.steps.first().map(|s| String::from_utf8_lossy(s.key.as_bytes()).into_owned());
         let (key, is_retry) = (key.unwrap_or_default(), txn.is_retry);
         let unknown = || failure(&Failure::Unknown { waited: began.elapsed() }, &key);
-        let writes = txn.log.writes().next().is_some() || txn.steps.iter().any(|s| s.change.is_some());
-        if is_retry && txn.op.is_none() && writes {
+        if is_retry && txn.op.is_none() && txn.may_write() {
             // Without an ID, a retry could apply it twice.
             return Err(unknown());
         }
@@ -30,8 +29,8 @@ impl Api {
         let reply = async { self.handle.submit_in(parent, request).await?.answer().await };
         match reply.await {
             Ok(Reply::Transacted(done)) => Ok(*done),
-            // Every node rejects such a request, so the first attempt was rejected too.
-            Ok(Reply::Failed(f @ (Failure::KeyReserved | Failure::KeyNotInLog))) => Err(failure(&f, &key)),
+            // These hold for the first attempt too.
+            Ok(Reply::Failed(f @ (Failure::KeyReserved | Failure::CommitUnknown))) => Err(failure(&f, &key)),
             // A retry that fails on this node's limits or state says nothing about the first attempt.
             Ok(Reply::Failed(_)) | Err(_) if is_retry => Err(unknown()),
             Ok(reply) => Err(explain(&key, &reply)),

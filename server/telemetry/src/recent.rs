@@ -84,7 +84,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             (TransactionEnd::Failed, [FAILED_REASON.0, &display_key(key), FAILED_REASON.1].concat())
         }
         TxEnd::Conflict if r.conflict_keys.is_empty() => {
-            (TransactionEnd::Conflict, "other nodes considered this node dead and aborted it".to_owned())
+            (TransactionEnd::Conflict, "it was aborted because it kept other operations waiting".to_owned())
         }
         TxEnd::Conflict => (TransactionEnd::Conflict, "its keys were changed or locked by others".to_owned()),
         TxEnd::Error(f) => match f {
@@ -100,7 +100,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
             | Failure::TooManyRemoved { .. } => not_done("too large"),
-            Failure::Unknown { .. } => {
+            Failure::Unknown { .. } | Failure::CommitUnknown => {
                 (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned())
             }
         },

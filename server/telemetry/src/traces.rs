@@ -225,6 +225,7 @@ impl Tracer {
             AttemptResult::Applied(store::CommandResult::Refused { .. }) => ("refused", false),
             AttemptResult::Applied(_)
             | AttemptResult::Read { .. }
+            | AttemptResult::TxnRead { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)

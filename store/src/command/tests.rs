@@ -6,6 +6,8 @@ use crate::collection::{
 };
 use crate::patch::Patch;
 use crate::testing::blob;
+use crate::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
+use crate::transaction::commit_id::{CommitTicket, ReadPoint};
 use crate::{CommitSessionId, Condition};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -92,6 +94,23 @@ fn action() -> impl Strategy<Value = Action> {
         2 => Change::AddDelOnList { add: value.clone(), remove: value },
         _ => Change::Patch { patch: Patch::Merge(value), condition: Condition::Version(n) },
     });
+    let change = change.boxed();
+    let access = (key(), number(), change.clone()).prop_map(|(key, n, change)| KeyAccess {
+        key,
+        seen: ObservedState::Version(n),
+        access: Access::Update(change),
+        wants_value: true,
+    });
+    let accesses = vec(access, 0..30)
+        .prop_map(|keys| Accesses {
+            keys,
+            started_us: u64::MAX,
+            clock_us: u64::MAX,
+            value_bytes_max: u64::MAX,
+        })
+        .boxed();
+    let read = Some(ReadPoint { lineage: u64::MAX, version: u64::MAX });
+    let ticket = Some(CommitTicket { id: op, read, is_repeated: true });
     let intent = prop_oneof![Just(Intent::Keep), value().prop_map(Intent::Put)];
     let intents = vec((key(), number().prop_map(ObservedState::Version), intent), 0..30).boxed();
     let entry = (key(), item(), 0..3).prop_map(|(collection, item, kind)| match kind {
@@ -117,6 +136,11 @@ fn action() -> impl Strategy<Value = Action> {
         vec(Just(partition), 0..50)
             .prop_map(move |participants| Action::Decide { participants, op: Some(op) }),
         Just(Action::Abort { tx }),
+        Just(Action::Fence { id: op, read }),
+        accesses.clone().prop_map(move |accesses| Action::Prepare { tx, accesses: Box::new(accesses) }),
+        (accesses, vec(Just(partition), 0..50)).prop_map(move |(accesses, participants)| {
+            Action::Conclude(Box::new(Conclusion { tx: Some(tx), participants, ticket, accesses }))
+        }),
         step.prop_map(|step| Action::Restore { id: RestoreId { backup: u64::MAX, run: u64::MAX }, step }),
         key().prop_map(|collection| Action::RaiseRevision { collection, above: u64::MAX }),
     ]

@@ -53,8 +53,8 @@ impl Pin {
         if let BackupPosition::Key(key) = position
             && let Some(lock) = self.locks.get(key).filter(|lock| committed.contains(&lock.tx))
         {
-            let Intent::Put(value) = lock.intent.clone() else { return None };
-            return Some(BackupEntry::Key { key: key.clone(), value, version: lock.version, ttl_ms: None });
+            let (value, ttl_ms) = (lock.intent.value()?.clone(), lock.intent.ttl_ms());
+            return Some(BackupEntry::Key { key: key.clone(), value, version: lock.version, ttl_ms });
         }
         self.saved.get(position)?.clone()
     }

@@ -44,7 +44,7 @@ impl Records {
 
     /// Whether it has a client's key, lease or lock.
     pub fn is_in_use(&self) -> bool {
-        !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.locks.is_empty())
+        !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.has_no_locks())
     }
 
     /// The empty state of a partition whose replicas are all lost, in a ring whose versions have this offset.
@@ -110,6 +110,10 @@ impl Records {
             self.write(version, &key, None);
         }
         self.removed = version;
+        if let Some(txn) = &mut self.txn {
+            // The backup may have the writes of commits whose IDs it lacks.
+            txn.horizon.ids = version;
+        }
         for (name, collection) in self.collections.clear(version) {
             for (key, _) in collection.items_after(None) {
                 self.resend_history(&name, key);

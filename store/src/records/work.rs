@@ -83,7 +83,10 @@ impl Records {
             | Action::Lock { .. }
             | Action::Decide { .. }
             | Action::Abort { .. }
-            | Action::Resolve { .. } => 0,
+            | Action::Resolve { .. }
+            | Action::Prepare { .. }
+            | Action::Conclude(_)
+            | Action::Fence { .. } => 0,
         })
     }
 

@@ -1,11 +1,29 @@
 //! Executes the steps of a transaction against its log, and gives each the reply that it would get outside one.
 
-use super::{Failure, Reply};
-use crate::tx::{Step, TxLog};
-use store::{Change, ChangeOutcome, ChangeRefusal, Key, Record, Value};
+use super::{Failure, Reply, TxRequest};
+use crate::tx::{Step, TxLog, WriteTtl};
+use store::{Change, ChangeOutcome, Key, Record, Value};
 
-/// Bounds the list bytes that one call may edit, counted once per edit, because edits block the event loop.
+/// Bounds the bytes of lists and documents that one call may edit, counted once per edit, because edits block the event loop.
 const EDITED_BYTES_MAX: usize = 64 << 20;
+
+impl TxRequest {
+    /// The keys that its log writes or that its steps may write, with repetitions.
+    pub fn possible_writes(&self) -> impl Iterator<Item = &Key> {
+        let changes = self.steps.iter().filter(|step| step.change.is_some());
+        changes.map(|step| &step.key).chain(self.log.written_keys())
+    }
+
+    /// Whether there is such a key.
+    pub fn may_write(&self) -> bool {
+        self.possible_writes().next().is_some()
+    }
+
+    /// Whether a step names a key that is not in the log. Otherwise the request alone determines all results.
+    pub fn has_new_keys(&self) -> bool {
+        self.steps.iter().any(|step| !self.log.entries.contains_key(&step.key))
+    }
+}
 
 impl TxLog {
     /// Executes steps whose keys have all been read, and returns one reply for each.
@@ -43,7 +61,14 @@ impl TxLog {
         match change.apply(&record, value_bytes_max) {
             ChangeOutcome::Write(new) => {
                 let answered = new.clone().filter(|_| change.returns_value());
-                entry.write = Some(new);
+                let (is_first_write, ttls) = (entry.write.replace(new).is_none(), &mut self.trailer.ttls);
+                if let Change::PutFor { ttl_ms, .. } = change {
+                    ttls.insert(step.key.clone(), WriteTtl::Set(*ttl_ms));
+                } else if !matches!(change, Change::Patch { .. }) {
+                    ttls.remove(&step.key);
+                } else if is_first_write {
+                    ttls.insert(step.key.clone(), WriteTtl::Restart);
+                }
                 Reply::Changed { version: 0, value: answered }
             }
             ChangeOutcome::Unchanged => {
@@ -51,10 +76,7 @@ impl TxLog {
                 Reply::Changed { version, value }
             }
             ChangeOutcome::Refused(refusal) => {
-                // An unconditional delete of a missing key does not fail the transaction.
-                let is_harmless = refusal == ChangeRefusal::NotFound
-                    && matches!(change, Change::Delete { condition } if *condition == store::Condition::Always);
-                if !is_harmless && self.failed.is_none() {
+                if !change.is_optional() && self.failed.is_none() {
                     self.failed = Some(step.key.clone());
                 }
                 Reply::Refused { refusal, version, value: record.value }
@@ -66,6 +88,7 @@ impl TxLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use store::transaction::access::Access;
     use store::{Condition, Data, Intent, ObservedState};
 
     fn key(name: &str) -> Key {
@@ -88,9 +111,19 @@ mod tests {
         let replies = log.execute(&steps, 100).expect("no list is edited");
         assert_eq!(replies[0], Reply::Value { value: Some(Value::int(1)), version: 7 });
         assert_eq!(replies[2], Reply::Value { value: Some(Value::int(2)), version: 0 });
-        let writes: Vec<_> = log.writes().collect();
-        assert_eq!(writes, [(&key("a"), ObservedState::Version(7), Intent::Put(Value::int(2)))]);
-        assert_eq!(log.reads().count(), 0);
+        assert_eq!(log.entries[&key("a")].seen, ObservedState::Version(7));
+        assert_eq!(log.access(&key("a")), Access::Write(Intent::Put(Value::int(2))));
+    }
+
+    #[test]
+    fn the_values_of_earlier_calls_are_limited() {
+        let mut log = TxLog::default();
+        for n in 0..100 {
+            log.record_read(&key(&n.to_string()), 1, Some(Value::bytes(&[0; 500])));
+        }
+        log.omit_earlier_values(&[get("99")]);
+        assert_eq!(log.entries.values().filter(|entry| entry.value.is_some()).count(), 9);
+        assert_eq!(log.keys_to_read(&[get("98"), get("99")]), [key("98")]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use store::collection::{
 };
 use store::patch::Patch;
 use store::restore::RestoreStep;
+use store::transaction::access::{Access, Accesses, KeyAccess};
 use store::{Action, Change, CollectionEdit, Command, Condition, Intent, Key, ObservedState};
 
 /// A command, or a part of one.
@@ -52,6 +53,9 @@ impl LevelMin for Action {
             Self::Edit { edit, .. } => edit.level_min(),
             Self::Commit { keys, .. } | Self::Lock { keys, .. } => keys.level_min(),
             Self::Decide { .. } | Self::Abort { .. } | Self::Resolve { .. } => Level::L0,
+            Self::Prepare { accesses, .. } => accesses.level_min(),
+            Self::Conclude(conclusion) => conclusion.accesses.level_min(),
+            Self::Fence { .. } => Capability::SharedLocks.level(),
             Self::Restore { step, .. } => step.level_min(),
             Self::RaiseRevision { .. } => Capability::Backups.level(),
             Self::Administer { step, .. } => step.level_min(),
@@ -63,6 +67,22 @@ impl LevelMin for (Key, ObservedState, Intent) {
     fn level_min(&self) -> Level {
         let (_, seen, intent) = self;
         seen.level_min().and(intent.level_min())
+    }
+}
+
+impl LevelMin for Accesses {
+    fn level_min(&self) -> Level {
+        Capability::SharedLocks.level().and(self.keys.level_min())
+    }
+}
+
+impl LevelMin for KeyAccess {
+    fn level_min(&self) -> Level {
+        self.seen.level_min().and(match &self.access {
+            Access::Read | Access::Reserve | Access::Rewrite(_) => Capability::SharedLocks.level(),
+            Access::Write(intent) => intent.level_min(),
+            Access::Update(change) => change.level_min(),
+        })
     }
 }
 
@@ -78,6 +98,7 @@ impl LevelMin for Intent {
     fn level_min(&self) -> Level {
         match self {
             Self::Keep | Self::Delete | Self::Put(_) => Level::L0,
+            Self::PutFor(..) => Capability::SharedLocks.level(),
         }
     }
 }

@@ -17,6 +17,7 @@ use store::backup::BackupPosition;
 use store::collection::TxnOpResult;
 use store::patch::PatchReason;
 use store::restore::RestoreState;
+use store::transaction::access::Evaluation;
 use store::{ChangeRefusal, Command, CommandResult, EditResult, StoreError, TxnStatus};
 
 impl Protocol {
@@ -94,6 +95,7 @@ impl Wire for Message {
             Self::LocalCollections { .. } => Capability::CollectionSummaries.protocol(),
             Self::SnapshotAbort { .. } => Capability::FlowControl.protocol(),
             Self::Sweep(_) | Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
+            Self::TxnProgress(_) => Capability::SharedLocks.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
         }
     }
@@ -111,6 +113,7 @@ impl Wire for PartitionOp {
             Self::Execute(_, action) => action.level_min().protocol_min(),
             Self::Backup(op) => op.needs(),
             Self::Keys(query) => query.needs(),
+            Self::TxnRead(_) => Capability::SharedLocks.protocol(),
             Self::Probe(_) => Capability::FlowControl.protocol(),
             Self::Find(query) => query.scope.needs().and(query.span.level_min().protocol_min()),
         }
@@ -121,6 +124,7 @@ impl Wire for AttemptResult {
     fn needs(&self) -> Protocol {
         match self {
             Self::Read { .. } | Self::ReadIndex(_) | Self::LeadershipLost => Protocol::OLDEST,
+            Self::TxnRead { .. } => Capability::SharedLocks.protocol(),
             Self::TxnStatus(status) => status.needs(),
             Self::Queried(result) => result.needs(),
             Self::Applied(result) => result.needs(),
@@ -161,6 +165,12 @@ impl Wire for CommandResult {
             | Self::Committed
             | Self::Closed => Protocol::OLDEST,
             Self::Refused { refusal, .. } => refusal.needs(),
+            Self::Forgotten => Capability::SharedLocks.protocol(),
+            Self::Evaluated(evaluated) => match evaluated.evaluation {
+                Evaluation::Complete | Evaluation::Refused | Evaluation::TooLarge => {
+                    Capability::SharedLocks.protocol()
+                }
+            },
             Self::Edited(result) => result.needs(),
         }
     }

@@ -38,7 +38,7 @@ pub fn size_estimate(message: &Message) -> usize {
             },
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
-                PartitionOp::Read(key) => key.as_bytes().len(),
+                PartitionOp::Read(key) | PartitionOp::TxnRead(key) => key.as_bytes().len(),
                 PartitionOp::Query(collection, _) => collection.as_bytes().len(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
@@ -51,6 +51,7 @@ pub fn size_estimate(message: &Message) -> usize {
             },
             Message::AttemptReply { result: outcome, .. } => match outcome {
                 AttemptResult::Read { value: v, .. }
+                | AttemptResult::TxnRead { value: v, .. }
                 | AttemptResult::Applied(
                     CommandResult::Done { value: v, .. } | CommandResult::Refused { value: v, .. },
                 ) => value(v),
@@ -63,6 +64,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Applied(CommandResult::Conflict(keys)) => {
                     keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
+                AttemptResult::Applied(CommandResult::Evaluated(evaluated)) => evaluated.size_bytes(),
                 AttemptResult::Backup(result) => result.size_bytes(),
                 AttemptResult::Keys(page) => page.size_bytes(),
                 AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
@@ -123,6 +125,7 @@ pub fn size_estimate(message: &Message) -> usize {
             | Message::Dissolve { .. }
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
+            | Message::TxnProgress(_)
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. }
             | Message::FreshnessCheck { .. }

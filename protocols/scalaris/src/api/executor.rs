@@ -4,6 +4,7 @@
 //! code says so; the second is [`Outcome::Timeout`] or an error whose code says that.
 
 mod commit;
+mod retry;
 mod steps;
 
 use crate::api::lists::{self, Equality};

@@ -224,9 +224,8 @@ fn backup_entry(step: &BackupRequest) -> Option<Entry<'_>> {
 fn outcome_of(request: &Request, reply: &Reply) -> Outcome {
     let applied_if = |is_applied| if is_applied { Outcome::Applied(None) } else { Outcome::NotApplied };
     match reply {
-        Reply::Failed(Failure::Unknown { .. }) | Reply::Removed(RemoveOutcome::Pending(_)) => {
-            Outcome::Unknown
-        }
+        Reply::Failed(Failure::Unknown { .. } | Failure::CommitUnknown)
+        | Reply::Removed(RemoveOutcome::Pending(_)) => Outcome::Unknown,
         Reply::Failed(_) | Reply::Refused { .. } => Outcome::NotApplied,
         Reply::Changed { version, .. } => Outcome::Applied(Some(*version)),
         Reply::Edited(result) => {

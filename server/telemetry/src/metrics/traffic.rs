@@ -113,7 +113,7 @@ fn failure_reason(f: &Failure) -> &'static str {
         Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
             "wrong_keys"
         }
-        Failure::Unknown { .. } => "unknown",
+        Failure::Unknown { .. } | Failure::CommitUnknown => "unknown",
     }
 }
 
@@ -125,7 +125,7 @@ pub fn outcome(reply: &Reply) -> OutcomeKind {
         && matches!(t.outcome, TxOutcome::Conflict(_) | TxOutcome::Failed(_))
     {
         OutcomeKind::Refused
-    } else if let Reply::Failed(Failure::Unknown { .. }) = reply {
+    } else if let Reply::Failed(Failure::Unknown { .. } | Failure::CommitUnknown) = reply {
         OutcomeKind::Unknown
     } else if let Reply::Failed(_) = reply {
         OutcomeKind::NotDone

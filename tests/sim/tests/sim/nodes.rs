@@ -43,5 +43,7 @@ mod status;
 mod sweeps;
 mod thrifty_checks;
 mod totals;
+mod txn_locks;
+mod txn_outages;
 mod txn_support;
 mod wakeups;

@@ -11,12 +11,29 @@ use service::error::unexpected;
 use std::collections::BTreeMap;
 use store::{Change, Condition, Key, ObservedState};
 
+/// How a commit has ended.
+pub(super) struct CommitResult {
+    pub(super) outcome: Outcome,
+    /// Whether it was aborted because of another transaction, so that a retry may succeed.
+    pub(super) is_conflict: bool,
+}
+
+impl From<Outcome> for CommitResult {
+    fn from(outcome: Outcome) -> CommitResult {
+        CommitResult { outcome, is_conflict: false }
+    }
+}
+
+fn conflict(keys: Vec<String>) -> CommitResult {
+    CommitResult { outcome: Outcome::Abort(keys), is_conflict: true }
+}
+
 impl Executor<'_> {
     /// Commits a log. A single-key transaction becomes a plain write, conditional on the version read.
-    pub(super) async fn commit(&self, log: Log) -> Result<Outcome, ApiError> {
+    pub(super) async fn commit(&self, log: Log) -> Result<CommitResult, ApiError> {
         let failed = log.failed_keys();
         if !failed.is_empty() {
-            return Ok(Outcome::Abort(failed));
+            return Ok(Outcome::Abort(failed).into());
         }
         let mut entries = log.entries;
         if entries.len() > 1 {
@@ -24,12 +41,12 @@ impl Executor<'_> {
         }
         match entries.pop_first() {
             Some((key, entry)) => self.commit_one(key, entry).await,
-            None => Ok(Outcome::Ok),
+            None => Ok(Outcome::Ok.into()),
         }
     }
 
     /// Several keys: the core locks, validates and decides.
-    async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<Outcome, ApiError> {
+    async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<CommitResult, ApiError> {
         let keys: Vec<String> = entries.keys().cloned().collect();
         let entry = |(key, e): (String, Entry)| {
             let seen = ObservedState::of(e.version, e.exists);
@@ -41,37 +58,37 @@ impl Executor<'_> {
         let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
         if let Reply::Transacted(done) = reply {
             return match done.outcome {
-                TxOutcome::Committed(_) => Ok(Outcome::Ok),
-                TxOutcome::Conflict(keys) => Ok(Outcome::Abort(keys.iter().map(text).collect())),
-                TxOutcome::Failed(key) => Ok(Outcome::Abort(vec![text(&key)])),
+                TxOutcome::Committed(_) => Ok(Outcome::Ok.into()),
+                TxOutcome::Conflict(keys) => Ok(conflict(keys.iter().map(text).collect())),
+                TxOutcome::Failed(key) => Ok(Outcome::Abort(vec![text(&key)]).into()),
                 TxOutcome::Open => Err(unexpected(&Reply::Transacted(done))),
             };
         }
         let Reply::Failed(f) = reply else { return Err(unexpected(&reply)) };
         let first = keys.first().map_or("", String::as_str);
         let outcome = change_failed(f, first)?;
-        Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys) } else { outcome })
+        Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys).into() } else { outcome.into() })
     }
 
-    async fn commit_one(&self, key: String, entry: Entry) -> Result<Outcome, ApiError> {
+    async fn commit_one(&self, key: String, entry: Entry) -> Result<CommitResult, ApiError> {
         let Some(value) = entry.write else { return self.validate(key, &entry).await };
         let condition = if entry.exists { Condition::Version(entry.version) } else { Condition::Absent };
         let change = Change::Put { value, condition };
         match self.change(&key, change).await? {
-            WriteResult::Done => Ok(Outcome::Ok),
-            WriteResult::Refused { .. } => Ok(Outcome::Abort(vec![key])),
-            WriteResult::Failed(f) => change_failed(f, &key),
+            WriteResult::Done => Ok(Outcome::Ok.into()),
+            WriteResult::Refused { .. } => Ok(conflict(vec![key])),
+            WriteResult::Failed(f) => change_failed(f, &key).map(CommitResult::from),
         }
     }
 
     /// Checks that a key that was only read is unchanged.
-    async fn validate(&self, key: String, entry: &Entry) -> Result<Outcome, ApiError> {
+    async fn validate(&self, key: String, entry: &Entry) -> Result<CommitResult, ApiError> {
         Ok(match self.get(&key).await? {
             Ok((value, version)) => {
                 let is_same = value.is_some() == entry.exists && (!entry.exists || version == entry.version);
-                if is_same { Outcome::Ok } else { Outcome::Abort(vec![key]) }
+                if is_same { Outcome::Ok.into() } else { conflict(vec![key]) }
             }
-            Err(_) => Outcome::Abort(vec![key]),
+            Err(_) => Outcome::Abort(vec![key]).into(),
         })
     }
 }

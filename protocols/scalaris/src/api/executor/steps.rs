@@ -1,5 +1,7 @@
 //! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if asked.
 
+use super::commit::CommitResult;
+use super::retry::Retries;
 use super::{Executor, read_failed, read_result};
 use crate::api::log::Log;
 use crate::api::operation::{Operation, Outcome, Request};
@@ -20,6 +22,7 @@ impl Executor<'_> {
     /// Executes `requests` on `log`, and returns their results as `render` converts them. After a commit the log is empty.
     ///
     /// The operations' results are rendered before the commit, so that a failure to render them applies nothing.
+    /// A list that is a whole transaction is retried after a conflict.
     pub async fn req_list<T, E: From<ApiError>>(
         &self,
         log: &mut Log,
@@ -27,25 +30,33 @@ impl Executor<'_> {
         render: impl Fn(&Outcome) -> Result<T, E>,
     ) -> Result<Vec<T>, E> {
         self.check_length(requests.len())?;
-        let (outcomes, commits) = if transaction::is_commit_misplaced(requests) {
-            (transaction::refuse(log, requests), false)
+        if transaction::is_commit_misplaced(requests) {
+            return render_all(&transaction::refuse(log, requests), &render).await;
         } else if let Some((key, operation)) = transaction::single(log, requests) {
-            (single_committed(key, operation, self.operation(key, operation).await?), false)
-        } else {
-            (self.apply(log, requests).await?, transaction::commits(requests))
-        };
-        // The same large value may have been read a thousand times.
-        let bytes = outcomes.iter().map(Outcome::value_bytes).sum::<usize>();
-        if bytes > VALUES_BYTES_MAX {
-            return Err(response_too_large().into());
+            let outcomes = single_committed(key, operation, self.operation(key, operation).await?);
+            return render_all(&outcomes, &render).await;
         }
-        offload::charge(bytes).await;
-        let mut results = outcomes.iter().map(&render).collect::<Result<Vec<T>, E>>()?;
-        if commits {
-            let outcome = self.commit(core::mem::take(log)).await?;
-            results.push(render(&outcome)?);
+        let mut retries = Retries::new(self.info, log);
+        loop {
+            let outcomes = self.apply(log, requests).await?;
+            let mut results = render_all(&outcomes, &render).await?;
+            if !transaction::commits(requests) {
+                return Ok(results);
+            }
+            let CommitResult { outcome, is_conflict } = self.commit(core::mem::take(log)).await?;
+            if !is_conflict || !retries.pause().await {
+                results.push(render(&outcome)?);
+                return Ok(results);
+            }
+            if let Some(outcomes) = self.commit_under_locks(requests).await? {
+                // An error would now deny a commit, so a value that cannot be sent becomes a read that timed out.
+                let without_value =
+                    |o: &Outcome| render(if o.value_bytes() > 0 { &Outcome::Timeout } else { o });
+                return render_all(&outcomes, &render)
+                    .await
+                    .or_else(|_| outcomes.iter().map(without_value).collect());
+            }
         }
-        Ok(results)
     }
 
     async fn apply(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
@@ -119,6 +130,19 @@ impl Executor<'_> {
         let all: Vec<Read> = keys.iter().map(&mut read).collect();
         Ok(keys.into_iter().zip(all).collect())
     }
+}
+
+async fn render_all<T, E: From<ApiError>>(
+    outcomes: &[Outcome],
+    render: &impl Fn(&Outcome) -> Result<T, E>,
+) -> Result<Vec<T>, E> {
+    // The same large value may have been read a thousand times.
+    let bytes = outcomes.iter().map(Outcome::value_bytes).sum::<usize>();
+    if bytes > VALUES_BYTES_MAX {
+        return Err(response_too_large().into());
+    }
+    offload::charge(bytes).await;
+    outcomes.iter().map(render).collect()
 }
 
 fn response_too_large() -> ApiError {

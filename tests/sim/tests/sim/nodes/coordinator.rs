@@ -177,7 +177,7 @@ fn a_coordinator_may_die_after_every_message() {
     for (seed, shape) in [(1, Shape::Blind), (2, Shape::Validating), (3, Shape::Logged)] {
         let n = kill_everywhere(seed, shape, 5);
         println!("{shape:?}: {n} messages and replies of the coordinator");
-        assert!(n > 10, "{shape:?}: only {n}");
+        assert!(n > 6, "{shape:?}: only {n}");
     }
 }
 

@@ -80,7 +80,7 @@ fn transfers_between_ten_hot_keys_commit_steadily() {
     });
     println!("{committed} transfers in 5 s");
     assert_eq!(i64::try_from(committed).expect("it is small"), sum, "each commit adds 1 to the sum");
-    assert!(committed >= 250, "only {committed} transfers in 5 s");
+    assert!(committed >= 1000, "only {committed} transfers in 5 s");
 }
 
 /// Each reads all ten in one call, and writes them in the next: only one at a time can win.

@@ -1,10 +1,16 @@
 //! A commit that is repeated takes effect at most once, and is reported as not applied only if that is certain.
 
 use super::txn_support::*;
-use messages::Reply;
 use messages::api::TxRequest;
+use messages::tx::TxLog;
+use messages::{Failure, Reply};
 use sim::hosts::Hosts;
+use sim::process::Release;
 use store::Value;
+
+const UNKNOWN: Reply = Reply::Failed(Failure::CommitUnknown);
+/// After this time, every commit id is forgotten.
+const FORGOTTEN_MS: u64 = 125_000;
 
 fn repeat(h: &mut Hosts, request: &TxRequest) -> Reply {
     call(h, 2, TxRequest { is_retry: true, ..request.clone() })
@@ -18,6 +24,79 @@ fn a_commit_that_changed_a_value_which_its_log_omits_is_not_denied() {
     log.entries.values_mut().for_each(|entry| entry.value = None);
     let request = with_id(1, log, vec![delete("a"), add("b", 1)]);
     commit(&mut h, 1, request.clone());
-    assert!(!is_conflict(&repeat(&mut h, &request)));
+    assert!(is_committed(&repeat(&mut h, &request)));
     assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+}
+
+/// A ring at the newest feature level, and one whose upgrade is not finished.
+fn rings() -> [Hosts; 2] {
+    let mut unfinished = Hosts::new(1);
+    unfinished.install(&[1, 2, 3], Release::V0_5);
+    [Hosts::ring(1, 3), unfinished.formed(3)]
+}
+
+#[test]
+fn a_late_repetition_is_unknown_and_applies_nothing_although_its_keys_are_absent_again() {
+    for mut h in rings() {
+        let request = with_id(1, open(&mut h, vec![add("a", 1), add("b", 1)]), Vec::new());
+        commit(&mut h, 1, request.clone());
+        commit(&mut h, 1, one_call(vec![delete("a"), delete("b")]));
+        assert!(is_committed(&repeat(&mut h, &request)));
+        h.advance_ms(FORGOTTEN_MS);
+        assert_eq!([repeat(&mut h, &request), repeat(&mut h, &request)], [UNKNOWN, UNKNOWN]);
+        assert_eq!(value(&mut h, "a"), None);
+    }
+}
+
+#[test]
+fn a_commit_that_never_arrived_gets_a_certain_answer() {
+    for mut h in rings() {
+        commit(&mut h, 1, one_call(vec![add("a", 1), add("b", 1)]));
+        let log = open(&mut h, vec![add("a", 1), add("b", 1)]);
+        let winner = with_id(1, open(&mut h, vec![add("b", 1)]), Vec::new());
+        assert!(is_committed(&repeat(&mut h, &winner)));
+        assert!(is_conflict(&repeat(&mut h, &with_id(2, log, Vec::new()))));
+    }
+}
+
+#[test]
+fn a_delayed_commit_stays_fenced_but_a_slow_transaction_commits() {
+    let mut h = Hosts::ring(1, 3);
+    let delayed = with_id(1, open(&mut h, vec![get("a")]), vec![add("b", 1)]);
+    assert!(is_conflict(&repeat(&mut h, &delayed)));
+    let log = open(&mut h, vec![get("a")]);
+    commit(&mut h, 1, with_id(2, log.clone(), vec![add("c", 1)]));
+    h.advance_ms(FORGOTTEN_MS);
+    assert!(is_conflict(&call(&mut h, 1, delayed)));
+    commit(&mut h, 1, with_id(3, log, vec![add("c", 1)]));
+}
+
+#[test]
+fn the_repetition_of_one_call_applies_nothing() {
+    let mut h = Hosts::ring(1, 3);
+    let request = |id| with_id(id, TxLog::default(), vec![add("a", 0), add("b", 1)]);
+    commit(&mut h, 1, request(1));
+    assert!(is_committed(&repeat(&mut h, &request(1))));
+    assert_eq!(repeat(&mut h, &request(2)), UNKNOWN);
+    assert!(is_conflict(&call(&mut h, 1, request(2))));
+    assert_eq!(value(&mut h, "b"), Some(Value::int(1)));
+}
+
+#[test]
+fn another_ring_does_not_know_the_outcome() {
+    let request = with_id(1, open(&mut Hosts::ring(1, 3), vec![add("a", 1)]), Vec::new());
+    let mut other = Hosts::ring(2, 3);
+    assert_eq!(repeat(&mut other, &request), UNKNOWN);
+    assert!(is_conflict(&call(&mut other, 1, request)));
+}
+
+#[test]
+fn a_commit_that_its_repetition_has_overtaken_is_not_applied_again() {
+    let mut h = Hosts::ring(1, 3);
+    let request = with_id(1, open(&mut h, vec![add("a", 1)]), Vec::new());
+    assert!(is_committed(&repeat(&mut h, &request)));
+    commit(&mut h, 1, one_call(vec![delete("a")]));
+    h.advance_ms(FORGOTTEN_MS);
+    call(&mut h, 1, request);
+    assert_eq!(value(&mut h, "a"), None);
 }

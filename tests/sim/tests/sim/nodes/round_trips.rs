@@ -75,8 +75,8 @@ fn count(ring: fn(u64, u16) -> Hosts) -> [u128; 5] {
 }
 
 #[test]
-fn memory_only_nodes_take_two_round_trips_for_a_first_write_and_three_for_a_transaction() {
-    assert_eq!(count(Hosts::ring), [2, 1, 1, 3, 3]);
+fn memory_only_nodes_take_two_round_trips_for_a_first_write_or_a_later_transaction() {
+    assert_eq!(count(Hosts::ring), [2, 1, 1, 3, 2]);
 }
 
 #[test]
@@ -85,5 +85,5 @@ fn durable_nodes_take_as_many_round_trips_as_memory_only_ones() {
     let ring = |seed, count| {
         Hosts::with_sync_latency(seed, durable_config(), Duration::from_micros(100)).formed_durable(count)
     };
-    assert_eq!(count(ring), [2, 1, 1, 3, 3]);
+    assert_eq!(count(ring), [2, 1, 1, 3, 2]);
 }

@@ -1,0 +1,66 @@
+//! The ids of this node's transactions, which are sequence numbers in its sessions for decisions.
+//!
+//! A partition drops a decision when a later entry of the session acknowledges its id. A session that has become idle
+//! sends an empty commit for that.
+
+use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
+use crate::context::Context;
+use core::time::Duration;
+use ring::{PartitionId, Time};
+use std::collections::BTreeMap;
+use store::{Action, SessionSeq, TxId};
+
+/// A session is idle after this time without a transaction. Idle ones are looked for at the same interval.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+
+/// The sessions whose latest released id is not acknowledged yet.
+#[derive(Debug, Default)]
+pub(super) struct UnackedDecisions {
+    released_at: BTreeMap<PartitionId, Time>,
+    pub(super) due: Option<Time>,
+}
+
+fn session_of(partition: PartitionId) -> SessionKey {
+    SessionKey { partition, for_decisions: true }
+}
+
+impl Gateway {
+    /// Reserves the sequence number of a transaction's decision, if the session is open.
+    pub(crate) fn allocate_txn_id(&mut self, partition: PartitionId) -> Option<TxId> {
+        let SessionSeq { session, seq, .. } = self.sessions.get(session_of(partition)).next_seq(0)?;
+        Some(TxId { partition, session, seq })
+    }
+
+    /// Lets the session drop the decision of a transaction. Any lock that is left then counts as aborted.
+    pub(crate) fn release_decision(&mut self, ctx: &Context, tx: &TxId) {
+        self.sessions.get(session_of(tx.partition)).complete(tx.session, tx.seq);
+        self.decisions.released_at.insert(tx.partition, ctx.now);
+        self.decisions.due.get_or_insert(ctx.now + IDLE_AFTER);
+    }
+
+    pub(super) fn acknowledge_decisions(&mut self, ctx: &mut Context) {
+        if self.decisions.due.is_none_or(|at| at > ctx.now) {
+            return;
+        }
+        let idle = self.decisions.released_at.iter().filter(|(_, at)| ctx.now.since(**at) >= IDLE_AFTER);
+        for partition in idle.map(|(partition, _)| *partition).collect::<Vec<_>>() {
+            let Some(tx) = self.allocate_txn_id(partition) else {
+                self.open_session(ctx, session_of(partition));
+                continue;
+            };
+            self.decisions.released_at.remove(&partition);
+            let seq = SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 };
+            let empty = Action::Commit { keys: Vec::new(), op: None };
+            self.begin(ctx, Waiter::DecisionAck(tx), partition, GatewayOp::ExecuteWithSeq(seq, empty));
+        }
+        self.decisions.due = (!self.decisions.released_at.is_empty()).then(|| ctx.now + IDLE_AFTER);
+    }
+
+    pub(crate) fn on_decisions_acknowledged(&mut self, ctx: &Context, ack: &TxId, result: &OperationResult) {
+        if matches!(result, OperationResult::Answered(_)) {
+            self.sessions.get(session_of(ack.partition)).complete(ack.session, ack.seq);
+        } else {
+            self.release_decision(ctx, ack);
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! The writes and lock requests that wait at a leader for transaction locks.
+//!
+//! The queue only provides fairness and saves log entries. Safety rests on the records, which refuse an entry that
+//! meets a lock.
+//!
+//! Invariants:
+//! 1. A request waits only for holders, for requests that are in the log, and for older requests. Transaction recovery
+//!    aborts a holder that keeps an older request waiting, so there is no deadlock.
+//! 2. A request without an age of its own is younger than all that arrived before it.
+//!
+//! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
+
+use super::{AttemptEffect, Caller, Partition, ProposalKey};
+use crate::context::Context;
+use core::time::Duration;
+use messages::message::{AttemptResult, Rejection};
+use ring::Time;
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use store::transaction::access::LockMode;
+use store::{Action, Command, CommandResult, Key, SessionSeq, TxId};
+
+/// Orders requests from the oldest to the youngest: the start of the transaction, and its id to break ties.
+type Seniority = (u64, Option<TxId>);
+
+#[derive(Debug)]
+struct LockRequest {
+    caller: Caller,
+    seq: SessionSeq,
+    action: Action,
+    seniority: Seniority,
+    since: Time,
+    /// When its gateway last asked for it.
+    renewed_at: Time,
+}
+
+/// The locks that an undecided entry asks for.
+type ProposedLocks = SmallVec<[(Key, LockMode); 1]>;
+
+#[derive(Debug, Default)]
+pub(super) struct LockQueue {
+    /// Sorted by seniority.
+    waiting: Vec<LockRequest>,
+    proposed: Vec<(ProposalKey, ProposedLocks)>,
+    /// The latest time of the coordinators' clock in any request.
+    clock_us: u64,
+}
+
+impl LockQueue {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(super) fn into_callers(self) -> impl Iterator<Item = Caller> {
+        self.waiting.into_iter().map(|request| request.caller)
+    }
+
+    /// Notes that the gateway still wants an operation. Returns its position if it is waiting.
+    pub(super) fn renew(&mut self, now: Time, caller: Caller) -> Option<usize> {
+        let is_same =
+            |r: &LockRequest| r.caller.node.id == caller.node.id && r.caller.operation == caller.operation;
+        let position = self.waiting.iter().position(is_same)?;
+        self.waiting[position].renewed_at = now;
+        Some(position)
+    }
+
+    fn proposed_locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
+        self.proposed.iter().flat_map(|(_, locks)| locks).map(|(key, mode)| (key, *mode))
+    }
+}
+
+impl Partition {
+    /// Proposes an action as soon as the locks that it needs are free.
+    pub(super) fn execute(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        seq: SessionSeq,
+        action: Action,
+    ) -> AttemptEffect {
+        let queue = &mut self.pending.locks;
+        let is_idle = queue.waiting.is_empty() && queue.proposed.is_empty() && self.records.has_no_locks();
+        if is_idle && matches!(action, Action::Change { .. }) || action.locks().next().is_none() {
+            return self.propose(ctx, caller, Command::Execute { seq, action });
+        }
+        let accesses = action.accesses();
+        queue.clock_us = queue.clock_us.max(self.records.clock_us()).max(accesses.map_or(0, |a| a.clock_us));
+        let seniority =
+            (accesses.map_or(queue.clock_us.saturating_add(1), |a| a.started_us), action.lock_holder());
+        let mut request = LockRequest { caller, seq, action, seniority, since: ctx.now, renewed_at: ctx.now };
+        if caller.attempt > 1
+            && let Some(position) = queue.renew(ctx.now, caller)
+        {
+            // The gateway can report a certain outcome only if each attempt is answered.
+            request = queue.waiting.remove(position);
+            let mut callers = [request.caller, caller];
+            callers.sort_by_key(|caller| caller.attempt);
+            if callers[0].attempt < callers[1].attempt {
+                callers[0].respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+            }
+            request.caller = callers[1];
+        }
+        if self.answer_if_overwritten(ctx, &request) {
+            return AttemptEffect::Nothing;
+        }
+        let queue = &self.pending.locks;
+        let position = queue.waiting.partition_point(|other| other.seniority <= request.seniority);
+        let is_claimed = |key: &Key, mode: LockMode| {
+            let older = queue.waiting[..position].iter().flat_map(|other| other.action.locks());
+            queue.proposed_locks().chain(older).any(|claim| claim.1.excludes(mode) && claim.0 == key)
+        };
+        if !self.must_wait(&request, is_claimed) {
+            return self.grant(ctx, request);
+        } else if caller.waits_for_locks {
+            self.pending.locks.waiting.insert(position, request);
+        } else {
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
+        }
+        AttemptEffect::Nothing
+    }
+
+    /// Whether the session would apply this operation, rather than answer it from its cache or refuse it.
+    fn is_unapplied(&self, seq: SessionSeq) -> bool {
+        self.records
+            .sessions()
+            .get(seq.session)
+            .is_some_and(|s| seq.seq > s.acked_up_to && !s.has_result(seq.seq))
+    }
+
+    /// Reports a conflict that is already certain, without a log entry.
+    fn answer_if_overwritten(&self, ctx: &mut Context, request: &LockRequest) -> bool {
+        let keys = self.records.overwritten_keys(&request.action);
+        let is_certain = !keys.is_empty() && self.is_unapplied(request.seq);
+        if is_certain {
+            request.caller.respond(ctx, AttemptResult::Applied(CommandResult::Conflict(keys)));
+        }
+        is_certain
+    }
+
+    /// The holders that block a lock. One whose release is in the log blocks no later entry.
+    fn lasting_blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> {
+        self.records.blockers(key, mode).filter(|tx| !self.is_finishing(*tx))
+    }
+
+    pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
+        self.pending.proposals.contains_key(&ProposalKey::FinishTxn(tx))
+    }
+
+    fn must_wait(&self, request: &LockRequest, is_claimed: impl Fn(&Key, LockMode) -> bool) -> bool {
+        let mut needed = self.records.needed_locks(&request.action);
+        needed.any(|(key, mode)| self.lasting_blockers(key, mode).next().is_some() || is_claimed(key, mode))
+            && self.is_unapplied(request.seq)
+    }
+
+    fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
+        let LockRequest { caller, seq, mut action, .. } = request;
+        // The result tells the coordinator the time, or a request from a faster clock would stay the youngest.
+        action.raise_clock(self.pending.locks.clock_us);
+        let locks: ProposedLocks =
+            action.locks().filter(|_| action.keeps_locks()).map(|(key, mode)| (key.clone(), mode)).collect();
+        let effect = self.propose(ctx, caller, Command::Execute { seq, action });
+        if effect == AttemptEffect::Proposed && !locks.is_empty() {
+            self.pending.locks.proposed.push((ProposalKey::Seq(seq.session, seq.seq), locks));
+        }
+        effect
+    }
+
+    /// Proposes the release of a transaction's locks. The entries of the next holders are decided together with it.
+    pub(super) fn finish_txn(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        tx: TxId,
+        commits: bool,
+    ) -> AttemptEffect {
+        let effect = self.propose(ctx, caller, Command::FinishTxn { tx, commits });
+        if effect == AttemptEffect::Proposed {
+            self.grant_locks(ctx);
+        }
+        effect
+    }
+
+    /// Proposes the waiting requests whose locks have become free, the oldest first.
+    pub(super) fn grant_locks(&mut self, ctx: &mut Context) {
+        let (queue, proposals) = (&mut self.pending.locks, &self.pending.proposals);
+        queue.proposed.retain(|(name, _)| proposals.contains_key(name));
+        if queue.waiting.is_empty() {
+            return;
+        }
+        let mut claims = Claims::default();
+        claims.add(queue.proposed_locks());
+        for request in core::mem::take(&mut queue.waiting) {
+            if self.answer_if_overwritten(ctx, &request) {
+                continue;
+            }
+            let must_wait = self.must_wait(&request, |key, mode| claims.excludes(key, mode));
+            if must_wait || request.action.keeps_locks() {
+                claims.add(request.action.locks());
+            }
+            if must_wait {
+                self.pending.locks.waiting.push(request);
+            } else {
+                self.grant(ctx, request);
+            }
+        }
+    }
+
+    /// The transactions that keep a request waiting, and for each whether an older transaction is among those.
+    pub(crate) fn blockers_of_writes(&self) -> BTreeMap<TxId, bool> {
+        let (mut blockers, mut visited) = (BTreeMap::new(), BTreeSet::new());
+        for request in &self.pending.locks.waiting {
+            let needed = self.records.needed_locks(&request.action).filter(|lock| visited.insert(*lock));
+            for tx in needed.flat_map(|(key, mode)| self.records.blockers(key, mode)) {
+                let is_younger = |started_us| request.seniority < (started_us, Some(tx));
+                blockers.entry(tx).or_insert_with(|| self.records.started_us(&tx).is_some_and(is_younger));
+            }
+        }
+        blockers
+    }
+
+    /// Rejects the requests that have waited for `wait_max`. Also turns away requests for locks that their gateway has not
+    /// repeated for `silence_max`: each lock of a dead coordinator would block the key for that time again.
+    pub(crate) fn reject_late_writes(
+        &mut self,
+        ctx: &mut Context,
+        wait_max: Duration,
+        silence_max: Duration,
+    ) {
+        let (now, count) = (ctx.now, self.pending.locks.len());
+        self.pending.locks.waiting.retain(|request| {
+            let rejection = if now.since(request.since) > wait_max {
+                Rejection::Locked
+            } else if request.action.keeps_locks() && now.since(request.renewed_at) >= silence_max {
+                Rejection::Busy
+            } else {
+                return true;
+            };
+            request.caller.respond(ctx, AttemptResult::Rejected(rejection));
+            false
+        });
+        if self.pending.locks.len() < count {
+            self.grant_locks(ctx);
+        }
+    }
+}
+
+/// The strongest lock that earlier requests want on each key.
+#[derive(Default)]
+struct Claims(BTreeMap<Key, LockMode>);
+
+impl Claims {
+    fn add<'a>(&mut self, locks: impl Iterator<Item = (&'a Key, LockMode)>) {
+        for (key, mode) in locks {
+            let claimed = self.0.entry(key.clone()).or_insert(mode);
+            *claimed = mode.max(*claimed);
+        }
+    }
+
+    fn excludes(&self, key: &Key, mode: LockMode) -> bool {
+        self.0.get(key).is_some_and(|claimed| claimed.excludes(mode))
+    }
+}

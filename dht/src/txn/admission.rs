@@ -1,0 +1,59 @@
+//! The checks of a transaction's call, before a coordinator starts.
+
+use crate::context::Context;
+use crate::gateway::limits;
+use crate::replication::Replicas;
+use messages::api::{Failure, TxRequest};
+use messages::compat::Capability;
+use std::collections::BTreeSet;
+use store::{Change, Key};
+
+/// The reason to reject a call, if there is one.
+pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
+    let (config, log) = (&ctx.config, &request.log);
+    if let Some(failure) = request.steps.iter().find_map(|s| limits::check(config, &s.key, s.change.as_ref()))
+    {
+        return Some(failure);
+    }
+    // The log comes from the client and cannot be trusted.
+    for (key, entry) in &log.entries {
+        if let Some(failure) = limits::check(config, key, None) {
+            return Some(failure);
+        }
+        let size_bytes = entry.write.iter().flatten().map(|v| v.as_bytes().len()).max().unwrap_or(0);
+        if size_bytes > config.value_bytes_max {
+            return Some(Failure::ValueTooLong { size_bytes, limit_bytes: config.value_bytes_max });
+        }
+    }
+    let new: BTreeSet<&Key> =
+        request.steps.iter().map(|s| &s.key).filter(|key| !log.entries.contains_key(*key)).collect();
+    let (keys, keys_max) = (log.entries.len() + new.len(), config.transaction_keys_max);
+    check_level(ctx, request).or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
+}
+
+fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
+    let trailer = &request.log.trailer;
+    let sets_ttl = |change: &Change| matches!(change, Change::PutFor { .. } | Change::Patch { .. });
+    if ctx.ring_has(Capability::SharedLocks) || trailer.ring.is_some_and(|ring| Some(ring) != ctx.ring) {
+        None
+    } else if !trailer.read_points.is_empty() || !trailer.ttls.is_empty() {
+        // This node is about to learn the level. Until then it would record an id whose expiry leaves no trace.
+        Some(Failure::Busy)
+    } else if request.steps.iter().filter_map(|step| step.change.as_ref()).any(sets_ttl) {
+        Some(Failure::UpgradeNotFinished)
+    } else {
+        // A node of an earlier release would answer the repetition of such a commit with "not applied".
+        (request.op.is_some() && request.has_new_keys()).then_some(Failure::KeyNotInLog)
+    }
+}
+
+/// The keys of a commit's log that a local replica shows to have changed. Such a commit need not take any lock.
+pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> Vec<Key> {
+    let entries = request.log.entries.iter().take_while(|_| request.commit);
+    let overwritten = entries.filter(|(key, entry)| {
+        replicas
+            .get(ctx.partition(key))
+            .is_some_and(|p| !p.is_stopped && p.records.is_overwritten(key, entry.seen))
+    });
+    overwritten.map(|(key, _)| key.clone()).collect()
+}

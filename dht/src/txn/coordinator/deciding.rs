@@ -1,0 +1,172 @@
+//! The second phase of a commit: the decision, and the release of the locks.
+//!
+//! Invariant: locks are released only when the decision is known, or if none was proposed.
+
+use super::plan::legacy_keys;
+use super::{Coordinator, CoordinatorOutput, Round, Stage, applied, not_applied};
+use crate::gateway::{GatewayOp, OperationResult};
+use messages::api::{Failure, Reply, TxOutcome};
+use messages::message::{AttemptResult, Rejection};
+use store::transaction::access::{Conclusion, Evaluated, Evaluation};
+use store::transaction::commit_id::CommitTicket;
+use store::{Action, CommandResult, SessionSeq, TxnStatus};
+
+impl Coordinator {
+    fn decider_index(&self) -> usize {
+        self.participants.partition_point(|participant| participant.id < self.decider)
+    }
+
+    /// Others release a transaction's locks only after they have aborted it, so a pending one still holds all of them.
+    pub(super) fn confirm(&mut self) {
+        let tx = self.tx.expect("it holds locks");
+        self.submit(Stage::Confirming, vec![(0, self.decider, GatewayOp::TxnStatus(tx))]);
+    }
+
+    pub(super) fn on_confirmed(&mut self, result: &OperationResult) -> Result<(), Failure> {
+        let OperationResult::Answered(AttemptResult::TxnStatus(status)) = result else {
+            return Err(not_applied(result));
+        };
+        if *status == TxnStatus::Pending {
+            self.log.is_consistent_snapshot = true;
+            self.end_without_writes();
+        } else {
+            self.on_interrupted(Vec::new());
+        }
+        Ok(())
+    }
+
+    pub(super) fn decide(&mut self) {
+        let (op, is_repeated) = (self.call.request.op, self.call.request.is_retry);
+        let keys = self.participants[self.decider_index()].keys.clone();
+        let participants = self.participants.iter().map(|p| p.id).collect();
+        let action = match (self.is_legacy, self.tx) {
+            (true, None) => Action::Commit { keys: legacy_keys(keys), op },
+            (true, Some(_)) => Action::Decide { participants, op },
+            (false, tx) => {
+                let ticket =
+                    op.map(|id| CommitTicket { id, read: self.read_point(self.decider), is_repeated });
+                Action::Conclude(Box::new(Conclusion {
+                    tx,
+                    participants,
+                    ticket,
+                    accesses: self.accesses(keys),
+                }))
+            }
+        };
+        let operation = match self.tx {
+            Some(tx) => GatewayOp::ExecuteWithSeq(
+                SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 },
+                action,
+            ),
+            None => GatewayOp::Execute(action),
+        };
+        self.submit(Stage::Deciding, vec![(0, self.decider, operation)]);
+    }
+
+    pub(super) fn on_decided(&mut self, result: OperationResult) -> Result<(), Failure> {
+        let index = self.decider_index();
+        match result {
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Evaluated(evaluated))) => {
+                return self.on_concluded(&evaluated);
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
+                if self.tx.is_none() {
+                    self.record_answer(index, version, &[]);
+                }
+                self.on_committed();
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
+                self.on_committed_earlier()
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Conflict(keys))) => {
+                self.on_changed(keys)
+            }
+            OperationResult::Answered(AttemptResult::Applied(
+                CommandResult::Aborted | CommandResult::Closed,
+            )) => {
+                self.on_interrupted(Vec::new());
+            }
+            OperationResult::Rejected(Rejection::Locked) => {
+                self.on_interrupted(self.participants[index].keys.iter().map(|k| k.key.clone()).collect());
+            }
+            OperationResult::Unavailable(_) | OperationResult::Rejected(_) => {
+                return Err(not_applied(&result));
+            }
+            OperationResult::Unknown(_) | OperationResult::Answered(_) => {
+                let unknown = Failure::Unknown { waited: result.waited() };
+                self.outputs.push_back(CoordinatorOutput::Reply(Reply::Failed(unknown)));
+                self.abort();
+            }
+        }
+        Ok(())
+    }
+
+    fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
+        let index = self.decider_index();
+        self.record_answer(index, evaluated.version, &evaluated.reads);
+        match evaluated.evaluation {
+            Evaluation::Complete => {
+                self.participants[index].may_hold_locks = false;
+                // The steps only reproduce the results now, and no limit on them can undo the commit.
+                _ = self.execute();
+                self.on_committed();
+            }
+            Evaluation::Refused => {
+                self.execute()?;
+                let key = self.log.failed.clone().ok_or(Failure::Busy)?;
+                self.end(TxOutcome::Failed(key));
+            }
+            Evaluation::TooLarge => {
+                self.call.locks_decider = true;
+                self.outputs.push_back(CoordinatorOutput::Restart);
+                self.unlock();
+            }
+        }
+        Ok(())
+    }
+
+    fn on_committed(&mut self) {
+        self.is_committed = true;
+        let mut versions = core::mem::take(&mut self.versions);
+        versions.retain(|key, _| self.log.entries.get(key).is_some_and(|entry| entry.write.is_some()));
+        for (step, result) in self.call.request.steps.iter().zip(self.results.iter_mut().flatten()) {
+            if let Reply::Changed { version, .. } = result {
+                *version = versions.get(&step.key).copied().unwrap_or(*version);
+            }
+        }
+        self.end(TxOutcome::Committed(versions.into_iter().collect()));
+    }
+
+    fn abort(&mut self) {
+        let Some(tx) = self.tx else { return self.unlock() };
+        self.submit(Stage::Aborting, vec![(0, self.decider, GatewayOp::Execute(Action::Abort { tx }))]);
+    }
+
+    pub(super) fn on_aborted(&mut self, result: &OperationResult) {
+        let Some(answer) = applied(result) else { return self.abort() };
+        self.is_committed = *answer == CommandResult::Committed;
+        self.unlock();
+    }
+
+    /// Releases the remaining locks, and then the id.
+    pub(super) fn unlock(&mut self) {
+        let holders = self.participants.iter().enumerate().filter(|(_, p)| p.may_hold_locks);
+        let releases: Vec<_> = holders
+            .filter_map(|(i, p)| Some((i, p.id, GatewayOp::FinishTxn(self.tx?, self.is_committed))))
+            .collect();
+        if releases.is_empty() {
+            self.stage = Stage::Done;
+            self.outputs.extend(self.tx.take().map(CoordinatorOutput::ReleaseId));
+        } else {
+            self.submit(Stage::Unlocking, releases);
+        }
+    }
+
+    /// Only a commit has to be delivered. Transaction recovery drops other locks when their partition has a leader again.
+    pub(super) fn on_unlocked(&mut self, round: &Round) {
+        for (index, result) in round {
+            self.participants[*index].may_hold_locks = self.is_committed && applied(result).is_none();
+        }
+        self.unlock();
+    }
+}

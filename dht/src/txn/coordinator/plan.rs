@@ -1,0 +1,145 @@
+//! What a transaction asks of each partition, and which of them records its decision.
+//!
+//! Invariants:
+//! 1. A key that may be written is locked exclusively from the start, so no lock is ever upgraded.
+//! 2. The request alone fixes the decision partition of a commit with an id. For the requests that earlier releases
+//!    accept, it is the partition that they choose.
+
+use super::Coordinator;
+use crate::gateway::{SessionKey, limits};
+use core::time::Duration;
+use messages::api::Failure;
+use ring::PartitionId;
+use std::collections::{BTreeMap, BTreeSet};
+use store::transaction::access::{Access, Accesses, EVALUATED_BYTES_MAX, Evaluation, KeyAccess};
+use store::{Change, Condition, Intent, Key, ObservedState};
+
+/// A transaction counts as older by this time and a round trip for each of its partitions. Otherwise the small
+/// transactions that began just before a large one would always abort its first attempt.
+const HEAD_START: Duration = Duration::from_millis(3);
+/// Further partitions add nothing, since a stream of large transactions delays small ones by that head start.
+const HEAD_START_PARTITIONS_MAX: usize = 12;
+
+/// The transaction's keys in one partition.
+#[derive(Debug)]
+pub(super) struct Participant {
+    pub(super) id: PartitionId,
+    pub(super) keys: Vec<KeyAccess>,
+    pub(super) may_hold_locks: bool,
+    /// What the partition has computed while it locked the keys.
+    pub(super) evaluation: Option<Evaluation>,
+}
+
+impl Coordinator {
+    /// Groups the keys by partition.
+    pub(super) fn plan(&mut self) -> Result<(), Failure> {
+        let keys = self.key_accesses();
+        let writes = || keys.iter().filter(|k| k.access != Access::Read).map(|k| &k.key);
+        let deciding_key = self.deciding_key(writes).or(keys.first().map(|k| &k.key));
+        self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
+        self.call.locks_decider |=
+            keys.iter().all(|k| k.access == Access::Read) || keys.iter().any(|k| k.access == Access::Reserve);
+        let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
+        for k in keys {
+            self.log.add_unread(&k.key);
+            by_partition.entry(self.partition(&k.key)).or_default().push(k);
+        }
+        let participant = |(id, keys)| Participant { id, keys, may_hold_locks: false, evaluation: None };
+        self.participants = by_partition.into_iter().map(participant).collect();
+        self.check_sizes()
+    }
+
+    /// The key whose partition decides, given the sorted keys that may be written. It is a key of the client's log if
+    /// there is one, because only those have a read point.
+    pub(super) fn deciding_key<'a, W>(&'a self, writes: impl Fn() -> W) -> Option<&'a Key>
+    where
+        W: Iterator<Item = &'a Key>,
+    {
+        let logged = &self.call.request.log.entries;
+        writes().find(|key| logged.contains_key(*key)).or(logged.keys().next()).or_else(|| writes().next())
+    }
+
+    /// The access to each key, in order: from the log, and from the steps unless they are executed.
+    fn key_accesses(&self) -> Vec<KeyAccess> {
+        let logged = self.log.entries.iter().map(|(key, entry)| {
+            (
+                key,
+                KeyAccess {
+                    key: key.clone(),
+                    seen: entry.seen,
+                    access: self.log.access(key),
+                    wants_value: false,
+                },
+            )
+        });
+        let mut keys: BTreeMap<&Key, KeyAccess> = logged.collect();
+        for step in self.call.request.steps.iter().filter(|_| self.results.is_none()) {
+            let k = keys.entry(&step.key).or_insert_with(|| KeyAccess {
+                key: step.key.clone(),
+                seen: ObservedState::Any,
+                access: Access::Read,
+                wants_value: false,
+            });
+            let is_unwritten = k.access == Access::Read;
+            k.wants_value |= is_unwritten && step.needs_value();
+            if let Some(change) = &step.change {
+                k.access = if is_unwritten { access_of(change) } else { Access::Reserve };
+            }
+        }
+        keys.into_values().collect()
+    }
+
+    pub(super) fn check_sizes(&self) -> Result<(), Failure> {
+        let sizes = self.participants.iter().map(|p| p.keys.iter().map(KeyAccess::size_bytes).sum());
+        limits::check_action_size(sizes.max().unwrap_or(0), self.participant_bytes_max).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
+        let head_start_us = u64::try_from((HEAD_START + self.round_trip).as_micros()).unwrap_or(0)
+            * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
+        Accesses {
+            keys,
+            started_us: self.call.started_us.saturating_sub(head_start_us),
+            clock_us: self.call.started_us,
+            value_bytes_max: ring::to_u64(self.value_bytes_max),
+        }
+    }
+
+    /// The client sessions that the commit needs. While the keys are being read, these are a guess.
+    pub(in crate::txn) fn sessions(&self) -> Vec<SessionKey> {
+        let ordinary = |partition| SessionKey { partition, for_decisions: false };
+        let decisions = |partition| SessionKey { partition, for_decisions: true };
+        if self.is_allocating_id() {
+            let locked = self.participants.iter().filter(|p| self.needs_locks(p));
+            return locked.map(|p| ordinary(p.id)).chain([decisions(self.decider)]).collect();
+        }
+        let request = &self.call.request;
+        if !request.commit || !self.participants.is_empty() || self.is_done() {
+            return Vec::new();
+        }
+        let Some(first) = request.possible_writes().min() else { return Vec::new() };
+        let keys = request.steps.iter().map(|step| &step.key).chain(request.log.entries.keys());
+        let partitions: BTreeSet<PartitionId> = keys.map(|key| self.partition(key)).collect();
+        let decider = (partitions.len() > 1).then(|| decisions(self.partition(first)));
+        partitions.into_iter().map(ordinary).chain(decider).collect()
+    }
+}
+
+/// The access of a key's only change. Partitions evaluate only changes whose work and results are small.
+fn access_of(change: &Change) -> Access {
+    if let Change::Put { value, condition: Condition::Always } = change {
+        Access::Write(Intent::Put(value.clone()))
+    } else if let Change::PutFor { value, condition: Condition::Always, ttl_ms } = change {
+        Access::Write(Intent::PutFor(value.clone(), *ttl_ms))
+    } else if matches!(change, Change::Patch { .. }) || change.size_bytes() > EVALUATED_BYTES_MAX {
+        Access::Reserve
+    } else {
+        Access::Update(change.clone())
+    }
+}
+
+/// The keys as the commands below feature level 4 have them.
+pub(super) fn legacy_keys(keys: Vec<KeyAccess>) -> Vec<(Key, ObservedState, Intent)> {
+    let intent = |access| if let Access::Write(intent) = access { intent } else { Intent::Keep };
+    keys.into_iter().map(|k| (k.key, k.seen, intent(k.access))).collect()
+}

@@ -1,0 +1,120 @@
+//! Reads without locks, and their validation in a transaction that writes nothing.
+//!
+//! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between the rounds.
+
+use super::{Coordinator, Round, Stage, not_applied};
+use crate::gateway::{GatewayOp, OperationResult};
+use messages::api::Failure;
+use messages::message::AttemptResult;
+use messages::tx::TxLog;
+use store::{Key, ObservedState, Record};
+
+/// Below feature level 4 locks are slow and exclusive, so a reader validates this often before it takes them.
+const LEGACY_VALIDATION_ROUNDS: u32 = 4;
+
+impl Coordinator {
+    /// Whether this is a first call that only reads, and whose results must be consistent.
+    pub(super) fn reads_snapshot(&self) -> bool {
+        let request = &self.call.request;
+        request.log.entries.is_empty() && (request.commit || request.is_read_only) && !request.may_write()
+    }
+
+    pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
+        // After a conflict, wait for pending writers: a value that is about to change would conflict again.
+        let waits_for_locks = stage == Stage::Reading && self.call.request.conflicts > 0;
+        let read = |(index, key): (usize, &Key)| {
+            (index, self.partition(key), GatewayOp::TxnRead { key: key.clone(), waits_for_locks })
+        };
+        let reads = keys.iter().enumerate().map(read).collect();
+        self.keys = keys;
+        self.submit(stage, reads);
+    }
+
+    /// The keys and states of a round of reads.
+    pub(super) fn take_reads(&mut self, round: Round) -> Result<Vec<(Key, Record)>, Failure> {
+        let mut reads = Vec::with_capacity(round.len());
+        for (index, result) in round {
+            let key = self.keys[index].clone();
+            if let OperationResult::Answered(AttemptResult::TxnRead { point, .. }) = result
+                && !self.call.request.commit
+            {
+                self.log.trailer.read_points.insert(self.partition(&key), point);
+            }
+            let OperationResult::Answered(
+                AttemptResult::Read { version, value } | AttemptResult::TxnRead { version, value, .. },
+            ) = result
+            else {
+                return Err(not_applied(&result));
+            };
+            reads.push((key, Record { version, value }));
+        }
+        Ok(reads)
+    }
+
+    pub(super) fn on_read(&mut self, round: Round) -> Result<(), Failure> {
+        let mut changed = Vec::new();
+        for (key, Record { version, value }) in self.take_reads(round)? {
+            if !self.log.record_read(&key, version, value) {
+                changed.push(key);
+            }
+        }
+        if !changed.is_empty() {
+            self.on_changed(changed);
+        } else if self.reads_snapshot() && self.keys.len() > 1 {
+            self.validate();
+        } else {
+            self.log.is_consistent_snapshot |= self.reads_snapshot();
+            self.execute()?;
+            self.on_executed();
+        }
+        Ok(())
+    }
+
+    fn on_executed(&mut self) {
+        let request = &self.call.request;
+        let is_consistent = self.log.entries.len() <= 1 || self.log.is_consistent_snapshot;
+        // The client has seen the reads of earlier calls, and answers for a failure that they cause.
+        let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
+        if !request.commit || has_failed_earlier {
+            self.end_without_writes();
+        } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
+            if self.is_repetition() && !self.may_commit_again() { self.resolve() } else { self.lock() }
+        } else if is_consistent {
+            self.end_without_writes();
+        } else {
+            self.validate();
+        }
+    }
+
+    fn validate(&mut self) {
+        self.validation_rounds += 1;
+        self.read(Stage::Validating, self.log.entries.keys().cloned().collect());
+    }
+
+    pub(super) fn on_validated(&mut self, round: Round) -> Result<(), Failure> {
+        let (mut changed, mut are_still_absent) = (Vec::new(), true);
+        for (key, Record { version, value }) in self.take_reads(round)? {
+            let was_absent =
+                self.log.entries.get(&key).is_some_and(|e| matches!(e.seen, ObservedState::Absent(_)));
+            let is_still_absent = was_absent && value.is_none();
+            if !self.log.replace_read(&key, version, value) {
+                are_still_absent &= is_still_absent;
+                changed.push(key);
+            }
+        }
+        if changed.is_empty() {
+            self.log.is_consistent_snapshot = true;
+            self.execute()?;
+            self.end_without_writes();
+        } else if self.results.is_some() {
+            // The deletion of another key fails the validation of an absent one. Locks can tell the two apart.
+            if are_still_absent && !self.is_legacy { self.lock() } else { self.on_changed(changed) }
+        } else if self.is_legacy && self.validation_rounds < LEGACY_VALIDATION_ROUNDS {
+            self.validate();
+        } else {
+            self.log = TxLog { entries: Default::default(), ..core::mem::take(&mut self.log) };
+            self.lock();
+        }
+        Ok(())
+    }
+}

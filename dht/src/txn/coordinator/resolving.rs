@@ -1,0 +1,105 @@
+//! Answers a commit that its client has sent before.
+//!
+//! Invariants:
+//! 1. It runs again only if a second application is impossible, however late it comes.
+//! 2. It is reported as not applied only after its id is fenced, and with proof that the id was not forgotten: from
+//!    the log's read point, or without one from a key that the commit would have changed.
+
+use super::{Coordinator, Round, Stage, applied};
+use crate::gateway::GatewayOp;
+use core::time::Duration;
+use messages::api::{Failure, TxOutcome};
+use ring::PartitionId;
+use std::collections::BTreeSet;
+use store::transaction::commit_id::ReadPoint;
+use store::{Action, CommandResult, Key, ObservedState, Record};
+
+impl Coordinator {
+    /// Whether an earlier sending of this call may have written something.
+    pub(super) fn is_repetition(&self) -> bool {
+        let request = &self.call.request;
+        let writes = if self.results.is_some() {
+            self.log.written_keys().next().is_some()
+        } else {
+            request.may_write()
+        };
+        request.is_retry && request.commit && request.op.is_some() && writes
+    }
+
+    /// Where the transaction has read in a partition before this call.
+    pub(super) fn read_point(&self, partition: PartitionId) -> Option<ReadPoint> {
+        self.call.request.log.trailer.read_points.get(&partition).copied()
+    }
+
+    /// A version never recurs, but a key that was created and deleted is absent a second time.
+    pub(super) fn may_commit_again(&self) -> bool {
+        let mut entries = self.log.entries.values();
+        entries.any(|entry| entry.write.is_some() && matches!(entry.seen, ObservedState::Version(_)))
+            || self.has_read_points()
+    }
+
+    fn has_read_points(&self) -> bool {
+        self.possible_deciders().into_iter().all(|partition| self.read_point(partition).is_some())
+    }
+
+    /// The partitions in which an earlier sending may have recorded the id.
+    fn possible_deciders(&self) -> BTreeSet<PartitionId> {
+        let request = &self.call.request;
+        let (writes, first_written) =
+            (request.possible_writes().collect::<BTreeSet<_>>(), self.log.written_keys().next());
+        let keys: Vec<&Key> = if request.has_new_keys() {
+            self.deciding_key(|| writes.iter().copied()).into_iter().collect()
+        } else if self.results.is_some() {
+            first_written.into_iter().collect()
+        } else {
+            // A value that the log omits has changed, so it is unknown which of the steps have written.
+            writes.into_iter().take_while(|key| first_written.is_none_or(|first| *key <= first)).collect()
+        };
+        keys.into_iter().map(|key| self.partition(key)).collect()
+    }
+
+    pub(super) fn resolve(&mut self) {
+        let id = self.call.request.op.expect("a repetition has an id");
+        let fence = |partition| {
+            let read = self.read_point(partition);
+            let action = if self.is_legacy { Action::Resolve { op: id } } else { Action::Fence { id, read } };
+            (0, partition, GatewayOp::Execute(action))
+        };
+        self.submit(Stage::Resolving, self.possible_deciders().into_iter().map(fence).collect());
+    }
+
+    pub(super) fn on_resolved(&mut self, round: &Round) -> Result<(), Failure> {
+        let any_is = |answer: CommandResult| round.iter().any(|(_, result)| applied(result) == Some(&answer));
+        if any_is(CommandResult::Committed) {
+            self.on_committed_earlier();
+        } else if let Some((_, result)) = round.iter().find(|(_, result)| applied(result).is_none()) {
+            return Err(Failure::Unknown { waited: result.waited() });
+        } else if !self.has_read_points() {
+            self.read(Stage::Rereading, self.log.written_keys().cloned().collect());
+        } else if any_is(CommandResult::Forgotten) {
+            return Err(Failure::CommitUnknown);
+        } else {
+            self.end(TxOutcome::Conflict(self.conflict_keys.clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_reread(&mut self, round: Round) -> Result<(), Failure> {
+        let reads = self.take_reads(round).map_err(|_| Failure::Unknown { waited: Duration::ZERO })?;
+        let is_unchanged = |(key, now): &(Key, Record)| {
+            let now = ObservedState::of(now.version, now.value.is_some());
+            self.log.entries.get(key).is_some_and(|entry| entry.seen.still_holds(now))
+        };
+        if !reads.iter().any(is_unchanged) {
+            return Err(Failure::CommitUnknown);
+        }
+        self.end(TxOutcome::Conflict(self.conflict_keys.clone()));
+        Ok(())
+    }
+
+    /// Reports the commit of an earlier sending. Results that rest on this call's own reads are not that commit's.
+    pub(super) fn on_committed_earlier(&mut self) {
+        self.results.take_if(|_| self.call.request.has_new_keys());
+        self.end(TxOutcome::Committed(Vec::new()));
+    }
+}

@@ -1,0 +1,90 @@
+//! Retries a request list that is a whole transaction, after it has met a conflict.
+//!
+//! The core runs such a list under locks, so it commits beside any load. Where Scalaris' semantics differ from the
+//! store's, the list is evaluated here and committed optimistically again.
+
+use super::Executor;
+use crate::api::log::Log;
+use crate::api::operation::{Operation, Outcome, Request};
+use crate::api::transaction;
+use core::time::Duration;
+use messages::api::{TxOutcome, TxRequest};
+use messages::tx::Step;
+use messages::{Failure, Reply, Request as CoreRequest};
+use proto::error::ApiError;
+use service::info::ServerInfo;
+use store::Key;
+use tokio::time::Instant;
+
+/// The longest pause grows by this with each retry, up to the limit.
+const PAUSE_STEP_US: u64 = 4000;
+const PAUSE_US_MAX: u64 = 100_000;
+
+/// The time that a request list has left for retries.
+pub(super) struct Retries {
+    /// `None` if the client has seen earlier reads of the transaction.
+    deadline: Option<Instant>,
+    pause_us_max: u64,
+}
+
+impl Retries {
+    pub(super) fn new(info: &ServerInfo, log: &Log) -> Retries {
+        let deadline =
+            log.entries.is_empty().then(|| Instant::now() + info.settings.core.transaction_retry_timeout);
+        Retries { deadline, pause_us_max: 0 }
+    }
+
+    /// Waits for the next retry. Returns false if there is none.
+    pub(super) async fn pause(&mut self) -> bool {
+        if self.deadline.is_none_or(|deadline| deadline <= Instant::now()) {
+            return false;
+        } else if self.pause_us_max > 0 {
+            tokio::time::sleep(Duration::from_micros(getrandom::u64().unwrap_or(0) % self.pause_us_max))
+                .await;
+        }
+        self.pause_us_max = (self.pause_us_max + PAUSE_STEP_US).min(PAUSE_US_MAX);
+        true
+    }
+}
+
+impl Executor<'_> {
+    /// Lets the core run the list, and returns an outcome for each request. `None` means that nothing was applied.
+    pub(super) async fn commit_under_locks(
+        &self,
+        requests: &[Request],
+    ) -> Result<Option<Vec<Outcome>>, ApiError> {
+        let operations = requests.iter().filter(|request| **request != Request::Commit);
+        let Some(steps) = operations.map(|request| self.step(request)).collect() else { return Ok(None) };
+        let request = TxRequest { steps, commit: true, conflicts: 1, ..TxRequest::default() };
+        let reply = self.request_core(CoreRequest::Transact(Box::new(request))).await?;
+        if matches!(reply, Reply::Failed(Failure::Unknown { .. })) {
+            let is_edit = |request: &Request| matches!(request, Request::Operation(_, Operation::Edit(_)));
+            return Ok(Some(
+                requests.iter().map(|r| if is_edit(r) { Outcome::Ok } else { Outcome::Timeout }).collect(),
+            ));
+        }
+        let Reply::Transacted(done) = reply else { return Ok(None) };
+        let outcome = |result| {
+            if let Reply::Value { value, .. } = result {
+                value.map_or(Outcome::NotFound, Outcome::Value)
+            } else {
+                Outcome::Ok
+            }
+        };
+        let outcomes = done.results.into_iter().map(outcome).chain([Outcome::Ok]);
+        Ok(matches!(done.outcome, TxOutcome::Committed(_)).then(|| outcomes.collect()))
+    }
+
+    /// The core's step for an operation, if it has Scalaris' result whenever the store accepts it.
+    fn step(&self, request: &Request) -> Option<Step> {
+        let Request::Operation(key, operation) = request else { return None };
+        let change = match operation {
+            Operation::Read => None,
+            Operation::ReadPart(_) => return None,
+            Operation::Edit(edit) => {
+                Some(transaction::change(edit).ok().filter(|c| !self.equality.needs_stored_list(c))?)
+            }
+        };
+        Some(Step { key: Key::new(key.as_bytes()), change })
+    }
+}

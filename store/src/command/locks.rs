@@ -1,0 +1,61 @@
+//! The locks that an action needs.
+
+use super::Action;
+use crate::key::Key;
+use crate::transaction::TxId;
+use crate::transaction::access::{Accesses, LockMode};
+
+impl Action {
+    /// The keys of an [`Action::Prepare`] or an [`Action::Conclude`].
+    pub fn accesses(&self) -> Option<&Accesses> {
+        if let Action::Conclude(conclusion) = self {
+            return Some(&conclusion.accesses);
+        }
+        if let Action::Prepare { accesses, .. } = self { Some(accesses) } else { None }
+    }
+
+    /// Raises its [`Accesses::clock_us`], if it has one.
+    pub fn raise_clock(&mut self, clock_us: u64) {
+        if let Action::Conclude(conclusion) = self {
+            conclusion.accesses.clock_us = conclusion.accesses.clock_us.max(clock_us);
+        } else if let Action::Prepare { accesses, .. } = self {
+            accesses.clock_us = accesses.clock_us.max(clock_us);
+        }
+    }
+
+    /// The locks that it needs, at least while it is applied.
+    pub fn locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
+        let (mut single, mut legacy, mut accessed) = (None, &[][..], &[][..]);
+        match self {
+            Action::Change { key, .. } => single = Some(key),
+            Action::Commit { keys, .. } | Action::Lock { keys, .. } => legacy = keys,
+            Action::Prepare { accesses, .. } => accessed = &accesses.keys,
+            Action::Conclude(conclusion) => accessed = &conclusion.accesses.keys,
+            Action::Edit { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Fence { .. }
+            | Action::Restore { .. }
+            | Action::Administer { .. }
+            | Action::RaiseRevision { .. } => {}
+        }
+        let exclusive = single.into_iter().chain(legacy.iter().map(|(key, _, _)| key));
+        exclusive
+            .map(|key| (key, LockMode::Exclusive))
+            .chain(accessed.iter().map(|k| (&k.key, k.access.mode())))
+    }
+
+    /// Whether those locks stay until its transaction finishes.
+    pub fn keeps_locks(&self) -> bool {
+        matches!(self, Action::Lock { .. } | Action::Prepare { .. })
+    }
+
+    /// The transaction whose locks it may use.
+    pub fn lock_holder(&self) -> Option<TxId> {
+        if let Action::Conclude(conclusion) = self {
+            return conclusion.tx;
+        }
+        if let Action::Lock { tx, .. } | Action::Prepare { tx, .. } = self { Some(*tx) } else { None }
+    }
+}

@@ -1,0 +1,175 @@
+//! The steps of a commit from feature level 4 on: prepare, conclude and fence.
+//!
+//! Invariants:
+//! 1. A conclusion validates its keys, installs its writes and records the decision in one step, or does none of that.
+//! 2. A missing commit ID proves something only to a transaction that read after the latest forgotten one was recorded.
+
+#[cfg(test)]
+mod tests;
+
+use super::Records;
+use crate::change::{Change, ChangeOutcome};
+use crate::command::{Action, CommandResult};
+use crate::key::Key;
+use crate::record::{Index, Record, RecordRef};
+use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
+use crate::transaction::commit_id::{CommitTicket, LINEAGE_SHIFT, ReadPoint};
+use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+
+impl Records {
+    /// The read point of this state, whose last log entry is `index`.
+    pub fn read_point(&self, index: Index) -> ReadPoint {
+        ReadPoint { lineage: index >> LINEAGE_SHIFT, version: self.version_at(index) }
+    }
+
+    /// Whether a key has a later version than `seen`. Versions never recur, so even a lagging replica can tell.
+    pub fn is_overwritten(&self, key: &Key, seen: ObservedState) -> bool {
+        let ObservedState::Version(version) = seen else { return false };
+        self.record(key).is_some_and(|record| record.version > version)
+    }
+
+    /// The keys because of which an action can only ever end in a conflict, unless it has been applied already.
+    pub fn overwritten_keys(&self, action: &Action) -> Vec<Key> {
+        if let Action::Conclude(conclusion) = action
+            && conclusion.ticket.is_some_and(|ticket| self.commits.contains_key(&ticket.id))
+        {
+            return Vec::new();
+        }
+        let keys = action.accesses().into_iter().flat_map(|accesses| &accesses.keys);
+        keys.filter(|k| self.is_overwritten(&k.key, k.seen)).map(|k| k.key.clone()).collect()
+    }
+
+    pub(super) fn prepare(&mut self, index: Index, tx: TxId, accesses: &Accesses) -> CommandResult {
+        let (evaluated, intents) = match self.evaluate(index, accesses) {
+            Ok(evaluated) => evaluated,
+            Err(changed) => return CommandResult::Conflict(changed),
+        };
+        for (k, intent) in accesses.keys.iter().zip(intents) {
+            self.txn.get_or_insert_default().holders.entry(tx).or_default().started_us = accesses.started_us;
+            if k.access == Access::Read {
+                self.lock_shared(&k.key, tx);
+            } else {
+                self.lock_exclusively(&k.key, Lock { tx, version: index, intent });
+            }
+        }
+        CommandResult::Evaluated(evaluated)
+    }
+
+    /// The result of a conclusion whose transaction is aborted, or whose commit ID must not be accepted.
+    pub(super) fn find_prior_outcome(&self, conclusion: &Conclusion) -> Option<CommandResult> {
+        if conclusion.tx.is_some_and(|tx| self.decisions.contains_key(&(tx.session, tx.seq))) {
+            return Some(CommandResult::Aborted);
+        }
+        let CommitTicket { id, read, is_repeated } = conclusion.ticket?;
+        let horizon = self.txn.as_ref().map(|txn| txn.horizon).unwrap_or_default();
+        // A transaction may take any time before its first sending, unless a repetition can have overtaken that.
+        let forgotten = if is_repeated { horizon.ids } else { horizon.repeated_ids };
+        match self.commits.get(&id) {
+            Some((_, true)) => Some(CommandResult::Committed),
+            None if read.is_none_or(|read| self.was_read_after(read, forgotten)) => None,
+            Some((_, false)) | None => Some(CommandResult::Conflict(Vec::new())),
+        }
+    }
+
+    pub(super) fn conclude(&mut self, index: Index, conclusion: &Conclusion) -> CommandResult {
+        let Conclusion { tx, participants, ticket, accesses } = conclusion;
+        let (evaluated, intents) = match self.evaluate(index, accesses) {
+            Ok(evaluated) => evaluated,
+            Err(changed) => return CommandResult::Conflict(changed),
+        };
+        if evaluated.evaluation == Evaluation::Complete {
+            if let Some(tx) = tx {
+                self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.clone()));
+                if self.started_us(tx).is_some() {
+                    self.finish_txn(index, tx, false);
+                }
+            }
+            for (k, intent) in accesses.keys.iter().zip(&intents) {
+                self.install(index, index, &k.key, intent);
+            }
+            self.commits.extend(ticket.map(|ticket| (ticket.id, (index, true))));
+            if ticket.is_some_and(|ticket| ticket.is_repeated) {
+                self.txn.get_or_insert_default().horizon.last_repetition = index;
+            }
+        }
+        CommandResult::Evaluated(evaluated)
+    }
+
+    /// Computes the write intent of each key, or returns the keys that are not in their expected states.
+    fn evaluate(
+        &mut self,
+        index: Index,
+        accesses: &Accesses,
+    ) -> Result<(Box<Evaluated>, Vec<Intent>), Vec<Key>> {
+        let clock_us = self.clock_us().max(accesses.clock_us);
+        self.txn.get_or_insert_default().clock_us = clock_us;
+        let keys: Vec<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
+        let changed: Vec<Key> =
+            keys.iter().filter(|(k, record)| !k.seen.matches(*record)).map(|(k, _)| k.key.clone()).collect();
+        if !changed.is_empty() {
+            return Err(changed);
+        }
+        let wanted =
+            keys.iter().filter(|(k, _)| k.wants_value).filter_map(|(_, record)| record.as_ref()?.value);
+        let fits = wanted.map(|value| value.as_bytes().len()).sum::<usize>() <= EVALUATED_BYTES_MAX;
+        let mut evaluation = if fits { Evaluation::Complete } else { Evaluation::TooLarge };
+        let (mut reads, mut intents) = (Vec::new(), Vec::with_capacity(keys.len()));
+        for (k, record) in keys {
+            let missing = Record { version: self.removed, value: None };
+            let read = (fits && k.wants_value).then(|| record.map_or(missing, RecordRef::to_record));
+            let intent = match (&k.access, &read) {
+                (Access::Read | Access::Reserve, _) | (Access::Update(_), None) => Some(Intent::Keep),
+                (Access::Write(intent), _) => Some(intent.clone()),
+                (Access::Rewrite(value), _) => {
+                    Some(Intent::put(value.clone(), self.expiring.get(&k.key).map(|(_, ttl_ms)| *ttl_ms)))
+                }
+                (Access::Update(change), Some(read)) => {
+                    self.update(&k.key, read, change, accesses.value_bytes_max)
+                }
+            };
+            if intent.is_none() {
+                evaluation = Evaluation::Refused;
+            }
+            intents.push(intent.unwrap_or(Intent::Keep));
+            reads.extend(read);
+        }
+        reads.shrink_to_fit();
+        Ok((Box::new(Evaluated { version: index, clock_us, evaluation, reads }), intents))
+    }
+
+    /// The write intent of a change, or `None` if it fails the transaction.
+    fn update(&self, key: &Key, record: &Record, change: &Change, value_bytes_max: u64) -> Option<Intent> {
+        match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
+            ChangeOutcome::Write(Some(value)) => Some(Intent::put(value, self.ttl_after(key, change))),
+            ChangeOutcome::Write(None) => Some(Intent::Delete),
+            ChangeOutcome::Unchanged => Some(Intent::Keep),
+            ChangeOutcome::Refused(_) => change.is_optional().then_some(Intent::Keep),
+        }
+    }
+
+    pub(super) fn fence(&mut self, index: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
+        let horizon = &mut self.txn.get_or_insert_default().horizon;
+        horizon.last_repetition = index;
+        let forgotten = horizon.ids;
+        let (_, was_committed) = *self.commits.entry(id).or_insert((index, false));
+        if was_committed {
+            CommandResult::Committed
+        } else if read.is_some_and(|read| self.was_read_after(read, forgotten)) {
+            CommandResult::Aborted
+        } else {
+            CommandResult::Forgotten
+        }
+    }
+
+    fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
+        read.lineage == self.applied >> LINEAGE_SHIFT && read.version >= version
+    }
+
+    pub(super) fn forget_commits(&mut self, up_to: Index) {
+        for (_, (recorded, _)) in self.commits.extract_if(.., |_, (recorded, _)| *recorded <= up_to) {
+            let Some(horizon) = self.txn.as_mut().map(|txn| &mut txn.horizon) else { continue };
+            horizon.ids = horizon.ids.max(recorded);
+            horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
+        }
+    }
+}

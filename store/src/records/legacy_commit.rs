@@ -1,0 +1,70 @@
+//! The steps of a commit that coordinators use below feature level 4. Their effects are frozen.
+
+use super::Records;
+use crate::command::{CommandResult, SessionSeq};
+use crate::key::Key;
+use crate::record::Index;
+use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+use ring::PartitionId;
+
+type Keys = [(Key, ObservedState, Intent)];
+
+impl Records {
+    /// The outcome that is recorded for a commit ID.
+    pub(super) fn recorded_outcome(&self, op: Option<CommitId>) -> Option<CommandResult> {
+        let (_, was_committed) = self.commits.get(&op?)?;
+        Some(if *was_committed { CommandResult::Committed } else { CommandResult::Aborted })
+    }
+
+    fn find_changed(&self, keys: &Keys) -> Option<CommandResult> {
+        let changed = keys.iter().filter(|(key, seen, _)| !seen.matches(self.record(key)));
+        let changed: Vec<Key> = changed.map(|(key, _, _)| key.clone()).collect();
+        (!changed.is_empty()).then_some(CommandResult::Conflict(changed))
+    }
+
+    pub(super) fn commit(&mut self, index: Index, keys: &Keys, op: Option<CommitId>) -> CommandResult {
+        if let Some(conflict) = self.find_changed(keys) {
+            return conflict;
+        }
+        for (key, _, intent) in keys {
+            self.install(index, index, key, intent);
+        }
+        self.commits.extend(op.map(|op| (op, (index, true))));
+        CommandResult::Done { version: index, value: None }
+    }
+
+    pub(super) fn lock(&mut self, index: Index, tx: TxId, keys: &Keys) -> CommandResult {
+        if let Some(conflict) = self.find_changed(keys) {
+            return conflict;
+        }
+        for (key, _, intent) in keys {
+            self.lock_exclusively(key, Lock { tx, version: index, intent: intent.clone() });
+        }
+        CommandResult::Done { version: index, value: None }
+    }
+
+    pub(super) fn decide(
+        &mut self,
+        index: Index,
+        seq: &SessionSeq,
+        participants: &[PartitionId],
+        op: Option<CommitId>,
+    ) -> CommandResult {
+        let name = (seq.session, seq.seq);
+        if self.decisions.contains_key(&name) {
+            return CommandResult::Aborted;
+        }
+        if let Some(outcome) = self.recorded_outcome(op) {
+            self.decisions.insert(name, Decision::Aborted);
+            return outcome;
+        }
+        self.decisions.insert(name, Decision::Committed(participants.to_vec()));
+        self.commits.extend(op.map(|op| (op, (index, true))));
+        CommandResult::Done { version: index, value: None }
+    }
+
+    pub(super) fn resolve(&mut self, index: Index, op: CommitId) -> CommandResult {
+        let (_, was_committed) = self.commits.entry(op).or_insert((index, false));
+        if *was_committed { CommandResult::Committed } else { CommandResult::Aborted }
+    }
+}

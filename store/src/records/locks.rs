@@ -1,0 +1,194 @@
+//! Takes and releases the locks of transactions.
+//!
+//! Invariants:
+//! 1. A key has one exclusive lock, or any number of shared ones.
+//! 2. [`TxnState`] exists only after a command of feature level 4, so released commands keep their effects before that.
+//! 3. A key that expires under a lock gets no new holder, and is deleted when the last one releases it.
+
+use super::Records;
+use crate::command::{Action, CommandResult};
+use crate::key::Key;
+use crate::record::Index;
+use crate::transaction::access::LockMode;
+use crate::transaction::commit_id::CommitHorizon;
+use crate::transaction::{Intent, Lock, TxId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Approximate memory overhead of a lock: its tree slot, two reference counts and allocator overhead.
+const LOCK_BYTES: usize = 100;
+
+/// A transaction that has taken locks with [`Action::Prepare`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holder {
+    pub(crate) started_us: u64,
+    shared: BTreeSet<Key>,
+}
+
+/// The state that the commands of feature level 4 add to locks and commit IDs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TxnState {
+    pub(crate) holders: BTreeMap<TxId, Holder>,
+    /// The holders of each shared lock.
+    pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
+    /// The locked keys whose TTL has expired.
+    pub(crate) expired: BTreeSet<Key>,
+    pub(crate) clock_us: u64,
+    pub(crate) horizon: CommitHorizon,
+}
+
+impl TxnState {
+    /// Adds a shared lock, and returns whether it is new.
+    pub(crate) fn share(&mut self, key: &Key, tx: TxId) -> bool {
+        self.holders.entry(tx).or_default().shared.insert(key.clone());
+        self.shared.entry(key.clone()).or_default().insert(tx)
+    }
+}
+
+impl Records {
+    /// The exclusive locks. Only they can have write intents.
+    pub fn locks(&self) -> impl Iterator<Item = (&Key, &Lock)> {
+        self.locks.iter()
+    }
+
+    /// The shared locks, once for each holder.
+    pub fn shared_locks(&self) -> impl Iterator<Item = (&Key, TxId)> {
+        let locks = self.txn.iter().flat_map(|txn| &txn.shared);
+        locks.flat_map(|(key, holders)| holders.iter().map(move |tx| (key, *tx)))
+    }
+
+    /// The transactions that hold locks.
+    pub fn lock_holders(&self) -> BTreeSet<TxId> {
+        let prepared = self.txn.iter().flat_map(|txn| txn.holders.keys().copied());
+        self.locks.values().map(|lock| lock.tx).chain(prepared).collect()
+    }
+
+    /// Whether no key is locked.
+    pub fn has_no_locks(&self) -> bool {
+        self.locks_bytes == 0
+    }
+
+    /// When the holder of a lock first started. That of an [`Action::Lock`] has no age.
+    pub fn started_us(&self, tx: &TxId) -> Option<u64> {
+        Some(self.txn.as_ref()?.holders.get(tx)?.started_us)
+    }
+
+    /// The latest time of the coordinators' clock that this partition has seen.
+    pub fn clock_us(&self) -> u64 {
+        self.txn.as_ref().map_or(0, |txn| txn.clock_us)
+    }
+
+    /// The locks that an action needs, and that its transaction does not hold yet.
+    pub fn needed_locks<'a>(&self, action: &'a Action) -> impl Iterator<Item = (&'a Key, LockMode)> {
+        let holds = |key: &Key, mode: LockMode, tx: TxId| {
+            let sharers = self.txn.as_ref().and_then(|txn| txn.shared.get(key));
+            self.locks.get(key).is_some_and(|lock| lock.tx == tx)
+                || mode == LockMode::Shared && sharers.is_some_and(|holders| holders.contains(&tx))
+        };
+        let own = action.lock_holder();
+        action.locks().filter(move |(key, mode)| !own.is_some_and(|tx| holds(key, *mode, tx)))
+    }
+
+    /// The transactions that keep another one from locking this key.
+    pub fn blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> + use<'_> {
+        let txn = self.txn.as_ref().filter(|txn| mode == LockMode::Exclusive || txn.expired.contains(key));
+        let sharers = txn.and_then(|txn| txn.shared.get(key)).into_iter().flatten().copied();
+        self.locks.get(key).map(|lock| lock.tx).into_iter().chain(sharers)
+    }
+
+    /// The result of an action that another transaction's lock prevents.
+    #[inline]
+    pub(super) fn find_lock(&self, action: &Action) -> Option<CommandResult> {
+        if self.has_no_locks() {
+            return None;
+        }
+        self.needed_locks(action)
+            .find_map(|(key, mode)| self.blockers(key, mode).next())
+            .map(CommandResult::Locked)
+    }
+
+    pub(super) fn is_locked(&self, key: &Key) -> bool {
+        !self.has_no_locks() && self.blockers(key, LockMode::Exclusive).next().is_some()
+    }
+
+    pub(super) fn lock_exclusively(&mut self, key: &Key, lock: Lock) {
+        self.locks_bytes += exclusive_bytes(key, &lock);
+        if let Some(before) = self.locks.insert(key.clone(), lock) {
+            self.release_bytes(exclusive_bytes(key, &before));
+        }
+    }
+
+    pub(super) fn lock_shared(&mut self, key: &Key, tx: TxId) {
+        if self.txn.get_or_insert_default().share(key, tx) {
+            self.locks_bytes += shared_bytes(key);
+        }
+    }
+
+    /// Deletes a key whose TTL has expired. A locked key stays, because a transaction has validated it.
+    pub(super) fn expire(&mut self, index: Index, key: &Key) {
+        if !self.is_locked(key) {
+            self.write(index, key, None);
+        } else if let Some(txn) = &mut self.txn {
+            txn.expired.insert(key.clone());
+        }
+    }
+
+    /// Releases a transaction's locks, and installs its write intents if it `commits`.
+    pub(super) fn finish_txn(&mut self, index: Index, tx: &TxId, commits: bool) {
+        let exclusive: Vec<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
+        for (key, lock) in exclusive {
+            self.release_bytes(exclusive_bytes(&key, &lock));
+            let intent = if commits { lock.intent } else { Intent::Keep };
+            self.on_unlocked(index, &key, intent == Intent::Keep);
+            self.install(index, lock.version, &key, &intent);
+        }
+        let holder = self.txn.as_mut().and_then(|txn| txn.holders.remove(tx));
+        for key in holder.into_iter().flat_map(|holder| holder.shared) {
+            self.release_bytes(shared_bytes(&key));
+            let shared = &mut self.txn.get_or_insert_default().shared;
+            if shared.get_mut(&key).is_some_and(|holders| holders.remove(tx) && holders.is_empty()) {
+                shared.remove(&key);
+                self.on_unlocked(index, &key, true);
+            }
+        }
+    }
+
+    fn on_unlocked(&mut self, index: Index, key: &Key, is_unchanged: bool) {
+        if self.txn.as_mut().is_some_and(|txn| txn.expired.remove(key)) && is_unchanged {
+            self.write(index, key, None);
+        }
+    }
+
+    pub(super) fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
+        match intent {
+            Intent::Keep => {}
+            Intent::Delete => self.write(index, key, None),
+            Intent::Put(value) => self.write(version, key, Some(value.clone())),
+            Intent::PutFor(value, ttl_ms) => {
+                self.write(version, key, Some(value.clone()));
+                self.expiring.insert(key.clone(), (version, *ttl_ms));
+            }
+        }
+    }
+
+    fn release_bytes(&mut self, bytes: usize) {
+        match self.locks_bytes.checked_sub(bytes) {
+            Some(left) => self.locks_bytes = left,
+            None => self.violate("more bytes were freed than counted"),
+        }
+    }
+
+    /// Recomputes the byte count after a snapshot was installed.
+    pub(crate) fn recount_bytes(&mut self) {
+        let exclusive = self.locks().map(|(key, lock)| exclusive_bytes(key, lock));
+        self.locks_bytes = exclusive.chain(self.shared_locks().map(|(key, _)| shared_bytes(key))).sum();
+    }
+}
+
+fn exclusive_bytes(key: &Key, lock: &Lock) -> usize {
+    LOCK_BYTES + key.as_bytes().len() + lock.intent.size_bytes()
+}
+
+/// A shared lock is in two trees, whose nodes are mostly empty.
+fn shared_bytes(key: &Key) -> usize {
+    4 * LOCK_BYTES + key.as_bytes().len()
+}
