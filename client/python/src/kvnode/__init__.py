@@ -10,6 +10,7 @@ from ._lease import Lease
 from ._lock import Lock
 from ._operation import Operation
 from ._plain_transaction import PlainTransaction
+from ._snapshot import Snapshot
 from ._transaction import Transaction
 from ._watch import Mirror, Watch
 from .errors import (
@@ -51,6 +52,7 @@ __all__ = [
     "OutcomeUnknownError",
     "PlainTransaction",
     "RejectedError",
+    "Snapshot",
     "Transaction",
     "UnavailableError",
     "Undo",

@@ -8,12 +8,13 @@ from . import _one_call, _transaction
 from ._collection import Collection
 from ._credentials import Credentials, FilePath
 from ._feed import Feed, PlainFeed
-from ._keys import Entry, KeySpace, entry_of
+from ._keys import Entry, KeySpace, entry_of, list_keys
 from ._lock import Lock
 from ._log import Log
 from ._nodes import Nodes
 from ._operation import Operation, condition, with_ttl
 from ._plain_transaction import PlainTransaction
+from ._snapshot import Snapshot
 from ._transport import Effect, Transport
 from ._wire import Message, Value, key_list
 from .errors import NotFoundError
@@ -96,13 +97,14 @@ class Client(KeySpace):
         return int(self._transport.call("kv/add_del_on_list", {"key": key, **change}, Effect.WRITE)["version"])
 
     def ls(self, prefix: str = "") -> Iterator[str]:
-        request = {"prefix": prefix}
-        while True:
-            page = self._transport.call("kv/list_keys", request, Effect.READ)
-            yield from (listed["key"] for listed in page["keys"])
-            if not page["is_more"]:
-                return
-            request["after"] = page["keys"][-1]["key"]
+        return list_keys(self._transport, "kv/list_keys", {"prefix": prefix})
+
+    def snapshot(self, *, ttl: float = 60) -> Snapshot:
+        """Returns a view of the plain keys that has every write acknowledged so far, and does not change.
+
+        It lasts for `ttl`, which is at most 600. All nodes must run 0.6 or later.
+        """
+        return Snapshot(self._transport, ttl)
 
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         return PlainFeed(self._transport, {"prefix": prefix, **selected}, with_values, position)
@@ -139,7 +141,7 @@ class Client(KeySpace):
         return _transaction.retry(lambda conflicts: _one_call.commit(Log(self._transport, conflicts), listed), timeout)
 
     def close(self) -> None:
-        """Ends its watches and mirrors, revokes its leases and locks, and closes its connections."""
+        """Ends its watches, mirrors and snapshots, revokes its leases and locks, and closes its connections."""
         self._transport.close()
 
     def __enter__(self) -> "Client":  # noqa: PYI034 - typing.Self needs Python 3.11

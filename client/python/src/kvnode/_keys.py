@@ -58,13 +58,16 @@ class Matches(Iterator[Entry]):
         keys_read: How many keys the replicas have read so far.
     """
 
-    def __init__(self, transport: Transport, request: Message, limit: int | None) -> None:
+    def __init__(
+        self, transport: Transport, request: Message, limit: int | None, method: str = "documents/find"
+    ) -> None:
         if limit is not None and limit < 0:
             raise ValueError("limit must not be negative")
         self.revision = 0
         self.indexes: set[str] = set()
         self.keys_read = 0
         self._transport = transport
+        self._method = method
         self._request: Message | None = request
         self._left = math.inf if limit is None else limit
         self._page: deque[Message] = deque()
@@ -74,7 +77,7 @@ class Matches(Iterator[Entry]):
             if self._request is None or self._left <= 0:
                 raise StopIteration
             request = {**self._request, "limit": min(self._left, PAGE_KEYS)}
-            page = self._transport.call("documents/find", request, Effect.READ)
+            page = self._transport.call(self._method, request, Effect.READ)
             self._request = {**request, "page": page["next_page"]} if page["next_page"] else None
             self._page.extend(page["documents"])
             self._left -= len(self._page)
@@ -227,6 +230,15 @@ class KeySpace(abc.ABC):
         """Returns the indexes of these keys."""
         indexes = self._transport.call("documents/list_indexes", {}, Effect.READ)["indexes"]
         return [Index(index["field"], index["prefix"]) for index in indexes if index["collection"] == self._collection]
+
+
+def list_keys(transport: Transport, method: str, request: Message) -> Iterator[str]:
+    while True:
+        page = transport.call(method, request, Effect.READ)
+        yield from (listed["key"] for listed in page["keys"])
+        if not page["is_more"]:
+            return
+        request["after"] = page["keys"][-1]["key"]
 
 
 def check_condition(if_version: int | None, if_absent: bool) -> None:

@@ -37,7 +37,7 @@ CLASSES: tuple[tuple[type[errors.NotAppliedError], tuple[str, ...]], ...] = (
     (errors.ConflictError, ("KV-CON-", TRANSACTION_CONFLICT)),
     (errors.UnavailableError, ("KV-OP-", "KV-NODE-001", "KV-NODE-002", "KV-REQ-005", "KV-REQ-007", "KV-COL-008")),
     (errors.AccessDeniedError, ("KV-ACC-", "KV-TLS-")),
-    (errors.HistoryGoneError, ("KV-COL-001",)),
+    (errors.HistoryGoneError, ("KV-COL-001", "KV-SNAP-001")),
 )
 
 

@@ -59,7 +59,7 @@ class RejectedError(NotAppliedError):
 
 
 class HistoryGoneError(NotAppliedError):
-    """The ring no longer has the changes that a watch, a find or an undo needs. Read the keys again."""
+    """The ring no longer has what a watch, a find, an undo or a snapshot needs. Read the keys again."""
 
 
 class LockTimeoutError(NotAppliedError):
